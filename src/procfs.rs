@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Of `/proc/self/stat`.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -60,10 +61,17 @@ pub fn system() -> Option<String> {
     Some(format!("{} {}", name.trim(), release.trim()))
 }
 
-/// Memory that this process may use, bytes: the machine's, or less if a control group of its own or one
+static MEMORY_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
+
+/// Lowers [`usable_memory`] to at most `bytes`. A process calls this before it shares out its memory.
+pub fn limit_memory(bytes: u64) {
+    MEMORY_MAX.store(bytes, Ordering::Relaxed);
+}
+
+/// Memory that this process may use, bytes: the machine's, its [limit](limit_memory), or less if a control group of its own or one
 /// above it is limited to less (cgroups(7), `memory.max`; version 1: `memory.limit_in_bytes`).
 pub fn usable_memory() -> Option<u64> {
-    let machine = machine_memory()?;
+    let machine = machine_memory()?.min(MEMORY_MAX.load(Ordering::Relaxed));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let files = limit_files(&groups).into_iter();
     let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());

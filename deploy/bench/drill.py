@@ -11,7 +11,8 @@ Three stores on 127.0.0.1 hold three replicas of each range. The steps, by defau
   replace  a store loses its disk, and an empty one takes its place
   flush    FLUSHALL
 
-Requests come at a fixed rate through n1 and n2, in windows of a few seconds. Each step has a line for the time until
+Requests come at a fixed rate through n1 and n2, in windows of a few seconds. The line "before" is taken once the
+compactions of the bulk load are over. Each step has a line for the time until
 all replicas are well again, and one for the time after it. A line has the median of its windows' p50 and p99, the p99
 of the worst window, the slowest request (all in ms), error replies, and requests whose connection ended with its store.
 Then follows what the stores sent each other: whole ranges (snapshots), or what was missed (reads of up to 1 MiB from
@@ -80,13 +81,20 @@ class Store:
         except OSError:
             return None
 
+    def metrics(self):
+        return json.loads(self.page("/metrics") or "{}")
+
     def sent(self):
         """What this process has counted, by its id and the names in SENT."""
-        metrics = json.loads(self.page("/metrics") or "{}")
+        metrics = self.metrics()
         return {
             (self.process.pid, name): sum(one["value"] for one in metrics[metric]["samples"] if one["labels"] == labels)
             for name, (metric, labels) in SENT.items() if metric in metrics
         }
+
+    def has_compacted(self):
+        debt = self.metrics().get("rangekv_rocksdb_pending_compaction_bytes")
+        return debt and not debt["samples"][0]["value"]
 
     def ask(self, command):
         host, port = self.redis.split(":")
@@ -267,6 +275,12 @@ class Drill:
 
     def run(self):
         self.fill()
+        took = self.wait("compactions are over", lambda: all(map(Store.has_compacted, self.stores)) and self.is_well())
+        print(f"{self.ctl('status')['ranges']} ranges; compactions were over {took:.0f} s later", flush=True)
+        if not self.args.rate:
+            most = self.bench("--command", "mixed", "--reads", str(self.args.reads), "--duration", "15s")["succeeded"] // 15
+            self.args.rate = most // 2
+            print(f"the cluster answers {most} requests per second, and gets {self.args.rate}", flush=True)
         row("", "seconds", "p50", "p99", "worst p99", "slowest", "errors", "cut", *SENT)
         self.measure("before", self.rest)
         for step in self.args.steps or STEPS:
@@ -299,7 +313,7 @@ def main():
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value-size", type=int, default=1000, metavar="BYTES")
     parser.add_argument("--ranges", type=int, default=16, help="to begin with")
-    parser.add_argument("--rate", type=int, default=2000, metavar="PER_SECOND")
+    parser.add_argument("--rate", type=int, default=2000, metavar="PER_SECOND", help="0 = half of what the cluster can do")
     parser.add_argument("--reads", type=float, default=0.8, metavar="SHARE")
     parser.add_argument("--away", default="10,60,600", metavar="SECONDS,...")
     parser.add_argument("--window", type=int, default=5, metavar="SECONDS")

@@ -8,8 +8,11 @@
 //!   reply says so.
 //! - The same view, context and command give the same reply and writes. Time and randomness come
 //!   from [`Context`] alone.
+//! - It may be [given up](give_up) at any point, and begun again.
 //! - It never fails: an invalid command gets an error reply.
 
+use crate::intake::{make, RECORD_BYTES};
+use crate::patience;
 use crate::redis::script::messages::Message;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
@@ -148,10 +151,15 @@ pub fn attempt<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
 /// A value costs one [step](Txn::with_steps) for each so many bytes.
 pub const BYTES_PER_STEP: usize = 1 << 12;
 
+/// The [clock](patience) is read once in so many steps.
+const STEPS_PER_LOOK: u64 = 32;
+
 fn spend_of(left: &Cell<u64>, steps: u64) {
-    match left.get().checked_sub(steps) {
-        Some(rest) => left.set(rest),
-        None => give_up(),
+    let Some(rest) = left.get().checked_sub(steps) else {
+        give_up();
+    };
+    if left.replace(rest) / STEPS_PER_LOOK != rest / STEPS_PER_LOOK {
+        patience::look();
     }
 }
 
@@ -306,6 +314,7 @@ impl<'a> Txn<'a> {
     pub fn note(&mut self, note: &[u8]) {
         // Only the leader's worker passes it on.
         self.needs_leader = true;
+        make(note.len());
         self.notes.extend_from_slice(note);
     }
 
@@ -559,7 +568,8 @@ impl<'a> Txn<'a> {
     /// Sets `key`.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
-        self.spend_on(value.len());
+        self.spend_on(key.len() + value.len());
+        make(key.len() + value.len() + RECORD_BYTES);
         self.bytes += key.len() + value.len();
         self.writes.insert(key, Some(value));
     }
@@ -567,7 +577,8 @@ impl<'a> Txn<'a> {
     /// Removes `key`.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
         let key = key.into();
-        self.spend_on(0);
+        self.spend_on(key.len());
+        make(key.len() + RECORD_BYTES);
         self.bytes += key.len();
         self.writes.insert(key, None);
     }
@@ -623,7 +634,7 @@ impl<'a> Txn<'a> {
             end,
             reverse,
             &mut |key, value| {
-                self.spend_on(value.len());
+                self.spend_on(key.len() + value.len());
                 visit(key, value)
             },
         );
@@ -637,7 +648,7 @@ impl View for Txn<'_> {
             None if self.are_new(key, key) => None,
             None => self.view.get(key),
         };
-        self.spend_on(value.as_ref().map_or(0, Bytes::len));
+        self.spend_on(key.len() + value.as_ref().map_or(0, Bytes::len));
         value
     }
 

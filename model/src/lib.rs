@@ -2,4 +2,6 @@
 
 pub mod dynamo;
 pub mod eval;
+pub mod intake;
+pub mod patience;
 pub mod redis;

@@ -25,7 +25,7 @@ const AGE_MAX_US: u64 = 10_000_000;
 /// If messages usually wait longer for the worker, clients wait, too.
 const WAIT_MAX_US: u64 = 5_000;
 /// Clients notice a single wait of this length, and a sync that takes this much longer than the quickest ones.
-const STALL_US: u64 = 20_000;
+pub const STALL_US: u64 = 10_000;
 
 /// A store's measurements. Times are in µs of a monotonic clock.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +59,11 @@ impl Pacer {
         for due_us in (first..=now_us).step_by(STEP_US as usize) {
             self.waits.note(due_us, now_us - due_us);
         }
+    }
+
+    /// Clients have waited longer than [`STALL_US`], until `now_us`.
+    pub fn stalled(&mut self, now_us: u64) {
+        self.stalled_us = now_us;
     }
 
     /// `store` has answered at `now_us`, after so long.

@@ -127,7 +127,12 @@ impl SlowStores {
         for (store, _) in findings.iter().filter(|(_, f)| f.percent >= SLOW) {
             self.suspects.entry(*store).or_insert(now_ms);
         }
-        if self.slow.is_none() {
+        // A silent store leads nothing either. It is judged anew when it is back.
+        if self
+            .slow
+            .as_ref()
+            .is_none_or(|slow| !paces.contains_key(&slow.store))
+        {
             self.find(now_ms, findings, config.slow_store_well_after_ms);
         }
     }

@@ -180,3 +180,14 @@ fn switched_off_no_store_is_slow() {
     cluster.config.off.insert("slow-store-relief");
     assert_eq!(cluster.run(10), [0; 10]);
 }
+
+#[test]
+fn a_slow_store_that_falls_silent_makes_way_for_another_one() {
+    let mut cluster = Cluster::new(5);
+    cluster.set(2, 300 * MS, 80);
+    assert_eq!(cluster.run(5).last(), Some(&2));
+    cluster.set(4, 200 * MS, 80);
+    assert_eq!(cluster.run(5).last(), Some(&2));
+    cluster.silent.push(2);
+    assert_eq!(cluster.run(1), [4]);
+}

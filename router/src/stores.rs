@@ -2,6 +2,7 @@
 //! streams, the simulation with its network.
 
 use bytes::Bytes;
+use rangekv_model::intake::Guard;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
 };
@@ -65,6 +66,11 @@ pub trait Stores: Send + Sync {
     /// not watch its memory always agrees.
     fn claim_memory(&self, _bytes: usize) -> Option<Claim> {
         Some(Box::new(()))
+    }
+
+    /// Claims memory for one computation while it asks, and holds it until the guard is dropped.
+    fn memory_guard(&self) -> Guard {
+        Arc::new(|_| true)
     }
 
     /// Evaluates a read-only command on the calling thread if this store leads `range` at `version`

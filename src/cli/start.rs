@@ -180,8 +180,13 @@ pub struct StartArgs {
     #[command(flatten)]
     pub single: SingleArgs,
 
+    /// All memory that this process may use, such as 2GiB, at least 256MiB [default: the machine's, or the limit of
+    /// its control group]. Caches and buffers are sized by it. Near it, requests are refused.
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
+    pub memory: Option<u64>,
+
     /// Size of the read cache, such as 4GiB, at least 32MiB [default: an eighth of the
-    /// memory that this process may use, 1GiB at most]. Everything else takes 100 to 500 MiB. A cache that leaves
+    /// memory that this process may use, 1GiB at most]. A cache that leaves
     /// too little memory for requests is made smaller, with a warning in the log.
     #[arg(long, value_name = "SIZE", value_parser = cache_bytes)]
     pub cache: Option<u64>,
@@ -245,6 +250,12 @@ impl Start {
             None => Ok(()),
         }
     }
+}
+
+/// Accepts a size for the whole process.
+fn memory_bytes(typed: &str) -> Result<u64, String> {
+    let bytes = config::bytes(typed).filter(|bytes| *bytes >= 256 << 20);
+    bytes.ok_or_else(|| "a size of at least 256MiB, such as 2GiB".into())
 }
 
 /// Accepts a size for the caches.
@@ -384,6 +395,7 @@ impl StartArgs {
         options.kv_http = elsewhere(&kv_http);
         options.kv_http_asked_for = given(&self.kv_http_address).is_some();
         options.data_ranges = self.initial_ranges.map(|ranges| ranges as usize);
+        options.memory_bytes = self.memory;
         options.cache_bytes = self.cache;
         if let Some(bytes) = self.copy_rate {
             options.snapshot_bytes_per_second = bytes;

@@ -1,5 +1,5 @@
 //! How many bytes per second background work may take. A store has one allowance for its snapshots, sent and received
-//! ones together, and one for its compactions.
+//! ones together, one for its compactions, and one for the entries that it reads for replicas that lag.
 //!
 //! The rate follows the clients. While they wait for the worker or the disk, it falls by a third five times a second.
 //! Otherwise it rises by a twentieth. So a quiet store moves its data quickly, and a busy one slowly. Urgent work names
@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 pub const RATE_MIN: u64 = 8 << 20;
 /// The least rate for ranges that one more loss could take the majority from, bytes per second.
 pub const RATE_AT_RISK: u64 = 32 << 20;
-/// The greatest rate of compactions that are in time, bytes per second.
-pub const RATE_COMPACTIONS: u64 = 256 << 20;
+/// The greatest rate of reads from the log, and of compactions that are in time, bytes per second.
+pub const RATE_MAX: u64 = 256 << 20;
 /// The time between two changes of the rate.
 const STEP: Duration = Duration::from_millis(200);
 

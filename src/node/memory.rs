@@ -18,14 +18,14 @@ use super::options::CACHE_BYTES_MIN;
 use crate::clock;
 use crate::procfs;
 use prost::Message;
+use rangekv_model::intake::{Guard, Intake};
 use rangekv_model::redis::reply;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::{Body, EvaluatorId, ReplySink, Request, RequestError};
-use rangekv_store::intake::Intake;
 use rangekv_store::metrics::{Metrics, Refusal};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
@@ -197,12 +197,14 @@ impl MemoryWatch {
     }
 
     /// Decides whether an evaluation that begins now may go on. It may while the copies of its result would fit.
-    pub fn guard(self: &Arc<Self>) -> impl Fn(Intake) -> bool + '_ {
-        let (before, claim) = (self.used_now(), self.claim());
-        move |intake| {
-            let growth = self.used_now().saturating_sub(before);
+    pub fn guard(self: &Arc<Self>) -> Guard {
+        let (before, claim) = (OnceLock::new(), self.claim());
+        Arc::new(move |intake| {
+            // Most evaluations never ask, so nothing is measured until the first question.
+            let used = claim.watch.used_now();
+            let growth = used.saturating_sub(*before.get_or_init(|| used));
             claim.raise_to(COPIES * result_bytes(intake, growth))
-        }
+        })
     }
 
     fn part(&self, percent: u64) -> u64 {
@@ -361,11 +363,13 @@ fn give_back() {
 
 /// Estimates the result of an evaluation during which the process has grown by `growth` bytes.
 ///
-/// A scan may only count or search, so scanned records count as far as the process has grown. Records that are fetched
-/// by key may be shared with the cache until the reply is made, so they count in full, up to the longest reply.
+/// A scan may only count or search, and what was made may be freed, so both count as far as the process has grown.
+/// Records that are fetched by key may be shared with the cache until the reply is made, so they count in full, up to the
+/// longest reply.
 fn result_bytes(intake: Intake, growth: u64) -> u64 {
-    let kept = growth.min(intake.scanned_bytes + intake.fetched_bytes);
-    kept.max(intake.fetched_bytes.min(reply::BYTES_MAX as u64))
+    let kept = growth.min(intake.scanned_bytes + intake.fetched_bytes + intake.made_bytes);
+    let shared = intake.fetched_bytes.min(reply::BYTES_MAX as u64);
+    kept.max(shared).max(intake.next_bytes)
 }
 
 #[cfg(test)]
@@ -374,17 +378,22 @@ mod tests {
 
     #[test]
     fn a_result_is_estimated_by_what_the_evaluation_keeps() {
-        // Scanned, fetched, growth of the process, estimate; MiB.
-        for (scanned, fetched, growth, expected) in [
-            (900, 0, 2, 2),
-            (50, 0, 48, 48),
-            (5, 0, 300, 5),
-            (0, 50, 0, 50),
-            (0, 9_000, 0, 200),
+        // Scanned, fetched, made, about to be made, growth of the process, estimate; MiB.
+        for (scanned, fetched, made, next, growth, expected) in [
+            (900, 0, 0, 0, 2, 2),
+            (50, 0, 0, 0, 48, 48),
+            (5, 0, 0, 0, 300, 5),
+            (0, 50, 0, 0, 0, 50),
+            (0, 9_000, 0, 0, 0, 200),
+            (0, 0, 900, 1, 2, 2),
+            (0, 0, 90, 1, 80, 80),
+            (0, 0, 400, 400, 0, 400),
         ] {
             let intake = Intake {
                 scanned_bytes: scanned * MIB,
                 fetched_bytes: fetched * MIB,
+                made_bytes: made * MIB,
+                next_bytes: next * MIB,
             };
             assert_eq!(result_bytes(intake, growth * MIB), expected * MIB);
         }

@@ -66,6 +66,8 @@ pub struct NodeOptions {
     pub redis_standalone: bool,
     /// Pipelined Redis commands take effect in their order, whatever their ranges.
     pub redis_ordered_pipelines: bool,
+    /// Memory of the whole process, bytes; `None` = all that the machine or its control group allows.
+    pub memory_bytes: Option<u64>,
     /// Memory for what was read before, bytes; `None` = by how much there is.
     pub cache_bytes: Option<u64>,
     /// Log that is kept on disk for stores that were away, bytes.
@@ -123,6 +125,7 @@ impl Default for NodeOptions {
             redis_threads: None,
             redis_standalone: false,
             redis_ordered_pipelines: false,
+            memory_bytes: None,
             cache_bytes: None,
             log_history_bytes: 4 << 30,
             stuck_max: Duration::from_secs(20),

@@ -1,7 +1,7 @@
 //! Builds a store that has its seat: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::allowance::{Allowance, RATE_COMPACTIONS};
+use super::allowance::{Allowance, RATE_MAX};
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
@@ -23,6 +23,7 @@ use super::stores::NodeStores;
 use super::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
+use super::worker::catch_up;
 use super::worker::disk::{self, DiskWatch};
 use super::worker::driver::{self, Post};
 use super::worker::evaluations::Evaluations;
@@ -46,6 +47,7 @@ use rangekv_router::server::Workplace;
 use rangekv_store::event::{Aside, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
+use rangekv_store::replica::catch_up::LogRead;
 use rangekv_store::replica::txn::Orphan;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::trace::{Election, Traced};
@@ -115,6 +117,7 @@ pub async fn prepare(
 ) -> anyhow::Result<Prepared> {
     let (opening, memory) = (seat.clone(), options.memory());
     warn_of_small_cache(options.cache_bytes, memory.cache);
+    rangekv_model::patience::set_clock(crate::clock::mono_ns);
     rangekv_model::redis::script::limit_memory(usize::try_from(memory.script)?);
     let reserve = options.disk_reserve_bytes;
     let opened = tokio::task::spawn_blocking(move || open(&opening, memory, reserve)).await??;
@@ -235,7 +238,7 @@ fn bulk_work(
         tracer,
         ..
     } = parts;
-    let compactions = Allowance::new(RATE_COMPACTIONS, stores.mailbox.clone());
+    let compactions = Allowance::new(RATE_MAX, stores.mailbox.clone());
     engine.throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
     let allowance = Allowance::new(options.snapshot_bytes_per_second, stores.mailbox.clone());
     let receiver = SnapshotReceiver::new(
@@ -448,6 +451,7 @@ struct StorePost {
     transport: Arc<Transport>,
     snapshots: SnapshotSender,
     evaluations: Evaluations,
+    log_reads: std::sync::mpsc::Sender<LogRead>,
     memory: Arc<MemoryWatch>,
     mailbox: Arc<Mailbox>,
     orphanage: Orphanage,
@@ -481,6 +485,7 @@ impl StorePost {
             )
             .context("the snapshot threads")?,
             evaluations: stores.evaluations.clone(),
+            log_reads: catch_up::start(mailbox.clone()).context("the thread that reads the log")?,
             memory: stores.memory.clone(),
             mailbox: mailbox.clone(),
             orphanage,
@@ -505,6 +510,10 @@ impl Post for StorePost {
     }
 
     fn aside(&self, work: Aside) {
+        if let Aside::Read(read) = work {
+            let sent = self.log_reads.send(read);
+            return sent.expect("the thread lives as long as this");
+        }
         let (mailbox, memory) = (self.mailbox.clone(), self.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
         self.evaluations.submit(Box::new(job));

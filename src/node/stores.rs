@@ -7,6 +7,7 @@ use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
 use crate::clock;
 use bytes::Bytes;
+use rangekv_model::intake::Guard;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
 };
@@ -95,6 +96,10 @@ impl Stores for NodeStores {
 
     fn claim_memory(&self, bytes: usize) -> Option<rangekv_net::Claim> {
         self.memory.claim_of(bytes)
+    }
+
+    fn memory_guard(&self) -> Guard {
+        self.memory.guard()
     }
 
     fn local_routes(&self) -> Vec<Route> {

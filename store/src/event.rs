@@ -2,15 +2,16 @@
 
 use crate::bugs::{self, Bug};
 use crate::engine::{Snapshot, Staged};
-use crate::intake::Guard;
 use crate::meta;
 use crate::replica::catch_up::{EntriesRead, LogRead};
+use crate::replica::install::{Installation, Installed};
 use crate::replica::long::{Evaluated, LongEvaluation};
 use crate::replica::txn::Orphan;
 use crate::trace::{Election, Traced};
 use crate::wire::Envelope;
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
+use rangekv_model::intake::Guard;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId};
 use std::sync::Arc;
 
@@ -88,6 +89,8 @@ pub enum Event {
     Evaluated(Evaluated),
     /// A [`LogRead`] has ended.
     EntriesRead(EntriesRead),
+    /// An [`Installation`] has ended.
+    Installed(Installed),
     /// So many bytes of the log may be kept for replicas that were away.
     KeepLog(u64),
 }
@@ -98,18 +101,21 @@ pub enum Aside {
     Evaluate(Box<LongEvaluation>),
     /// Entries for a replica that lags.
     Read(LogRead),
+    /// A snapshot that a replica has accepted.
+    Install(Installation),
 }
 
 impl Aside {
     /// Does the work, however long it takes. Returns what the worker must hear.
     pub fn run(self) -> Event {
-        self.run_while(&|_| true)
+        self.run_while(&(Arc::new(|_| true) as Guard))
     }
 
     /// As [`run`](Self::run). An evaluation ends when `guard` says no, and its request is refused.
-    pub fn run_while(self, guard: Guard<'_>) -> Event {
+    pub fn run_while(self, guard: &Guard) -> Event {
         match self {
             Aside::Evaluate(evaluation) => Event::Evaluated(evaluation.run(guard)),
+            Aside::Install(installation) => Event::Installed(installation.run()),
             Aside::Read(read) => Event::EntriesRead(read.run()),
         }
     }

@@ -16,7 +16,6 @@ pub mod codec;
 pub mod config;
 pub mod engine;
 pub mod event;
-pub mod intake;
 pub mod load;
 pub mod locks;
 pub mod log;

@@ -14,7 +14,8 @@ use crate::shared::{RangeCell, StoreShared};
 use crate::sync::AtomicU64;
 use crate::worker::Evaluators;
 use bytes::Bytes;
-use rangekv_model::eval::{attempt, Context, Evaluator, Lookups, Txn};
+use rangekv_model::eval::{Context, Evaluator, Lookups, Txn};
+use rangekv_model::intake::briefly;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -121,7 +122,7 @@ fn evaluate(
         Txn::new(view)
     };
     let mut txn = txn.with_steps(STEPS).with_wishes(wishes);
-    let reply = attempt(|| model.evaluate(context, command, &mut txn))?;
+    let reply = briefly(|| model.evaluate(context, command, &mut txn))?;
     let (read_only, lookups) = (txn.is_read_only(), txn.lookups());
     drop(txn);
     if let Some(key) = first.into_key() {

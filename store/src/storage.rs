@@ -266,6 +266,16 @@ impl GroupStorage {
         self.entries_bytes
     }
 
+    /// Bytes of the entries in memory that follow `index`.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let after = self
+            .entries
+            .iter()
+            .rev()
+            .take_while(|entry| entry.index > index);
+        after.map(entry_bytes).sum()
+    }
+
     /// The group's whole live state, for rewriting it at the log's tail.
     pub fn to_group_log(&self) -> GroupLog {
         GroupLog {

@@ -6,6 +6,7 @@ mod alone;
 use bytes::Bytes;
 use prost::Message as _;
 use rangekv_model::eval::Evaluator;
+use rangekv_model::intake::Guard;
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::RedisModel;
@@ -17,6 +18,7 @@ use rangekv_store::event::{Aside, Event, Now, Outbox};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::{Arc, Mutex};
 
 #[derive(Default)]
@@ -365,9 +367,8 @@ fn a_command_without_memory_for_its_result_is_refused_and_changes_nothing() {
         let token = store.send(RangeId(2), line);
         store.round();
         let evaluation = store.evaluations.pop_front().expect("it takes long");
-        store.handle(
-            evaluation.run_while(&|read| read.scanned_bytes + read.fetched_bytes < 2 << 20),
-        );
+        let guard: Guard = Arc::new(|read| read.scanned_bytes + read.fetched_bytes < 2 << 20);
+        store.handle(evaluation.run_while(&guard));
         store.settle();
         match store.take_reply(token) {
             Some(Err(RequestError::Busy { reason, .. })) => assert!(reason.contains("memory")),

@@ -29,7 +29,6 @@ fn segments_are_written_in_place_and_recycled() {
     assert_eq!(disk.read(1).unwrap().len(), 3 << 20);
     disk.create(2, 3 << 20).unwrap();
     disk.remove(1).unwrap();
-    assert_eq!(disk.list().unwrap(), [2]);
     drop(disk);
 
     // One spare was prepared in the background, the other one was segment 1.
@@ -73,4 +72,28 @@ fn errors_name_the_directory() {
     fs::write(&file, "").unwrap();
     let error = FileDisk::open(&file).err().unwrap().to_string();
     assert!(error.contains(file.to_str().unwrap()), "{error}");
+}
+
+#[test]
+fn a_retired_segment_can_be_read_at_any_time_and_is_gone_after_a_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(dir.path()).unwrap();
+    for id in 1..=30 {
+        disk.create(id, 1 << 12).unwrap();
+    }
+    for id in 1..30 {
+        disk.retire(id).unwrap();
+        (1..=id).for_each(|retired| drop(disk.reader(retired).unwrap()));
+    }
+    drop(disk);
+    assert_eq!(FileDisk::open(dir.path()).unwrap().list().unwrap(), [30]);
+    assert!(!names(dir.path()).iter().any(|name| name.ends_with(".old")));
+}
+
+#[test]
+fn a_removal_that_fails_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(dir.path()).unwrap();
+    disk.remove(7).unwrap();
+    assert!(disk.create(8, 1 << 12).is_err());
 }

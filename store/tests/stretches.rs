@@ -230,7 +230,7 @@ mod interleaved {
             } else if of_snapshot {
                 let frozen = Frozen(self.engine, snapshot.clone(), between);
                 let stretches = &self.engine.stretches;
-                stretches.scan_at(moment, &frozen, false, bounds, reverse, visit);
+                stretches.scan_at(moment, &frozen, bounds, reverse, visit);
             } else {
                 self.engine.scan(between, bounds, reverse, visit);
             }
@@ -479,6 +479,8 @@ mod rocks {
 
     struct Counted {
         engine: RocksEngine,
+        /// Each scan takes a snapshot, as a page of a query does.
+        by_snapshots: bool,
         visited: Cell<u64>,
         _dir: tempfile::TempDir,
     }
@@ -489,6 +491,7 @@ mod rocks {
         let visited = Cell::default();
         Counted {
             engine,
+            by_snapshots: false,
             visited,
             _dir: dir,
         }
@@ -503,10 +506,14 @@ mod rocks {
                 self.visited.set(self.visited.get() + 1);
                 visit(key, value)
             };
+            let snapshot = self.by_snapshots.then(|| self.engine.snapshot());
+            let view = snapshot
+                .as_deref()
+                .map_or(&self.engine as &dyn View, |view| view);
             if reverse {
-                self.engine.scan_reverse(start, end, visit)
+                view.scan_reverse(start, end, visit)
             } else {
-                self.engine.scan(start, end, visit)
+                view.scan(start, end, visit)
             }
         }
         fn steps(&self) -> u64 {
@@ -520,6 +527,41 @@ mod rocks {
     #[test]
     fn a_scan_of_rocksdb_costs_what_is_there() {
         cost::all(&|| Box::new(open()));
+    }
+
+    #[test]
+    fn a_scan_of_a_snapshot_costs_what_is_there() {
+        let by_snapshots = true;
+        cost::all(&|| {
+            Box::new(Counted {
+                by_snapshots,
+                ..open()
+            })
+        });
+    }
+
+    /// The first megabytes come through the block cache, and the rest by another iterator.
+    #[test]
+    fn a_long_scan_of_a_snapshot_finds_each_record_once() {
+        let counted = open();
+        let keys: Vec<_> = (0..5_000_u16).map(|i| i.to_be_bytes().to_vec()).collect();
+        let mut batch = WriteBatch::default();
+        keys.iter()
+            .for_each(|key| batch.put(key.clone(), vec![7; 1000]));
+        counted.engine.write(&batch);
+        let (mut forward, mut backward) = (Vec::new(), Vec::new());
+        counted.engine.snapshot().scan(&[], &[], &mut |key, _| {
+            forward.push(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        counted
+            .engine
+            .snapshot()
+            .scan_reverse(&[], &[], &mut |key, _| {
+                backward.insert(0, key.to_vec());
+                ControlFlow::Continue(())
+            });
+        assert!(forward == keys && backward == keys);
     }
 
     #[test]

@@ -13,6 +13,9 @@ const LONG_VALUE: usize = 1_000_000;
 
 const READ_ZEROS: &str = "return #redis.call('getrange', KEYS[1], 0, 49999999)";
 
+/// Few instructions, and seconds within a function of Lua's own.
+const IN_LUA: &str = "local s = ('x'):rep(1e6) for i = 1, 4000 do s:upper() end return #s";
+
 fn ask(door: &mut Door, words: &[&str]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let reply = door.call(&words);
@@ -66,10 +69,17 @@ fn long_commands_succeed_and_leaders_stay() {
         (&["SETBIT", "{t}bits", "4294967295", "1"], 0),
         (&["SETRANGE", "{t}text", "100000000", "x"], 100_000_001),
         (&["EVAL", READ_ZEROS, "1", "{t}text"], 50_000_000),
+        (&["EVAL", IN_LUA, "1", "{t}text"], 1_000_000),
         (&["DEL", "{t}set", "{t}copy", "{t}sorted", "{t}list"], 4),
     ] {
         assert_eq!(ask(&mut door, words), Reply::Integer(expected), "{words:?}");
     }
+    // Each member is looked for in a small set, which lies in one record.
+    sadd[1] = "{t}small";
+    assert_eq!(ask(&mut door, &sadd[..502]), Reply::Integer(500));
+    let mut srem = vec!["SREM", "{t}small"];
+    (0..4).for_each(|_| srem.extend(&sadd[502..]));
+    assert_eq!(ask(&mut door, &srem), Reply::Integer(0));
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for n in 0..8 {

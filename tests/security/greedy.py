@@ -1,6 +1,7 @@
 """Loads that need more memory than a store has. It refuses them, and serves again afterwards.
 
-Three stores run in control groups of version 1. n1 is the door. It leads some ranges, and the others lead the rest.
+Three stores run in control groups of version 1. Without those they get `--memory`, and nothing ends them beyond it.
+n1 is the door. It leads some ranges, and the others lead the rest.
 Further arguments name the loads to run.
 """
 
@@ -18,6 +19,7 @@ import lab
 from lab import Node, until
 
 LIMIT_MIB = 400
+HAS_GROUPS = os.access("/sys/fs/cgroup/memory/memory.limit_in_bytes", os.W_OK)
 MB = 1_000_000
 KEYS = [f"key-{n}" for n in range(30)]
 # Each element takes one byte in a range, and hundreds in a tree of JSON.
@@ -131,11 +133,16 @@ def bodies_for_dynamodb():
     at_once(60, lambda _: status(dynamo("PutItem", packed, "Content-Encoding: gzip\r\n")))
 
 
-def answers_of_dynamodb():
-    table = {"TableName": "greedy"}
+def create_table(name):
+    table = {"TableName": name}
     schema = {"KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST",
               "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}]}
     until("a table", lambda: status(dynamo("CreateTable", table | schema)) == 200)
+    return table
+
+
+def answers_of_dynamodb():
+    table = create_table("greedy")
     plain = [{"id": {"S": f"plain-{n}"}} for n in range(40)]
     for key in plain:
         until("an item", lambda: status(dynamo("PutItem", table | {"Item": key | {"v": {"S": "v" * 390_000}}})) == 200)
@@ -155,7 +162,35 @@ def answers_of_dynamodb():
     until("an item is read", lambda: status(dynamo("GetItem", table | {"Key": crowded[0]})) == 200)
 
 
-LOADS = [one_reply_of_several_ranges, many_replies_of_several_ranges, many_replies_of_one_range_each,
+def commands_that_read_little_and_make_much():
+    """Each one goes to the ranges of several keys, so that the door leads some of them."""
+    for tag in ("{a}", "{b}", "{c}"):
+        text, items, members, sparse, new = (tag + name for name in ("text", "items", "members", "sparse", "new"))
+        until("they are set", lambda: client().pipeline().delete(items).set(text, "x" * 11_000).sadd(members, "m" * 60)
+              .rpush(items, *["x" * 1000] * 500).setrange(sparse, 200 * MB, "x").execute())
+        push = "local v = string.rep('x', 1e6) for i = 1, 240 do redis.call('RPUSH', KEYS[1], v) end"
+        for command in [("LCS", text, text), ("SORT", items, "BY", "nosort", *["GET", "#"] * 1000),
+                        ("SORT", items, "BY", "nosort", "GET", "far*", *["GET", "#"] * 1000),
+                        ("BITOP", "NOT", new, sparse), ("BITOP", "NOT", "far", sparse), ("MGET", sparse),
+                        ("SRANDMEMBER", members, -1_000_000), ("EVAL", push, 1, new)]:
+            assert_refused(command)
+
+
+def assert_refused(command):
+    for refusal in at_once(4, lambda _: type(client().execute_command(*command))):
+        assert "memory" in str(refusal), (command[:3], refusal)
+
+
+def an_update_that_copies_a_list():
+    table = create_table("copies")
+    key = {"id": {"S": "a"}}
+    until("an item", lambda: status(dynamo("PutItem", table | {"Item": key | {"v": NULLS}})) == 200)
+    update = table | {"Key": key, "UpdateExpression": "SET " + ",".join(f"a{n}=v" for n in range(290))}
+    assert at_once(4, lambda _: status(dynamo("UpdateItem", update))) == [400] * 4
+
+
+LOADS = [commands_that_read_little_and_make_much, an_update_that_copies_a_list,
+         one_reply_of_several_ranges, many_replies_of_several_ranges, many_replies_of_one_range_each,
          a_transaction_that_writes_and_reads, a_script_over_several_ranges,
          a_string_that_is_longer_than_the_memory, replies_that_nobody_reads,
          bodies_on_the_key_value_port, answers_on_the_key_value_port, bodies_for_dynamodb, answers_of_dynamodb]
@@ -170,7 +205,7 @@ def check():
     members = ",".join(f"{node.name}={node.address()}" for node in nodes)
     for node in nodes:
         first = f"--bootstrap --bootstrap-members {members} --initial-ranges 6" if node is door else ""
-        node.start(f"--id {node.name} {first}")
+        node.start(f"--id {node.name} {first}" + ("" if HAS_GROUPS else f" --memory {LIMIT_MIB}MiB"))
     door.wait(tls=False, password=False)
     for key in KEYS:
         until("it is set", lambda: client().set(key, b"v" * MB))
@@ -198,10 +233,7 @@ def limited(node):
         group.rmdir()
 
 
-if not os.access("/sys/fs/cgroup/memory/memory.limit_in_bytes", os.W_OK):
-    print("skipped: needs root, and control groups of version 1")
-    sys.exit()
 with contextlib.ExitStack() as groups:
-    for node in nodes:
+    for node in nodes if HAS_GROUPS else []:
         groups.enter_context(limited(node))
     lab.run(check)

@@ -8,6 +8,7 @@
 
 use super::number::Number;
 use super::value::{Item, Value, DEPTH_MAX};
+use crate::intake::make;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -191,6 +192,7 @@ impl<'a> Input<'a> {
             code::NULL => Value::Null,
             code::L => {
                 let count = self.count()?;
+                make(count * size_of::<Value>());
                 Value::L(
                     (0..count)
                         .map(|_| self.value(depth + 1))
@@ -208,6 +210,7 @@ impl<'a> Input<'a> {
     /// Reads a map whose values lie at this depth; `None` = the bytes are no map.
     pub fn map(&mut self, depth: usize) -> Option<BTreeMap<String, Value>> {
         let count = self.count()?;
+        make(tree_bytes::<(String, Value)>(count));
         (0..count)
             .map(|_| Some((self.text()?, self.value(depth)?)))
             .collect()
@@ -218,8 +221,14 @@ impl<'a> Input<'a> {
         mut element: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<BTreeSet<T>> {
         let count = self.count()?;
+        make(tree_bytes::<T>(count));
         (0..count).map(|_| element(self)).collect()
     }
+}
+
+/// Memory of a B-tree of `count` elements. Each of its nodes has room for eleven, even if it holds one.
+fn tree_bytes<T>(count: usize) -> usize {
+    count.next_multiple_of(11) * size_of::<T>()
 }
 
 #[cfg(test)]

@@ -373,8 +373,7 @@ fn operate(
     }
     let new_bytes = new.as_ref().map_or(0, item_size);
     if new_bytes > ITEM_BYTES_MAX {
-        let why = "Item size to update has exceeded the maximum allowed size";
-        return Ok(Ended::Invalid(why.into()));
+        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
     }
     if let Some(new) = &new {
         let kept = old.as_ref().filter(|_| one.verb == Verb::Update);

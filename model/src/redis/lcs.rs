@@ -10,6 +10,7 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::string::STRING_BYTES_MAX;
 use super::text::Text;
+use crate::intake::make;
 use bytes::Bytes;
 
 /// Cells of the table that are filled in the time of a [step](crate::eval::Txn::spend).
@@ -162,7 +163,9 @@ impl LengthTable {
 
     fn fill(a: &[u8], b: &[u8]) -> Result<LengthTable, CommandError> {
         let width = b.len() + 1;
-        let mut lengths = vec![0u32; Self::cells(a.len() as u64, b.len() as u64)?];
+        let cells = Self::cells(a.len() as u64, b.len() as u64)?;
+        make(cells * size_of::<u32>());
+        let mut lengths = vec![0u32; cells];
         for (i, &byte) in a.iter().enumerate() {
             let (above, row) = lengths[i * width..][..2 * width].split_at_mut(width);
             for (j, &other) in b.iter().enumerate() {

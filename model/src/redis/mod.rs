@@ -49,6 +49,8 @@ mod harness;
 mod hash;
 mod hash_expiry;
 mod hyperloglog;
+#[cfg(test)]
+mod intake_tests;
 mod key_specs;
 pub mod keys;
 mod keyspace;

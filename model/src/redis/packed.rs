@@ -65,6 +65,7 @@ impl Packed {
 
     /// All elements in their order.
     pub fn elements(&self) -> Elements<'_> {
+        crate::patience::go_through(self.bytes.len());
         Elements {
             kind: self.kind,
             rest: &self.bytes,

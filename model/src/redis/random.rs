@@ -9,6 +9,7 @@ use super::collection::Collection;
 use super::continue_if;
 use super::error::CommandError;
 use super::keys;
+use crate::intake::make;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -125,6 +126,7 @@ fn repeated(
     } else {
         Vec::new()
     };
+    make(count * size_of::<Chosen>());
     let mut bytes = 0;
     let choose = |_| {
         let chosen = if all.is_empty() {
@@ -140,7 +142,11 @@ fn repeated(
         }
         Ok(chosen)
     };
-    (0..count).map(choose).collect()
+    let mut chosen = Vec::with_capacity(count);
+    for one in (0..count).map(choose) {
+        chosen.push(one?);
+    }
+    Ok(chosen)
 }
 
 /// `count` different elements, or, if `count` is negative, so many independent choices.

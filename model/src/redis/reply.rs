@@ -6,10 +6,14 @@
 
 use super::codec::Protocol;
 use super::float;
+use crate::intake::make;
 use bytes::Bytes;
 
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
 pub const BYTES_MAX: usize = 200 << 20;
+
+/// The most bytes around the text of a bulk string.
+const FRAME_BYTES: usize = 16;
 
 /// `+OK`.
 pub fn ok() -> Bytes {
@@ -113,6 +117,7 @@ impl Reply {
 
     /// As [`new`](Self::new), with room for `bytes`.
     pub fn with_capacity(protocol: Protocol, bytes: usize) -> Self {
+        make(bytes);
         let out = Vec::with_capacity(bytes);
         Reply { protocol, out }
     }
@@ -166,6 +171,7 @@ impl Reply {
 
     /// A bulk string.
     pub fn bulk(&mut self, payload: &[u8]) -> &mut Self {
+        self.reserve(payload.len());
         push_bulk(&mut self.out, payload);
         self
     }
@@ -176,6 +182,7 @@ impl Reply {
         length: usize,
         append: impl FnOnce(&mut Vec<u8>),
     ) -> &mut Self {
+        self.reserve(length);
         push_line(&mut self.out, b'$', length as i64);
         let end = self.out.len() + length;
         append(&mut self.out);
@@ -284,6 +291,7 @@ impl Reply {
     /// A complete reply in the same protocol version, such as another range's answer that becomes
     /// an element of an array.
     pub fn raw(&mut self, reply: &[u8]) -> &mut Self {
+        self.reserve(reply.len());
         self.out.extend_from_slice(reply);
         self
     }
@@ -296,6 +304,14 @@ impl Reply {
     /// The complete reply, in the protocol's encoding.
     pub fn finish(self) -> Bytes {
         self.out.into()
+    }
+
+    /// Comes before a text of so many bytes. If the reply has to grow, it is copied.
+    #[inline]
+    fn reserve(&mut self, bytes: usize) {
+        if self.out.capacity() - self.out.len() < bytes + FRAME_BYTES {
+            make(self.out.len() + bytes);
+        }
     }
 
     fn header(&mut self, kind: u8, length: usize) -> &mut Self {

@@ -19,6 +19,7 @@ use super::reply::{self, Reply};
 use super::value::{Kind, Value};
 use super::zset::{self, EVERYTHING};
 use crate::eval::View;
+use crate::intake::{make, RECORD_BYTES};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,6 +166,9 @@ fn evaluate(call: &mut Call<'_, '_>, readonly: bool) -> Outcome {
             output.push(Some(element));
             continue;
         }
+        // `#` reads nothing.
+        call.txn.spend(options.get.len() as u64 / 8);
+        make(options.get.len() * 2 * size_of::<Bytes>());
         for pattern in &options.get {
             output.push(lookup(call, pattern, &element));
         }
@@ -321,6 +325,7 @@ pub(crate) fn named(
     for pattern in by.into_iter().chain(options.get) {
         for element in &elements {
             if let Some((user_key, field)) = key_of(pattern, element) {
+                make(user_key.len() + field.map_or(0, <[u8]>::len) + RECORD_BYTES);
                 named.insert((user_key.into(), field.map(Bytes::copy_from_slice)));
             }
         }

@@ -31,6 +31,7 @@ use super::reply::{self, Reply};
 use super::value::{self, Kind, Value, RAW};
 use super::WRITTEN_BYTES_MAX;
 use crate::eval::{Txn, View, BYTES_PER_STEP};
+use crate::intake::make;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
@@ -150,6 +151,7 @@ impl<'k> Text<'k> {
 
     /// All bytes of the string.
     pub fn all(&self, txn: &Txn<'_>) -> Vec<u8> {
+        make(self.len() as usize);
         let mut bytes = Vec::with_capacity(self.len() as usize);
         self.append_to(txn, 0, self.len(), &mut bytes);
         bytes
@@ -364,6 +366,7 @@ impl Edit {
             };
             let end = first + part.len();
             if piece.bytes.len() < end {
+                make(end - piece.bytes.len());
                 piece.bytes.resize(end, 0);
             }
             piece.bytes[first..end].copy_from_slice(&bytes[part]);

@@ -4,6 +4,7 @@
 use crate::stores::{Claim, SentCall, Stores};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model::intake::Guard;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
 use std::sync::Arc;
 
@@ -75,6 +76,10 @@ impl Stores for Outgoing {
 
     fn claim_memory(&self, bytes: usize) -> Option<Claim> {
         self.stores.claim_memory(bytes)
+    }
+
+    fn memory_guard(&self) -> Guard {
+        self.stores.memory_guard()
     }
 
     fn read_local(

@@ -261,8 +261,7 @@ impl Run {
         self.room.add(bytes, io.stores);
         // Once `Prepare` is sent, the ranges decide.
         let flow = if self.room.is_exceeded() && !matches!(self.stage, Stage::Voting) {
-            let why = "this node has too little memory for the replies of the ranges";
-            Flow::End(Err(Failure::Door(DoorError::Busy(why.into()))))
+            Flow::End(Err(room::no_memory()))
         } else {
             self.heard(index, response, io)
         };
@@ -392,7 +391,7 @@ impl Run {
         self.stage = stage;
         self.timer_ms = until_ms.min(io.now_ms + self.shared.policy.read_try_ms);
         if sends.is_empty() {
-            return self.committed();
+            return self.committed(io);
         }
         self.send(sends, io);
         Flow::Wait
@@ -625,26 +624,26 @@ impl Run {
         }
         let parts = self.addresses(|_| true);
         self.shared.finisher.commit(id, parts, io.now_ms, io.stores);
-        self.committed()
+        self.committed(io)
     }
 
     /// Answers the client: the transaction has taken effect.
-    fn committed(&mut self) -> Flow {
+    fn committed(&mut self, io: Io<'_>) -> Flow {
         count(&self.shared.metrics.committed);
         self.parts.clear();
-        let Some(replies) = self.take_replies() else {
-            return Flow::End(self.work.without_replies().ok_or_else(|| {
-                let why = if self.room.is_exceeded() {
-                    "it has taken effect, but this node has too little memory for its replies"
-                } else {
+        let replies = self.take_replies();
+        let is_lost = replies.is_none() && !self.room.is_exceeded();
+        match replies.and_then(|replies| self.compute_here(replies, io)) {
+            Some(Next::Reply(reply)) => Flow::End(Ok(reply)),
+            Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
+            None => Flow::End(self.work.without_replies().ok_or_else(|| {
+                let why = if is_lost {
                     "it has taken effect, but its replies were lost with a leader"
+                } else {
+                    "it has taken effect, but this node has too little memory for its replies"
                 };
                 Failure::Door(DoorError::OutcomeUnknown(why.into()))
-            }));
-        };
-        match self.work.next(replies, &self.routes.cache) {
-            Next::Reply(reply) => Flow::End(Ok(reply)),
-            next => unreachable!("after its commit, a transaction goes on: {next:?}"),
+            })),
         }
     }
 
@@ -668,7 +667,7 @@ impl Run {
                     let of = call.map_or(Vec::new(), |call| call.of.clone());
                     self.note(&of, replies, Vote::Yes);
                 }
-                self.committed()
+                self.committed(io)
             }
             Some(AttemptOutcome::Aborted) if io.now_ms >= self.asked_ms + MARKS_KEPT_MS => {
                 count(&self.shared.metrics.unknown);

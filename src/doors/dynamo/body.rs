@@ -1,6 +1,7 @@
 //! Reads the body of a request, and undoes its encodings: `aws-chunked` and `gzip`.
 
 use super::signature::{header, Chain};
+use crate::doors::http::body::next_bytes;
 use axum::body::Body;
 use axum::http::request::Parts;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -39,9 +40,8 @@ pub async fn read(
 ) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut taken: Option<SemaphorePermit<'_>> = None;
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| DynamoError::serialization("the request broke off"))?;
-        let data = frame.into_data().unwrap_or_default();
+    let broken = |why| DynamoError::serialization(format!("the request broke off: {why}"));
+    while let Some(data) = next_bytes(&mut body).await.map_err(broken)? {
         let length = bytes.len() + data.len();
         check_length(length)?;
         if length > FREE_BYTES {

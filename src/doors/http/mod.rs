@@ -22,6 +22,7 @@ pub mod wrong_port;
 pub mod answer;
 pub mod query;
 
+pub mod body;
 pub mod browsers;
 
 pub mod snapshot;

@@ -3,6 +3,7 @@
 use super::request::{key, pair, put};
 use super::strings;
 use crate::doors::http::answer::{Answer, Failure};
+use crate::doors::http::body::next_bytes;
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::doors::http::query::Query;
 use crate::doors::http::{browsers, guard};
@@ -17,7 +18,6 @@ use axum::http::{Method, Response};
 use axum::middleware::from_fn_with_state;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
-use http_body_util::BodyExt;
 use rangekv_net::gate::Gate;
 use rangekv_router::metrics::DoorMetrics;
 use rangekv_router::users::default_is_unrestricted;
@@ -181,9 +181,8 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
 /// Reads a body, and claims memory for it, for its tree and for the command.
 async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
     let (mut bytes, mut length, mut fits) = (Vec::new(), 0, true);
-    while let Some(frame) = body.frame().await {
-        let broken = |error| Failure::BadRequest(format!("the body broke off: {error}"));
-        let data = frame.map_err(broken)?.into_data().unwrap_or_default();
+    let broken = |why| Failure::BadRequest(format!("the body broke off: {why}"));
+    while let Some(data) = next_bytes(&mut body).await.map_err(broken)? {
         length += data.len();
         if length > BODY_BYTES_MAX {
             let why = format!("the body is longer than {BODY_BYTES_MAX} bytes");

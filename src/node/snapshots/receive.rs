@@ -149,8 +149,6 @@ fn stage(
         return Err("the stream ended before the last chunk".into());
     }
     let staged = stager.finish().map_err(|e| e.to_string())?;
-    // The worker installs the snapshot behind a flush, and all ranges wait for it. Now there is little left to flush.
-    engine.flush();
     let (range, records) = (envelope.range, staged.records());
     tracing::info!(group = range.0, records, "snapshot received");
     mailbox.push(Event::SnapshotReceived { envelope, staged });

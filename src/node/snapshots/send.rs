@@ -29,13 +29,16 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 /// After the last chunk: the receiver completes its file.
 const FINISH_MAX: Duration = Duration::from_secs(30);
 /// Snapshots that wait, per thread. Each holds a view of the whole state, which keeps old
-/// versions of records alive; raft asks again for those that are refused.
+/// versions of records alive.
 const WAITING_PER_THREAD: usize = 2;
+/// Further snapshots give up their views, and wait for so long. Then they fail, and raft makes them anew.
+const PUT_OFF: Duration = Duration::from_secs(3);
 
 /// Hands snapshots to the threads.
 pub struct SnapshotSender {
     queue: Arc<Queue<SnapshotToSend>>,
     mailbox: Arc<Mailbox>,
+    runtime: Handle,
 }
 
 /// What the threads share.
@@ -69,7 +72,7 @@ impl SnapshotSender {
             mailbox: mailbox.clone(),
             metrics,
             tracer,
-            runtime,
+            runtime: runtime.clone(),
             allowance,
         });
         for n in 0..threads {
@@ -78,14 +81,22 @@ impl SnapshotSender {
                 .name(format!("snapshots-{n}"))
                 .spawn(move || shared.run(&queue))?;
         }
-        Ok(SnapshotSender { queue, mailbox })
+        Ok(SnapshotSender {
+            queue,
+            mailbox,
+            runtime,
+        })
     }
 
-    /// Streams `snapshot` when a thread is free. If too many wait, one of them fails. Never blocks.
+    /// Streams `snapshot` when a thread is free. If too many wait, one of them is put off. Never blocks.
     pub fn send(&self, snapshot: SnapshotToSend) {
         let is_urgent = snapshot.is_urgent;
         if let Some(refused) = self.queue.push(snapshot, is_urgent) {
-            self.mailbox.push(outcome(&refused, false));
+            let (mailbox, failed) = (self.mailbox.clone(), outcome(&refused, false));
+            self.runtime.spawn(async move {
+                tokio::time::sleep(PUT_OFF).await;
+                mailbox.push(failed);
+            });
         }
     }
 }

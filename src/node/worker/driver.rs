@@ -66,20 +66,24 @@ pub fn run(
         if let Some(pause) = company.wait(clock::mono_ns(), events_before, syncers.mean_ns()) {
             std::thread::sleep(pause);
         }
-        wait(&mut ports, Duration::ZERO);
+        // One look at the links for each round. A wait returns at once if they have something.
+        let until_tick_ns = worker.next_tick().saturating_sub(clock::mono_ns());
+        if until_tick_ns > 0 && !worker.has_work() && inbox.fall_asleep(syncers.are_busy()) {
+            pulse.rest();
+            wait(
+                &mut ports,
+                Duration::from_nanos(until_tick_ns).min(PARK_MAX),
+            );
+            inbox.awake();
+        } else {
+            wait(&mut ports, Duration::ZERO);
+        }
         ports.turns(|_, _| {});
         let taken = inbox.take(&mut events);
         let now = clock::now();
         if events.is_empty() && !worker.has_work() && now.mono_ns < worker.next_tick() {
             if taken == Taken::Closed && !syncers.are_busy() {
                 return worker;
-            }
-            pulse.rest();
-            let until_tick = Duration::from_nanos(worker.next_tick() - now.mono_ns);
-            if inbox.fall_asleep(syncers.are_busy()) {
-                wait(&mut ports, until_tick.min(PARK_MAX));
-                inbox.awake();
-                ports.turns(|_, _| {});
             }
             continue;
         }

@@ -1,20 +1,28 @@
 //! Threads that do what takes long, so that the worker and the doors go on: evaluations of long commands, and what
 //! doors compute over the answers of several ranges.
 //!
-//! They yield to all other threads: a long command takes a little longer, and no other command does.
+//! They yield to all other threads: a long command takes a little longer, and no other command does. A few threads are
+//! enough as long as jobs end. If none ends for a while, as beside scripts that run for seconds, another thread starts.
 
-use crossbeam::channel::{unbounded, Receiver, RecvTimeoutError, Sender};
+use crossbeam::channel::{
+    bounded, unbounded, Receiver, RecvTimeoutError, SendTimeoutError, Sender,
+};
 use rangekv_model::redis::script;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use std::io;
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+/// Threads that are always there.
+const THREADS_MIN: usize = 4;
 /// Jobs at the same time; others wait for their turn.
-const THREADS: usize = 4;
+const THREADS_MAX: usize = 64;
+/// How long the next job waits for a thread before another one starts.
+const PATIENCE: Duration = Duration::from_millis(50);
 /// How much nicer than others the threads are, as nice(1) takes it. Clients wait for them, so they come before all
 /// background work.
 const NICENESS: i32 = 5;
-/// An idle thread frees what it keeps of ended scripts after this time.
+/// After this time an idle thread frees what it keeps of ended scripts, or ends if it is not always there.
 const TIDY_AFTER: Duration = Duration::from_secs(10);
 
 /// What one of the threads does.
@@ -27,13 +35,13 @@ pub struct Evaluations(Sender<Job>);
 impl Evaluations {
     /// Starts the threads.
     pub fn start() -> io::Result<Self> {
-        let (sender, receiver) = unbounded();
-        for _ in 0..THREADS {
-            let receiver = receiver.clone();
-            std::thread::Builder::new()
-                .name("evaluation".into())
-                .spawn(move || run(&receiver))?;
+        let (sender, jobs) = unbounded();
+        let (hand, taker) = bounded(0);
+        for _ in 0..THREADS_MIN {
+            start(&taker, true)?;
         }
+        let deal = move || deal(&jobs, &hand, &taker);
+        Builder::new().name("evaluations".into()).spawn(deal)?;
         Ok(Evaluations(sender))
     }
 
@@ -44,14 +52,54 @@ impl Evaluations {
     }
 }
 
-fn run(jobs: &Receiver<Job>) {
+/// Hands each job to an idle thread, in order.
+fn deal(jobs: &Receiver<Job>, hand: &Sender<Job>, taker: &Receiver<Job>) {
+    let mut added: Vec<JoinHandle<()>> = Vec::new();
+    for mut job in jobs {
+        while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, PATIENCE) {
+            job = waiting;
+            added.retain(|thread| !thread.is_finished());
+            if THREADS_MIN + added.len() < THREADS_MAX {
+                let warn =
+                    |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
+                added.extend(start(taker, false).inspect_err(warn));
+            }
+        }
+    }
+}
+
+fn start(jobs: &Receiver<Job>, stays: bool) -> io::Result<JoinHandle<()>> {
+    let jobs = jobs.clone();
+    let thread = Builder::new().name("evaluation".into());
+    thread.spawn(move || run(&jobs, stays))
+}
+
+fn run(jobs: &Receiver<Job>, stays: bool) {
     lower_priority(NICENESS);
     loop {
         match jobs.recv_timeout(TIDY_AFTER) {
             Ok(job) => job(),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) if stays => {}
+            Err(_) => return,
         }
         script::forget_ended();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_does_not_wait_for_jobs_that_never_end() {
+        let evaluations = Evaluations::start().unwrap();
+        let (_never, endless) = unbounded::<()>();
+        for _ in 0..2 * THREADS_MIN {
+            let endless = endless.clone();
+            evaluations.submit(Box::new(move || _ = endless.recv()));
+        }
+        let (done, ended) = unbounded();
+        evaluations.submit(Box::new(move || done.send(()).unwrap()));
+        ended.recv_timeout(Duration::from_secs(60)).unwrap();
     }
 }

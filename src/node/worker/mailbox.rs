@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rangekv_net::frame::request_bytes;
 use rangekv_net::poll::Waker;
 use rangekv_net::Sent;
-use rangekv_pd::pace::Pacer;
+use rangekv_pd::pace::{Pacer, STALL_US};
 use rangekv_proto::{ReplySink, Request, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
@@ -232,6 +232,12 @@ impl Inbox {
         if requests > 0 {
             let waited_ns = clock::mono_ns().saturating_sub(since_ns);
             self.mailbox.metrics.write.queue.observe(waited_ns);
+            if waited_ns > STALL_US * 1_000 {
+                self.mailbox
+                    .pacer
+                    .lock()
+                    .stalled((since_ns + waited_ns) / 1_000);
+            }
         }
         if closed {
             Taken::Closed

@@ -11,6 +11,7 @@ pub mod storage;
 pub mod driver;
 pub mod mailbox;
 
+pub mod catch_up;
 pub mod company;
 pub mod evaluations;
 pub mod pace;

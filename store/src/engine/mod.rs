@@ -115,7 +115,7 @@ pub trait StateEngine: View + Send + Sync {
 
     /// In one atomic, durable step: removes each `[start, end)` of `clear` (`end` never empty),
     /// adds the staged records, then `puts`. The keys of `puts` lie outside the staged keys' range.
-    /// All earlier writes are durable as well when it returns.
+    /// All earlier writes are durable as well when it returns. Another thread may write other keys meanwhile.
     fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch);
 
     /// The engine's own figures, for metrics; empty if it has none. Cheap enough for a call every

@@ -24,7 +24,6 @@ use crate::fatal;
 use crate::metrics::Family;
 use brake::Brake;
 use bytes::Bytes;
-use parking_lot::RwLock;
 use rangekv_model::eval::{View, Visitor};
 use reclaim::Cleared;
 use rocksdb::{
@@ -44,6 +43,9 @@ const KEYSPACE_END: [u8; 32] = [0xff; 32];
 /// Memtable records that [`StateEngine::approximate_size`] reads, at most.
 const SIZE_RECORDS_MAX: usize = 50_000;
 
+/// The size of a span with more bytes in files leaves the memtables out. To walk them takes milliseconds.
+const SIZE_BY_FILES_BYTES: u64 = 32 << 20;
+
 /// A memtable keeps every version of a record until it is flushed. To step over so many takes a scan about as long
 /// as a flush takes a processor.
 const OLD_VERSIONS_MAX: u64 = 250_000;
@@ -56,12 +58,9 @@ pub struct RocksEngine {
     /// Directory of received snapshots that are not installed yet.
     staging: PathBuf,
     next_staged: AtomicU64,
-    /// Writers share this lock, and an installation takes it alone. An installation is durable at once,
-    /// and must not overtake a batch that is not. This lock is taken last: no other lock is taken inside.
-    install_lock: RwLock<()>,
     stretches: Arc<Stretches>,
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
-    old_versions: AtomicU64,
+    old_versions: Arc<AtomicU64>,
     cleared: Cleared,
     write_options: WriteOptions,
     read_options: ReadOptions,
@@ -83,9 +82,8 @@ impl RocksEngine {
             brake,
             staging,
             next_staged: AtomicU64::new(0),
-            install_lock: RwLock::new(()),
             stretches: Arc::default(),
-            old_versions: AtomicU64::new(0),
+            old_versions: Arc::default(),
             cleared: Cleared::default(),
             write_options,
             read_options: ReadOptions::default(),
@@ -145,17 +143,10 @@ impl RocksEngine {
             return;
         }
         let (newest, freeze) = (view::Newest(&self.db), || view::Frozen::new(&self.db));
-        let before = view::Passed::now();
-        let mut visited = 0;
-        self.stretches
-            .scan(&newest, freeze, (start, end), reverse, &mut |key, value| {
-                visited += 1;
-                visit(key, value)
-            });
-        let old = before.records_since(reverse).saturating_sub(visited);
-        if old > 0 {
-            self.old_versions.fetch_add(old, Ordering::Relaxed);
-        }
+        view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
+            self.stretches
+                .scan(&newest, freeze, (start, end), reverse, visit)
+        });
     }
 }
 
@@ -195,7 +186,6 @@ impl StateEngine for RocksEngine {
                 None => writes.delete(key),
             }
         }
-        let _no_install = self.install_lock.read();
         let _writing = self.stretches.writing(batch, None);
         if let Err(error) = self.db.write_opt(writes, &self.write_options) {
             fatal("writing to the state engine", &error);
@@ -222,8 +212,11 @@ impl StateEngine for RocksEngine {
     }
 
     fn flush_in_background(&self) {
-        // A second flush could wait for one that has not begun.
-        if self.property(properties::NUM_IMMUTABLE_MEM_TABLE) > 0 {
+        // RocksDB lets the caller wait until a flush would stall no writes.
+        let level0_files = self.property(&properties::num_files_at_level(0));
+        if self.property(properties::NUM_IMMUTABLE_MEM_TABLE) > 0
+            || level0_files + 2 >= open::SLOWDOWN_FILES
+        {
             return;
         }
         self.old_versions.store(0, Ordering::Relaxed);
@@ -242,6 +235,7 @@ impl StateEngine for RocksEngine {
         Arc::new(view::RocksSnapshot::new(
             self.db.clone(),
             self.stretches.clone(),
+            self.old_versions.clone(),
         ))
     }
 
@@ -294,6 +288,9 @@ impl StateEngine for RocksEngine {
             end
         };
         let in_files = self.db.get_approximate_sizes(&[Range::new(start, upper)])[0];
+        if in_files >= SIZE_BY_FILES_BYTES {
+            return in_files;
+        }
         in_files + self.memtable_bytes(start, end)
     }
 }

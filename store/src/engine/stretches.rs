@@ -162,11 +162,11 @@ impl Stretches {
     ) {
         let moment = self.moment();
         if self.touch(start, end) {
-            return self.scan_at(moment, &freeze(), true, (start, end), reverse, visit);
+            return self.scan_at(moment, &freeze(), (start, end), reverse, visit);
         }
         let _ = walk(
             newest,
-            Some((self, moment)),
+            (self, moment),
             (start, end),
             reverse,
             [false; 2],
@@ -174,18 +174,16 @@ impl Stretches {
         );
     }
 
-    /// Visits the records of `[start, end)` in the state of `frozen`, which was fixed after `moment` was read. `teach`:
-    /// remember stretches, since others will scan there too.
+    /// Visits the records of `[start, end)` in the state of `frozen`, which was fixed after `moment` was read.
     pub fn scan_at(
         &self,
         moment: u64,
         frozen: &dyn Records,
-        teach: bool,
         (start, end): (&[u8], &[u8]),
         reverse: bool,
         visit: Visitor<'_>,
     ) {
-        let teach = teach.then_some((self, moment));
+        let teach = (self, moment);
         let (mut start, mut end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         loop {
             let ScanPart { begin, stop } = self.part(&start, &end, reverse, moment);
@@ -249,7 +247,7 @@ impl Stretches {
 /// stretch adjoins the part's beginning, and its end, in the scan's direction.
 fn walk(
     records: &dyn Records,
-    teach: Option<(&Stretches, u64)>,
+    (stretches, moment): (&Stretches, u64),
     (start, end): (&[u8], &[u8]),
     reverse: bool,
     touches: [bool; 2],
@@ -266,7 +264,7 @@ fn walk(
             (false, false) => TOMBSTONES_MIN,
             _ => GROWTH_MIN,
         };
-        if let Some((stretches, moment)) = teach.filter(|_| tombstones >= least) {
+        if tombstones >= least {
             match (record, reverse) {
                 (Some((key, _)), false) => stretches.learn(&edge, key, tombstones, moment),
                 (Some((key, _)), true) => stretches.learn(&after(key), &edge, tombstones, moment),

@@ -5,6 +5,7 @@
 //! one at first, so a reader must be able to tell them apart.
 
 mod file;
+mod janitor;
 mod sim;
 
 pub use file::FileDisk;
@@ -51,9 +52,10 @@ pub trait LogDisk: Send {
     /// Opens a segment, also a retired one, for another thread.
     fn reader(&mut self, id: u64) -> io::Result<Box<dyn SegmentReader>>;
 
-    /// Takes a segment out of the list, durably. It can still be read until it is removed, or the disk is opened again.
+    /// Takes a segment out of the list. It can still be read until it is removed, or the disk is opened again.
     fn retire(&mut self, id: u64) -> io::Result<()>;
 
-    /// Removes a segment, durably, whether it was retired or not.
+    /// Removes a segment, whether it was retired or not. Removals and retirements become durable in their order, but
+    /// perhaps later.
     fn remove(&mut self, id: u64) -> io::Result<()>;
 }

@@ -44,6 +44,14 @@ pub struct EntriesRead {
     entries: io::Result<Vec<Entry>>,
 }
 
+impl EntriesRead {
+    /// Bytes of the entries' payloads.
+    pub fn bytes(&self) -> u64 {
+        let entries = self.entries.iter().flatten();
+        entries.map(|entry| entry.data.len() as u64).sum()
+    }
+}
+
 impl LogRead {
     /// Reads the entries. Blocks.
     pub fn run(self) -> EntriesRead {

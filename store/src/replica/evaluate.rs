@@ -27,8 +27,9 @@ use crate::payload::{self, Limits};
 use crate::watch;
 use bytes::Bytes;
 use rangekv_model::eval::{
-    attempt, Clearing, Context, Evaluator, Line, Lookups, Parking, Txn, View, SEED_STEP,
+    Clearing, Context, Evaluator, Line, Lookups, Parking, Txn, View, SEED_STEP,
 };
+use rangekv_model::intake::briefly;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -342,7 +343,7 @@ impl Replica {
             .with_room(has_room)
             .with_micros(earlier)
             .with_wishes(wishes);
-        let Some(reply) = attempt(|| model.evaluate(&context, &command, &mut txn)) else {
+        let Some(reply) = briefly(|| model.evaluate(&context, &command, &mut txn)) else {
             return self.evaluate_aside(ctx, waiter, Work::Command(command));
         };
         *ctx.counter += u64::from(txn.seeds() - 1);

@@ -31,7 +31,6 @@ use super::{Ctx, Lead, Replica, Waiter};
 use crate::config::Config;
 use crate::engine::Snapshot;
 use crate::event::{Aside, Now};
-use crate::intake::{Guard, Guarded};
 use crate::locks::Attempt;
 use crate::meta::Merging;
 use crate::metrics::Refusal;
@@ -39,7 +38,8 @@ use crate::overlay::Overlay;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
-use rangekv_model::eval::{attempt, Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::intake::{guarded, Counted, Guard};
 use rangekv_proto::{ClusterVersion, RangeId, RequestError, WriteId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -111,7 +111,7 @@ struct CommandDone {
 
 impl LongEvaluation {
     /// Runs the evaluation to its end, however long it takes, or until `guard` says no.
-    pub fn run(self, guard: Guard<'_>) -> Evaluated {
+    pub fn run(self, guard: &Guard) -> Evaluated {
         let (range, term, number) = self.of;
         let of = match &self.work {
             Work::Part(task) => Some(task.attempt),
@@ -121,11 +121,11 @@ impl LongEvaluation {
             range,
             term,
             number,
-            result: attempt(|| self.evaluate(guard)).unwrap_or(Done::NoMemory(of)),
+            result: guarded(guard, || self.evaluate()).unwrap_or(Done::NoMemory(of)),
         }
     }
 
-    fn evaluate(self, guard: Guard<'_>) -> Done {
+    fn evaluate(self) -> Done {
         let (range, term, _) = self.of;
         let context = Context {
             now_ms: self.now_ms,
@@ -138,7 +138,7 @@ impl LongEvaluation {
         let (model, limits) = (&*self.model, self.limits);
         let applied = self.unwritten.over(&*self.state);
         let view = self.overlay.over(&applied);
-        let view = Guarded::over(&view, guard);
+        let view = Counted(&view);
         let remembered = self.memory.over(range, self.bounds_version, term);
         match self.work {
             Work::Part(task) => {

@@ -17,6 +17,7 @@ pub mod catch_up;
 mod clear;
 mod election;
 pub mod evaluate;
+pub mod install;
 mod large;
 mod lock_table;
 pub mod long;
@@ -31,7 +32,7 @@ mod unwritten;
 
 use crate::admin::merge::{Drive, Merges};
 use crate::config::Config;
-use crate::engine::{Staged, StateEngine};
+use crate::engine::StateEngine;
 use crate::event::{Aside, Now};
 use crate::meta::Applied;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
@@ -267,7 +268,7 @@ pub struct Replica {
     peers: BTreeMap<ReplicaId, StoreId>,
     /// What waits for syncs of the raft log.
     syncing: Syncing,
-    staged: Option<(u64, Box<dyn Staged>)>,
+    arrival: Option<install::Arrival>,
     /// Ranges that were split off most recently, for clients that still route by the old bounds.
     split_off: VecDeque<RangeDescriptor>,
     /// Committed entries that wait, because the first of them is the commit of a merge whose other
@@ -337,7 +338,7 @@ impl Replica {
             lead: None,
             peers: BTreeMap::new(),
             syncing: Syncing::default(),
-            staged: None,
+            arrival: None,
             split_off: VecDeque::new(),
             unapplied: VecDeque::new(),
             collected: Collected::default(),
@@ -793,18 +794,6 @@ impl Replica {
                 range,
                 leader: None,
             }));
-        }
-    }
-
-    /// Keeps the records of a received snapshot until raft accepts its message.
-    pub fn stage(&mut self, index: u64, staged: Box<dyn Staged>) {
-        self.staged = Some((index, staged));
-    }
-
-    /// Drops staged records if raft did not accept their message.
-    pub fn drop_unaccepted_snapshot(&mut self) {
-        if self.raw.snap().is_none() {
-            self.staged = None;
         }
     }
 

@@ -5,6 +5,9 @@ use crate::config::Config;
 use raft::ProgressState;
 use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
 
+/// A replica that misses more bytes of entries is not near, however few they are.
+const NEAR_BYTES_MAX: u64 = 32 << 20;
+
 impl Replica {
     /// Whether a replica that has the log up to `matched` could soon take the next entry: it has answered, misses few
     /// entries, and this log still has them (healthy-means-caught-up). Otherwise it needs a snapshot first, however
@@ -14,6 +17,7 @@ impl Replica {
         matched > 0
             && matched + 1 >= log.first_index()
             && matched + config.catch_up_entries_max >= log.last_index()
+            && self.raw.store().bytes_after(matched) <= NEAR_BYTES_MAX
     }
 
     /// Other replicas that could take a vote, the leadership, or the next commit now: their stores are heard, they

@@ -3,7 +3,7 @@
 //! A worker round handles the Ready of all its groups together:
 //!
 //! 1. take the Ready; raft is not stepped, ticked or proposed to until step 8;
-//! 2. install its snapshot; the state must be there before the log forgets the entries that led to
+//! 2. take on its snapshot; the state must be [there](super::install) before the log forgets the entries that led to
 //!    it;
 //! 3. note confirmed ReadIndex rounds;
 //! 4. apply its committed entries, which earlier rounds made durable, into the round's one batch;
@@ -32,14 +32,12 @@
 //! - a Ready that is not plain waits for the disk as above, together with all syncs under way. So
 //!   terms, votes, roles, snapshots and admin entries never overtake a sync.
 
-use super::outcomes::Outcomes;
 use super::{Completions, Ctx, Replica, Sent};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{Now, Outbox, SnapshotToSend};
 use crate::log::{RaftLog, Tombstone};
-use crate::meta::{self, Applied};
-use crate::metrics::{MessageDrop, SnapshotEvent};
+use crate::metrics::MessageDrop;
 use crate::notices::Named;
 use crate::storage::SnapshotData;
 use crate::wire::{Envelope, Payload};
@@ -112,6 +110,9 @@ pub struct Round<'a> {
 impl Replica {
     /// Whether a round has something to do for this replica.
     pub fn has_work(&self) -> bool {
+        if self.is_installing() {
+            return false;
+        }
         self.raw.has_ready()
             || !self.syncing.held.is_empty()
             || !self.syncing.released.is_empty()
@@ -139,6 +140,9 @@ impl Replica {
 
     /// Steps 1 to 4. Returns whether this replica takes part in the round.
     pub fn begin_ready(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) -> bool {
+        if self.is_installing() {
+            return false;
+        }
         let sync_first = std::mem::take(&mut self.syncing.first);
         let can_apply = self.can_apply() || self.has_parts_to_write();
         if !self.raw.has_ready() && self.syncing.held.is_empty() && !sync_first && !can_apply {
@@ -150,7 +154,7 @@ impl Replica {
         self.raw.mut_store().snapshots_allowed = false;
         // 2.
         if !ready.snapshot().is_empty() {
-            self.install_snapshot(ctx, &ready, round);
+            self.take_snapshot(ctx, &ready, round);
             hold = true;
         }
         // 3.
@@ -382,78 +386,6 @@ impl Replica {
         store.before_parts = before_parts;
         store.snapshots_allowed = true;
         self.begin_to_serve(ctx);
-    }
-
-    fn install_snapshot(&mut self, ctx: &mut Ctx<'_>, ready: &Ready, round: &mut Round<'_>) {
-        let snapshot = ready.snapshot();
-        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
-        let SnapshotData {
-            clock_ms,
-            merging,
-            descriptor,
-        } = SnapshotData::decode(&snapshot.data).expect("checked when the message was admitted");
-        if std::mem::take(&mut self.collected).is_complete() {
-            // The snapshot includes these parts, and the entries that wait behind them.
-            self.unapplied.clear();
-        }
-        // replayed-before-destroyed
-        assert!(
-            self.unapplied.is_empty(),
-            "range {}: a snapshot while committed entries wait",
-            self.range
-        );
-        let (staged_index, staged) = self
-            .staged
-            .take()
-            .expect("a snapshot message is stepped with its records");
-        assert_eq!(staged_index, index, "records of another snapshot");
-        // A reader that saw the old state must not validate (lease-ends-first, I8).
-        self.cell.clear_lease();
-        let mut clear = Vec::from(meta::spans(&descriptor).all());
-        if let Some(old) = &self.descriptor {
-            clear.extend(meta::spans(old).all());
-        }
-        let applied = Applied {
-            index,
-            term,
-            clock_ms: clock_ms.max(self.clock_ms),
-        };
-        let mut puts = WriteBatch::default();
-        puts.put(meta::applied_key(self.range), applied.encode());
-        puts.put(
-            meta::descriptor_key(self.range),
-            meta::encode_descriptor(self.id, &descriptor),
-        );
-        match &merging {
-            Some(m) => puts.put(meta::merging_key(self.range), m.encode()),
-            None => puts.delete(meta::merging_key(self.range)),
-        }
-        // Ranges that this one has absorbed are removed in the same step that installs its state.
-        for merged in self.merges.absorbed_by_snapshot.drain(..) {
-            clear.extend(meta::spans(&merged.source).all());
-            merged.bury(&mut puts);
-        }
-        ctx.engine.install(&clear, staged, &puts);
-        let snapshots = &ctx.metrics.snapshots;
-        snapshots.of(SnapshotEvent::Installed).increment();
-        tracing::info!(
-            group = self.range.0,
-            index,
-            node = self.store.0,
-            "installed a snapshot"
-        );
-        self.applied = applied;
-        self.outcomes = Outcomes::after(term, ctx.now.mono_ns);
-        self.clock_ms = applied.clock_ms;
-        self.durable_applied = index;
-        let hs = ready.hs().unwrap_or(self.raw.store().hard_state()).clone();
-        round.log.reset(self.range, index, term, &hs);
-        let store = self.raw.mut_store();
-        store.applied = applied;
-        store.reset(index, term);
-        self.set_merging(merging);
-        round.noted.push(self.range);
-        self.set_descriptor(descriptor);
     }
 
     /// Wraps raft messages in envelopes.

@@ -4,7 +4,7 @@
 //! log has kept for its range. It is then initialised at (5, 5) by bootstrap or by a split, or by a
 //! snapshot. A message never creates a replica whose bounds overlap an initialised range: a split
 //! that has not been applied here yet will create it (ranges-never-overlap, I2). The bounds of an
-//! accepted snapshot count as well, although the next round installs it.
+//! accepted snapshot count as well, until it is installed.
 //!
 //! Destruction has a fixed order (destroyed-in-order, I12): readers are cut off, the tombstone is
 //! synced in the log, the state is deleted. Only a message destroys a replica: one from a member
@@ -41,6 +41,14 @@ impl Worker {
         e: Envelope,
         staged: Option<Box<dyn Staged>>,
     ) {
+        if self.installing.contains(&e.range)
+            && self
+                .replicas
+                .get(&e.range)
+                .is_some_and(Replica::is_installing)
+        {
+            return self.drop_message(MessageDrop::NoReplica);
+        }
         match &e.payload {
             Payload::Gone => return self.gone(now, &e),
             Payload::AskFrozen { .. } | Payload::Frozen { .. } | Payload::Merged { .. } => {
@@ -223,7 +231,7 @@ impl Worker {
             .collect()
     }
 
-    /// A range, other than `d`, that shares a key with it by an accepted snapshot, which the next round installs.
+    /// A range, other than `d`, that shares a key with it by an accepted snapshot that is yet to be installed.
     fn arriving_over(&self, d: &RangeDescriptor) -> Option<RangeId> {
         let accepted = |range: &RangeId| {
             let snapshot = self.replicas.get(range)?.raw.snap()?;
@@ -376,7 +384,7 @@ impl Worker {
             replica.learn_peer(e.from, store);
         }
         if replica.raw.snap().is_some() {
-            // One snapshot at a time: the next round installs the one that raft holds.
+            // One snapshot at a time: the one that raft holds is installed first.
             return;
         }
         self.wake_for(now, e.range, &message);

@@ -16,7 +16,7 @@
 use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::event::Now;
+use crate::event::{Aside, Now};
 use crate::log::Tombstone;
 use crate::meta::{self, MergedInto, Merging};
 use crate::replica::{Ctx, Waiter};
@@ -432,6 +432,9 @@ impl Worker {
         let Some(s) = self.replicas.get_mut(&source) else {
             panic!("range {target} absorbs range {source}, which has left this store before");
         };
+        if s.is_installing() {
+            return false;
+        }
         if s.applied.index < commit.frozen_at {
             let log = &mut s.raw.raft.raft_log;
             assert!(
@@ -523,7 +526,8 @@ impl Worker {
             && snapshot.epoch.version > d.epoch.version
     }
 
-    /// Removes the ranges absorbed by the snapshots that this round installs (ranges-never-overlap, I2).
+    /// Removes the ranges absorbed by the snapshots that were accepted (ranges-never-overlap, I2), and gives
+    /// the other snapshots to another thread.
     pub(super) fn make_way(&mut self) {
         for target in std::mem::take(&mut self.installing) {
             let snapshot = self.replicas.get(&target).and_then(|t| {
@@ -540,6 +544,12 @@ impl Worker {
                 self.let_go(merged.clone(), &snapshot.descriptor);
                 let t = self.replicas.get_mut(&target).expect("seen above");
                 t.merges.absorbed_by_snapshot.push(merged);
+            }
+            let t = self.replicas.get_mut(&target).expect("seen above");
+            let installation = t.install_aside(&self.engine);
+            self.asides.extend(installation.map(Aside::Install));
+            if t.is_installing() {
+                self.installing.insert(target);
             }
         }
     }

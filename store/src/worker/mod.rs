@@ -147,7 +147,7 @@ pub struct Worker {
     noted: Vec<RangeId>,
     /// Ranges that take part in a merge, or may soon. Each round checks them.
     attending: BTreeSet<RangeId>,
-    /// Ranges whose snapshot the next round installs.
+    /// Ranges whose snapshot is accepted, and yet to be installed.
     installing: BTreeSet<RangeId>,
     /// A merge can go on.
     poked: bool,
@@ -301,21 +301,7 @@ impl Worker {
                     self.dirty.insert(range);
                 }
             }
-            Event::Unreachable(store) => {
-                for (range, r) in &mut self.replicas {
-                    let peer = r
-                        .descriptor
-                        .as_ref()
-                        .and_then(|d| d.replica_on(store))
-                        .map(|p| p.id);
-                    // A quiesced leader notices when it wakes.
-                    let leads = r.is_leader() && !r.is_quiesced();
-                    if let (true, Some(peer)) = (leads, peer) {
-                        r.raw.report_unreachable(peer.0);
-                        self.dirty.insert(*range);
-                    }
-                }
-            }
+            Event::Unreachable(store) => self.unreachable(store),
             Event::Initialise(descriptors) => self.initialise(now, descriptors),
             Event::DiskFull(true) => drop(self.full_stores.insert(self.config.store)),
             Event::DiskFull(false) => drop(self.full_stores.remove(&self.config.store)),
@@ -336,8 +322,32 @@ impl Worker {
                     self.dirty.insert(range);
                 }
             }
+            Event::Installed(installed) => {
+                let replica = self.replicas.get_mut(&installed.range);
+                self.dirty.insert(installed.range);
+                replica
+                    .expect("it stays while it is installed")
+                    .installed(installed);
+            }
             Event::KeepLog(bytes) => self.log.keep_collected(bytes),
             Event::Drain => self.leave(now),
+        }
+    }
+
+    /// Tells the leaders that their messages to `store` get lost.
+    fn unreachable(&mut self, store: StoreId) {
+        for (range, r) in &mut self.replicas {
+            let peer = r
+                .descriptor
+                .as_ref()
+                .and_then(|d| d.replica_on(store))
+                .map(|p| p.id);
+            // A quiesced leader notices when it wakes.
+            let leads = r.is_leader() && !r.is_quiesced();
+            if let (true, Some(peer)) = (leads, peer) {
+                r.raw.report_unreachable(peer.0);
+                self.dirty.insert(*range);
+            }
         }
     }
 
@@ -628,7 +638,7 @@ impl Worker {
         self.quiesce_idle(now);
         let mut ctx = ctx!(self, now);
         for range in &self.awake {
-            let Some(r) = self.replicas.get_mut(range) else {
+            let Some(r) = self.replicas.get_mut(range).filter(|r| !r.is_installing()) else {
                 continue;
             };
             r.tick(now, &mut || (self.draw)(*range));

@@ -76,7 +76,7 @@ impl Engine {
             ControlFlow::Continue(())
         };
         self.stretches
-            .scan_at(moment, &frozen, false, BOUNDS, false, visit);
+            .scan_at(moment, &frozen, BOUNDS, false, visit);
         assert_eq!(found, 1);
     }
 }

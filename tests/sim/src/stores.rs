@@ -222,16 +222,19 @@ impl Cluster {
             }
         }
         for work in out.asides {
+            let mut usual = 5 * MS;
             match work {
                 Aside::Evaluate(_) => self.counts.long_evaluations += 1,
                 Aside::Read(_) => self.counts.backlog_reads += 1,
+                // It waits for a flush and for syncs.
+                Aside::Install(_) => usual = 100 * MS,
             }
             let done = Event::AsideDone {
                 node,
                 incarnation: self.nodes[node].incarnation,
                 heard: Box::new(work.run()),
             };
-            let takes = exponential(&mut self.rng, 5 * MS);
+            let takes = exponential(&mut self.rng, usual);
             self.schedule.after(takes, done);
         }
         for orphan in out.orphans {

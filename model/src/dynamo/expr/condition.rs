@@ -5,11 +5,17 @@
 use super::ast::{Comparator, Condition, Operand};
 use crate::dynamo::number::Number;
 use crate::dynamo::value::{Item, Value};
+use crate::patience;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+/// What an operand counts as, whatever its size.
+const OPERAND_BYTES: usize = 16 << 10;
+
 /// Whether `item` (empty if there is none) fulfils `condition`.
 pub fn holds(condition: &Condition, item: &Item) -> bool {
+    // A value may have 400 KiB, and a condition hundreds of operands.
+    patience::go_through(OPERAND_BYTES);
     match condition {
         Condition::Compare(comparator, a, b) => {
             compare(*comparator, operand(a, item), operand(b, item))
@@ -73,7 +79,7 @@ fn compare(comparator: Comparator, a: Option<Cow<'_, Value>>, b: Option<Cow<'_, 
 fn contains(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::S(a), Value::S(b)) => a.contains(&**b),
-        (Value::B(a), Value::B(b)) => b.is_empty() || a.windows(b.len()).any(|part| part == b),
+        (Value::B(a), Value::B(b)) => memchr::memmem::find(a, b).is_some(),
         (Value::L(list), b) => list.contains(b),
         (Value::Ss(set), Value::S(b)) => set.contains(b),
         (Value::Ns(set), Value::N(b)) => set.contains(b),

@@ -194,6 +194,15 @@ fn updated(text: &str) -> Result<Item, String> {
 }
 
 #[test]
+fn an_update_that_copies_too_much_is_refused_before_it_has_the_copies() {
+    let big = Item::from([("v".into(), Value::L(vec![Value::Null; 60_000]))]);
+    let copies: Vec<_> = (0..290).map(|n| format!("a{n}=v")).collect();
+    let parsed = parse_update(&format!("SET {}", copies.join(",")), &placeholders()).unwrap();
+    let made = update::apply(&parsed, &big).map(drop);
+    assert_eq!(made, Err(update::UpdateError::TooLarge));
+}
+
+#[test]
 fn updates() {
     let cases: [(&str, &str, Option<Value>); 20] = [
         ("SET n1 = n1 + :one", "n1", Some(n("6"))),

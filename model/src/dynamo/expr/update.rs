@@ -5,7 +5,7 @@
 use super::ast::{SetOperand, Update};
 use super::path::{Path, PathStep};
 use crate::dynamo::number::NumberError;
-use crate::dynamo::value::{Item, Value};
+use crate::dynamo::value::{Item, Value, ITEM_BYTES_MAX};
 use std::collections::BTreeMap;
 
 /// Why an update can't be carried out on an item. The words are DynamoDB's.
@@ -20,6 +20,9 @@ pub enum UpdateError {
     /// A number is needed, or a list, or a set of the same type.
     #[error("An operand in the update expression has an incorrect data type")]
     Type,
+    /// The item would have more than [`ITEM_BYTES_MAX`] bytes.
+    #[error("Item size to update has exceeded the maximum allowed size")]
+    TooLarge,
     /// A sum is out of bounds.
     #[error(transparent)]
     Number(#[from] NumberError),
@@ -29,11 +32,12 @@ pub enum UpdateError {
 pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
     let mut puts: Vec<(&Path, Value)> = Vec::new();
     let mut gone: Vec<&Path> = update.remove.iter().collect();
+    let mut room = Room(2 * ITEM_BYTES_MAX);
     for (path, value) in &update.set {
-        puts.push((path, evaluate(value, item)?));
+        puts.push((path, evaluate(value, item, &mut room)?));
     }
     for (path, value) in &update.add {
-        puts.push((path, add(path.find(item), value)?));
+        puts.push((path, add(path.find(item), &room.copy(value)?)?));
     }
     for (path, value) in &update.delete {
         let Some(old) = path.find(item) else {
@@ -60,23 +64,37 @@ pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
     Ok(new)
 }
 
-fn evaluate(operand: &SetOperand, item: &Item) -> Result<Value, UpdateError> {
+/// Bytes that an update may still copy. Nearly all of them end in the new item, so an update that copies twice the most
+/// of an item would be refused anyway. It must be refused before it has made the copies.
+struct Room(usize);
+
+impl Room {
+    fn copy(&mut self, value: &Value) -> Result<Value, UpdateError> {
+        let left = self.0.checked_sub(value.size());
+        self.0 = left.ok_or(UpdateError::TooLarge)?;
+        Ok(value.clone())
+    }
+}
+
+fn evaluate(operand: &SetOperand, item: &Item, room: &mut Room) -> Result<Value, UpdateError> {
     Ok(match operand {
-        SetOperand::Value(value) => value.clone(),
-        SetOperand::Path(path) => path.find(item).ok_or(UpdateError::Missing)?.clone(),
+        SetOperand::Value(value) => room.copy(value)?,
+        SetOperand::Path(path) => room.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
         SetOperand::IfNotExists(path, otherwise) => match path.find(item) {
-            Some(value) => value.clone(),
-            None => evaluate(otherwise, item)?,
+            Some(value) => room.copy(value)?,
+            None => evaluate(otherwise, item, room)?,
         },
-        SetOperand::ListAppend(a, b) => match (evaluate(a, item)?, evaluate(b, item)?) {
-            (Value::L(mut a), Value::L(b)) => {
-                a.extend(b);
-                Value::L(a)
+        SetOperand::ListAppend(a, b) => {
+            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
+                (Value::L(mut a), Value::L(b)) => {
+                    a.extend(b);
+                    Value::L(a)
+                }
+                _ => return Err(UpdateError::Type),
             }
-            _ => return Err(UpdateError::Type),
-        },
+        }
         SetOperand::Plus(a, b) | SetOperand::Minus(a, b) => {
-            match (evaluate(a, item)?, evaluate(b, item)?) {
+            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
                 (Value::N(a), Value::N(b)) if matches!(operand, SetOperand::Plus(..)) => {
                     Value::N(a.plus(b)?)
                 }
@@ -144,7 +162,17 @@ fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<Parent<'a>, UpdateEr
 }
 
 fn check_parent(item: &Item, path: &Path) -> Result<(), UpdateError> {
-    parent(&mut item.clone(), path).map(drop)
+    let Some((last, through)) = path.steps.split_last() else {
+        return Ok(());
+    };
+    let parent = Path {
+        attribute: path.attribute.clone(),
+        steps: through.to_vec(),
+    };
+    match (last, parent.find(item)) {
+        (PathStep::Name(_), Some(Value::M(_))) | (PathStep::Index(_), Some(Value::L(_))) => Ok(()),
+        _ => Err(UpdateError::Path),
+    }
 }
 
 fn put(item: &mut Item, path: &Path, value: Value) -> Result<(), UpdateError> {

@@ -6,6 +6,7 @@
 
 use super::interpreter::spend;
 use crate::eval::BYTES_PER_STEP;
+use crate::intake::make;
 use mlua::ffi;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 use std::ffi::c_int;
@@ -110,6 +111,8 @@ pub fn reserve(built: &[u8], bytes: usize) -> Result<(), Fault> {
     if built.len() + bytes > BUILT_BYTES_MAX {
         return Err("not enough memory".into());
     }
+    // Brackets and numbers are added without a count of their own.
+    make(bytes + size_of::<f64>());
     if bytes >= BYTES_PER_STEP {
         spend((bytes / BYTES_PER_STEP) as u64);
     }

@@ -11,6 +11,8 @@ use super::json;
 use super::suspended::SPARES_MAX;
 use super::Source;
 use crate::eval::{give_up, BYTES_PER_STEP};
+use crate::intake::make;
+use crate::patience::Stopwatch;
 use bytes::Bytes;
 use mlua::{
     Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table,
@@ -91,6 +93,8 @@ const NO_WRITES: u8 = 1;
 #[derive(Default)]
 struct Now {
     steps: Cell<u64>,
+    /// Runs while others wait for the thread. Lua's own functions take no steps.
+    stopwatch: Cell<Stopwatch>,
     /// Steps that are left to load a library.
     loading: Cell<Option<u64>>,
     /// [`super::kills`] when it began.
@@ -152,7 +156,10 @@ pub fn spend(steps: u64) {
 
 /// Gives the running script so many steps from now on.
 pub fn allow(steps: u64) {
-    NOW.with(|now| now.steps.set(steps));
+    NOW.with(|now| {
+        now.steps.set(steps);
+        now.stopwatch.take();
+    });
 }
 
 /// Lets other scripts use this thread during `pause`, from within [`Host::call`].
@@ -262,6 +269,7 @@ impl Now {
 
     fn begin(&self, steps: u64) {
         self.steps.set(steps);
+        self.stopwatch.take();
         self.loading.set(None);
         self.kills.set(super::kills());
         self.resp3.set(false);
@@ -315,12 +323,18 @@ impl Interpreter {
         self.now.begin(steps);
         let hook = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
         let meter = self.now.clone();
-        let large = self.lua.used_memory() + MEMORY_BESIDE_OTHERS;
+        let most = Cell::new(self.lua.used_memory());
+        let large = most.get() + MEMORY_BESIDE_OTHERS;
         self.lua.set_global_hook(hook, move |lua, _| {
             meter.spend(1);
-            if meter.steps.get() <= super::STEPS_BESIDE_OTHERS && lua.used_memory() > large {
-                give_up();
+            let used = lua.used_memory();
+            if meter.steps.get() <= super::STEPS_BESIDE_OTHERS {
+                if used > large {
+                    give_up();
+                }
+                meter.stopwatch.set(meter.stopwatch.get().look());
             }
+            make(used.saturating_sub(most.replace(used.max(most.get()))));
             Ok(VmState::Continue)
         })
     }
@@ -531,6 +545,7 @@ fn arguments(args: &MultiValue, bytes_left: &Cell<usize>) -> Result<Vec<Bytes>, 
     let left = bytes_left.get().checked_sub(bytes);
     bytes_left.set(left.ok_or("ERR a script may give 256 MiB of arguments to its commands")?);
     spend((bytes / BYTES_PER_STEP) as u64);
+    make(bytes + args.len() * size_of::<Bytes>());
     let text = |value: &Value| match value {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Ok(number.to_string().into()),

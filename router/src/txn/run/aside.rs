@@ -2,10 +2,11 @@
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
-use super::{Ended, Flow, Io, Run, Stage};
+use super::{room, Ended, Flow, Io, Run, Stage};
 use crate::txn::work::{Next, Work};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rangekv_model::intake::guarded;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -15,8 +16,8 @@ const LONG_BYTES: usize = 1 << 20;
 /// The work, unless another thread has it.
 pub(super) struct Held(pub Option<Box<dyn Work>>);
 
-/// The work when it is given back, and how it goes on.
-pub(super) type Computed = Arc<Mutex<Option<(Box<dyn Work>, Next)>>>;
+/// The work when it is given back, and how it goes on; `None` if it has no memory for that.
+pub(super) type Computed = Arc<Mutex<Option<(Box<dyn Work>, Option<Next>)>>>;
 
 const AWAY: &str = "nothing asks for the work while another thread has it";
 
@@ -40,8 +41,21 @@ impl Run {
         if replies.iter().map(Bytes::len).sum::<usize>() > LONG_BYTES {
             return self.compute_aside(replies, io);
         }
-        let next = self.work.next(replies, &self.routes.cache);
-        self.carry_out(next, io)
+        let next = self.compute_here(replies, io);
+        self.go_on_with(next, io)
+    }
+
+    /// What comes next; `None` if the process has too little memory to find out.
+    pub(super) fn compute_here(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Option<Next> {
+        let guard = self.room.guard(io.stores);
+        guarded(guard, || self.work.next(replies, &self.routes.cache))
+    }
+
+    fn go_on_with(&mut self, next: Option<Next>, io: Io<'_>) -> Flow {
+        match next {
+            Some(next) => self.carry_out(next, io),
+            None => Flow::End(Err(room::no_memory())),
+        }
     }
 
     pub(super) fn compute_aside(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
@@ -52,8 +66,9 @@ impl Run {
         let computed = Computed::default();
         self.stage = Stage::Computing(computed.clone());
         self.timer_ms = u64::MAX;
+        let guard = self.room.guard(io.stores).clone();
         io.stores.aside(Box::new(move || {
-            let next = work.next(replies, &routes);
+            let next = guarded(&guard, || work.next(replies, &routes));
             *computed.lock() = Some((work, next));
             sink.complete(token, Ok(Bytes::new()));
         }));
@@ -73,7 +88,7 @@ impl Run {
         self.deadline_ms = self
             .deadline_ms
             .max(io.now_ms + self.shared.policy.at_work_ms);
-        let flow = self.carry_out(next, io);
+        let flow = self.go_on_with(next, io);
         self.follow(flow, io)
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! Each range checks that its own reply fits into its store. Only the door sees the sum.
 
+use super::{DoorError, Failure};
 use crate::stores::{Claim, Stores};
+use rangekv_model::intake::Guard;
 use rangekv_model::redis::reply::BYTES_MAX;
 
 /// Replies need no claim while they have fewer bytes than this together.
@@ -10,11 +12,18 @@ const FREE_BYTES: usize = 1 << 20;
 /// How often replies are copied: into the reply to the client, or into the commands for other ranges.
 const COPIES: usize = 3;
 
+/// How a transaction ends that has no memory before its commit.
+pub(super) fn no_memory() -> Failure {
+    let why = "this node has too little memory for the replies of the ranges";
+    Failure::Door(DoorError::Busy(why.into()))
+}
+
 /// Of one try.
 #[derive(Default)]
 pub(super) struct Room {
     received_bytes: usize,
     claim: Option<Claim>,
+    guard: Option<Guard>,
     is_exceeded: bool,
 }
 
@@ -28,6 +37,11 @@ impl Room {
             self.claim = stores.claim_memory(COPIES * self.received_bytes.min(BYTES_MAX));
             self.is_exceeded = self.claim.is_none();
         }
+    }
+
+    /// Decides on what the work makes of the replies.
+    pub fn guard(&mut self, stores: &dyn Stores) -> &Guard {
+        self.guard.get_or_insert_with(|| stores.memory_guard())
     }
 
     /// Whether the process has too little memory for the replies.

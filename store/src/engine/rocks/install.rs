@@ -1,20 +1,26 @@
 //! Received snapshots: collected in table files, and installed by one atomic ingestion.
 //!
-//! One call ingests, in this order: a file with a range tombstone for each range to clear, the
+//! One call ingests, in this order: a file with a range tombstone for each span to clear, the
 //! snapshot's files, and a file with the puts. RocksDB gives overlapping files of one call ascending
 //! sequence numbers. So the tombstones hide the old records, and none of the new ones; a test
 //! watches this. The call is one edit of the manifest: after a crash there is all of it, or nothing.
+//!
+//! A file that overlaps nothing goes to a deep level, and is not compacted again. Otherwise it goes to level 0, and
+//! writes stop for a flush. So no file reaches over other ranges' keys, and an empty span gets no tombstone.
 
 use super::open::table_options;
 use super::RocksEngine;
 use crate::engine::{assert_installable, check_ascending, Staged, Stager, WriteBatch};
 use crate::fatal;
+use crate::meta::is_user_key;
 use bytes::Bytes;
+use rangekv_model::eval::View;
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::OnceLock;
@@ -87,10 +93,8 @@ impl Stager for RocksStager {
         if self.first.is_some() {
             check_ascending(&self.last, key)?;
         }
-        if self
-            .current
-            .as_ref()
-            .is_some_and(|file| file.writer.file_size() >= FILE_BYTES_MAX)
+        let is_full = |file: &TableFile| file.writer.file_size() >= FILE_BYTES_MAX;
+        if self.current.as_ref().is_some_and(is_full) || is_user_key(&self.last) != is_user_key(key)
         {
             self.finish_file()?;
         }
@@ -190,6 +194,15 @@ impl RocksEngine {
         }
     }
 
+    fn has_records(&self, start: &[u8], end: &[u8]) -> bool {
+        let mut has = false;
+        self.scan(start, end, &mut |_, _| {
+            has = true;
+            ControlFlow::Break(())
+        });
+        has
+    }
+
     pub(super) fn install_staged(
         &self,
         clear: &[(Bytes, Bytes)],
@@ -201,14 +214,13 @@ impl RocksEngine {
             .as_ref()
             .map(|(first, last)| (first.as_slice(), last.as_slice()));
         assert_installable(clear, span, puts);
+        // The installation is durable at once, and must not overtake earlier writes.
+        self.flush_and_wait();
         let mut files = Files::default();
-        if clear.iter().any(|(start, end)| start < end) {
-            self.write_file(&mut files, |writer| {
-                clear
-                    .iter()
-                    .filter(|(start, end)| start < end)
-                    .try_for_each(|(start, end)| writer.delete_range(start, end))
-            });
+        for (start, end) in BTreeSet::from_iter(clear) {
+            if self.has_records(start, end) {
+                self.write_file(&mut files, |writer| writer.delete_range(start, end));
+            }
         }
         files.paths.append(&mut staged.files.paths);
         if !puts.puts.is_empty() {
@@ -221,11 +233,6 @@ impl RocksEngine {
                 })
             });
         }
-        // The first flush does most of the work while other threads still write. The second one
-        // does the rest while they wait.
-        self.flush_and_wait();
-        let _no_writes = self.install_lock.write();
-        self.flush_and_wait();
         if files.paths.is_empty() {
             return;
         }
@@ -242,5 +249,33 @@ impl RocksEngine {
         {
             fatal("installing a snapshot", &error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::rocks::RocksConfig;
+    use crate::engine::StateEngine;
+
+    #[test]
+    fn a_new_replica_goes_to_a_deep_level_between_the_keys_of_others() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
+        let mut others = WriteBatch::default();
+        others.put(&b"a"[..], &b"other range"[..]);
+        engine.write(&others);
+        let mut stager = engine.stage().expect("a stager");
+        for key in [&b"\x00\xffm"[..], b"m", b"n"] {
+            stager.add(key, b"value").expect("there is room");
+        }
+        let span = |start: &'static [u8], end: &'static [u8]| (start.into(), end.into());
+        let clear = [span(b"\x00\xffm", b"\x00\xffz"), span(b"m", b"z")];
+        let mut puts = WriteBatch::default();
+        puts.put(&b"\x00descriptor"[..], &b"value"[..]);
+        engine.install(&clear, stager.finish().expect("it ends"), &puts);
+        let files = engine.db.live_files().expect("files");
+        let in_level0 = files.iter().filter(|file| file.level == 0).count();
+        assert_eq!((files.len(), in_level0), (4, 1), "only the flush");
     }
 }

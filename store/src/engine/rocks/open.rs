@@ -103,6 +103,9 @@ impl OpenError {
     }
 }
 
+/// From so many files in level 0 on, RocksDB slows writes down.
+pub(super) const SLOWDOWN_FILES: u64 = 32;
+
 /// A file is compacted soon if half of this many consecutive records are tombstones.
 const TOMBSTONES_WINDOW: usize = 2048;
 
@@ -146,9 +149,11 @@ fn options(config: &RocksConfig) -> Result<Options, rocksdb::Error> {
     // One flush and two compactions.
     options.set_max_background_jobs(3);
     // A stall stops the worker. Compactions have all means long before that.
-    options.set_level_zero_slowdown_writes_trigger(32);
+    options.set_level_zero_slowdown_writes_trigger(SLOWDOWN_FILES as i32);
     options.set_level_zero_stop_writes_trigger(48);
     options.set_max_open_files(512);
+    // Otherwise the scan that ends last removes the files that a compaction has replaced.
+    options.set_avoid_unnecessary_blocking_io(true);
     // Only the density counts: 0 = whatever the tombstones' share of the file.
     options.add_compact_on_deletion_collector_factory(
         TOMBSTONES_WINDOW,

@@ -15,20 +15,28 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{LiveFile, Range, ReadOptions};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// RocksDB itself compacts what lies under a tombstone if it has more bytes.
 const LEFT_TO_ROCKSDB: u64 = 256 << 20;
 /// If more spans were cleared, one takes their place, from the first start to the last end.
 const SPANS_MAX: usize = 64;
 
+/// A span with fewer bytes is not worth a flush and a compaction of level 0. Most spans of locks are empty.
+const WORTH_BYTES: u64 = 256 << 10;
+
+struct Span {
+    start: Bytes,
+    end: Bytes,
+    /// RocksDB's sequence number after it was cleared.
+    sequence: u64,
+}
+
 /// Spans that were cleared, and may still take space.
 #[derive(Default)]
 pub(super) struct Cleared {
     // Held for a moment.
-    spans: Mutex<Vec<(Bytes, Bytes)>>,
-    /// RocksDB's sequence number after the last of them was cleared.
-    last: AtomicU64,
+    spans: Mutex<Vec<Span>>,
     /// Whether tombstones of spans may not be in a file yet.
     is_fresh: AtomicBool,
     /// Whether spans that an earlier process has cleared are dealt with: nobody remembers them.
@@ -36,17 +44,30 @@ pub(super) struct Cleared {
 }
 
 impl Cleared {
-    /// Notes spans that have just been cleared. `last` is the present sequence number.
-    pub fn add(&self, more: &[(Bytes, Bytes)], last: u64) {
-        self.last.store(last, Ordering::Relaxed);
+    /// Notes spans that have just been cleared. `sequence` is the present sequence number.
+    pub fn add(&self, more: &[(Bytes, Bytes)], sequence: u64) {
+        let span = |(start, end)| Span {
+            start,
+            end,
+            sequence,
+        };
         let mut spans = self.spans.lock();
-        spans.extend_from_slice(more);
+        spans.extend(more.iter().cloned().map(span));
         self.is_fresh.store(true, Ordering::Relaxed);
         if spans.len() > SPANS_MAX {
-            let all = std::mem::take(&mut *spans).into_iter();
+            let all = std::mem::take(&mut *spans)
+                .into_iter()
+                .map(|span| (span.start, span.end));
             let hull = all.reduce(|(start, end), other| (start.min(other.0), end.max(other.1)));
-            spans.extend(hull);
+            spans.extend(hull.map(span));
         }
+    }
+
+    /// Takes the oldest span, unless a snapshot of `oldest` still shows its records. 0 = there is no snapshot.
+    fn take(&self, oldest: u64) -> Option<Span> {
+        let mut spans = self.spans.lock();
+        let is_shown = (1..spans.first()?.sequence).contains(&oldest);
+        (!is_shown).then(|| spans.remove(0))
     }
 
     /// Whether a cleared span may cover some of the file.
@@ -60,7 +81,7 @@ impl Cleared {
         let spans = self.spans.lock();
         spans
             .iter()
-            .any(|(start, end)| start[..] <= last[..] && first[..] < end[..])
+            .any(|span| span.start[..] <= last[..] && first[..] < span.end[..])
     }
 }
 
@@ -69,18 +90,18 @@ impl RocksEngine {
     pub(super) fn compact_cleared_span(&self) {
         // As long as an older snapshot is read, a compaction frees nothing.
         let oldest = self.property("rocksdb.oldest-snapshot-sequence");
-        if (1..self.cleared.last.load(Ordering::Relaxed)).contains(&oldest) {
+        while let Some(Span { start, end, .. }) = self.cleared.take(oldest) {
+            let bytes = self.db.get_approximate_sizes(&[Range::new(&start, &end)])[0];
+            if bytes < WORTH_BYTES {
+                continue;
+            }
+            if self.cleared.is_fresh.swap(false, Ordering::Relaxed) {
+                self.flush_and_wait();
+            }
+            if bytes <= LEFT_TO_ROCKSDB {
+                self.compact_range(&start, &end);
+            }
             return;
-        }
-        let Some((start, end)) = self.cleared.spans.lock().pop() else {
-            return;
-        };
-        if self.cleared.is_fresh.swap(false, Ordering::Relaxed) {
-            self.flush_and_wait();
-        }
-        let bytes = self.db.get_approximate_sizes(&[Range::new(&start, &end)])[0];
-        if bytes <= LEFT_TO_ROCKSDB {
-            self.compact_range(&start, &end);
         }
     }
 

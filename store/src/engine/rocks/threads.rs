@@ -1,6 +1,6 @@
 //! Threads have priorities by what waits for them.
 //!
-//! Clients wait for the worker and the doors. The worker waits for flushes: it installs snapshots behind one, and
+//! Clients wait for the worker and the doors. The worker waits for flushes, since
 //! writes stop while two memtables are full. So RocksDB's flushes run at normal priority. Nobody waits for a
 //! compaction, a snapshot that is sent, or one that is received. Their threads take a processor only when those
 //! threads leave one idle, and otherwise about a tenth of it.
@@ -22,6 +22,9 @@ pub const BACKGROUND: i32 = 10;
 /// Beyond it there is no lower priority.
 const NICENESS_MAX: i32 = 19;
 
+/// The time slice of such threads, ns. Others have 3 ms at most.
+const SLICE_NS: u64 = 4_000_000;
+
 /// Files of level 0 from which on compactions are behind. RocksDB compacts four, and slows writes down at 32.
 pub(super) const BEHIND_FILES: u64 = 16;
 
@@ -32,9 +35,33 @@ const IN_TIME_FILES: u64 = 8;
 pub fn lower_priority(by: i32) {
     // In Linux both calls concern the calling thread alone.
     let lowered = rustix::process::getpriority_process(None)
-        .and_then(|now| rustix::process::setpriority_process(None, (now + by).min(NICENESS_MAX)));
-    if let Err(error) = lowered {
-        tracing::warn!(%error, "background work runs at the priority of all other work");
+        .map(|now| (now + by).min(NICENESS_MAX))
+        .and_then(|nice| rustix::process::setpriority_process(None, nice).map(|()| nice));
+    match lowered {
+        Ok(nice) => give_way_at_once(nice),
+        Err(error) => {
+            tracing::warn!(%error, "background work runs at the priority of all other work")
+        }
+    }
+}
+
+/// Asks for longer time slices than other threads have. From Linux 6.12 on, a thread that wakes interrupts one with a longer
+/// slice at once. Otherwise it waits for the end of that slice, whatever their priorities (sched_setattr(2)).
+#[allow(unsafe_code)]
+fn give_way_at_once(nice: i32) {
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: libc::SCHED_OTHER as u32,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: nice,
+        sched_priority: 0,
+        sched_runtime: SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: the kernel reads `size` bytes of a structure that lives throughout the call.
+    if unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } != 0 {
+        tracing::debug!(error = %io::Error::last_os_error(), "background work keeps its time slices");
     }
 }
 

@@ -6,7 +6,13 @@ use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{ReadOptions, DB};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+
+/// A snapshot's reads fill the block cache up to so many bytes. A page of a query is read again and again. A whole range
+/// is read once, and its blocks would evict those that are read often.
+const CACHED_BYTES_MAX: u64 = 2 << 20;
 
 pub(super) fn get(db: &DB, key: &[u8], options: &ReadOptions) -> Option<Bytes> {
     match db.get_pinned_opt(key, options) {
@@ -30,7 +36,7 @@ fn tombstones() -> u64 {
 }
 
 /// What iterators have stepped over on this thread.
-pub(super) struct Passed {
+struct Passed {
     entries: u64,
     tombstones: u64,
 }
@@ -53,6 +59,25 @@ impl Passed {
         } else {
             entries
         }
+    }
+}
+
+/// Runs `scan`, and adds the old versions of records that it steps over to `old_versions`.
+pub(super) fn count_old_versions(
+    old_versions: &AtomicU64,
+    reverse: bool,
+    visit: Visitor<'_>,
+    scan: impl FnOnce(Visitor<'_>),
+) {
+    let before = Passed::now();
+    let mut visited = 0;
+    scan(&mut |key, value| {
+        visited += 1;
+        visit(key, value)
+    });
+    let old = before.records_since(reverse).saturating_sub(visited);
+    if old > 0 {
+        old_versions.fetch_add(old, Ordering::Relaxed);
     }
 }
 
@@ -111,11 +136,18 @@ pub(super) struct RocksSnapshot {
     stretches: Arc<Stretches>,
     /// Tells which stretches apply to this state.
     moment: u64,
+    old_versions: Arc<AtomicU64>,
+    /// Of the records that were read with the block cache.
+    cached_bytes: AtomicU64,
 }
 
 impl RocksSnapshot {
     #[allow(unsafe_code)]
-    pub(super) fn new(db: Arc<DB>, stretches: Arc<Stretches>) -> Self {
+    pub(super) fn new(
+        db: Arc<DB>,
+        stretches: Arc<Stretches>,
+        old_versions: Arc<AtomicU64>,
+    ) -> Self {
         let moment = stretches.moment();
         let snapshot = db.snapshot();
         // SAFETY: the lifetime stands for the borrow of the `DB` inside the `Arc`, which does
@@ -129,36 +161,74 @@ impl RocksSnapshot {
             db,
             stretches,
             moment,
+            old_versions,
+            cached_bytes: AtomicU64::new(0),
         }
+    }
+
+    fn fills_cache(&self) -> bool {
+        self.cached_bytes.load(Ordering::Relaxed) < CACHED_BYTES_MAX
+    }
+
+    fn count(&self, key: &[u8], value: &[u8]) {
+        let bytes = (key.len() + value.len()) as u64;
+        self.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     fn options(&self) -> ReadOptions {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
-        // A snapshot is read once, from start to end. Caching its blocks would evict blocks that
-        // are read often.
-        options.fill_cache(false);
+        options.fill_cache(self.fills_cache());
         options
     }
 
     fn scan_either(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         if !is_empty(start, end) {
-            let bounds = (start, end);
-            self.stretches
-                .scan_at(self.moment, self, false, bounds, reverse, visit);
+            count_old_versions(&self.old_versions, reverse, visit, |visit| {
+                self.stretches
+                    .scan_at(self.moment, self, (start, end), reverse, visit)
+            });
         }
     }
 }
 
 impl Records for RocksSnapshot {
     fn walk(&self, start: &[u8], end: &[u8], reverse: bool, step: OnRecord<'_>) {
-        walk(&self.db, self.options(), (start, end), reverse, step);
+        if !self.fills_cache() {
+            return walk(&self.db, self.options(), (start, end), reverse, step);
+        }
+        let mut last = None;
+        let mut counting = |record: Option<(&[u8], &[u8])>, tombstones| {
+            step(record, tombstones)?;
+            let (key, value) = record.unwrap_or_default();
+            self.count(key, value);
+            if key.is_empty() || self.fills_cache() {
+                return ControlFlow::Continue(());
+            }
+            last = Some(key.to_vec());
+            ControlFlow::Break(())
+        };
+        walk(
+            &self.db,
+            self.options(),
+            (start, end),
+            reverse,
+            &mut counting,
+        );
+        // Another iterator walks the rest.
+        match last {
+            Some(last) if reverse => self.walk(start, &last, reverse, step),
+            Some(last) => self.walk(&[&last[..], &[0]].concat(), end, reverse, step),
+            None => {}
+        }
     }
 }
 
 impl View for RocksSnapshot {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        get(&self.db, key, &self.options())
+        let value = get(&self.db, key, &self.options());
+        self.count(key, value.as_deref().unwrap_or_default());
+        value
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {

@@ -13,6 +13,7 @@
     reason = "the shell: owns files and a thread that prepares them"
 )]
 
+use super::janitor::{Chore, Janitor};
 use super::{LogDisk, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
@@ -37,8 +38,9 @@ pub struct FileDisk {
     open: HashMap<u64, File>,
     /// Segments that are no longer listed, but can be read.
     retired: HashSet<u64>,
-    /// Files that can become segments, filled and synced.
-    spares: Vec<PathBuf>,
+    /// Files that can become segments, filled and synced, each with the number of the chore that gives it its name.
+    spares: Vec<(u64, PathBuf)>,
+    janitor: Janitor,
     /// Prepares one spare file, so that a new segment need not wait for it.
     filling: Option<JoinHandle<io::Result<PathBuf>>>,
     next_spare: u64,
@@ -54,6 +56,7 @@ impl FileDisk {
             )
         };
         fs::create_dir_all(dir).map_err(|error| context("cannot make", error))?;
+        let mut janitor = Janitor::start(dir).map_err(|error| context("cannot read", error))?;
         let mut spares = Vec::new();
         let mut next_spare = 0;
         for item in fs::read_dir(dir).map_err(|error| context("cannot read", error))? {
@@ -62,14 +65,17 @@ impl FileDisk {
                 .file_name()
                 .and_then(|name| name.to_str())
                 .unwrap_or_default();
-            if name.ends_with(".tmp") || name.ends_with(RETIRED) {
+            if name.ends_with(RETIRED) {
+                // There may be gigabytes of them.
+                janitor.give(Chore::Remove(path))?;
+            } else if name.ends_with(".tmp") {
                 fs::remove_file(&path).map_err(|error| context("cannot write in", error))?;
             } else if let Some(n) = name
                 .strip_prefix("spare-")
                 .and_then(|n| n.parse::<u64>().ok())
             {
                 next_spare = next_spare.max(n + 1);
-                spares.push(path);
+                spares.push((0, path));
             }
         }
         spares.sort();
@@ -78,6 +84,7 @@ impl FileDisk {
             open: HashMap::new(),
             retired: HashSet::new(),
             spares,
+            janitor,
             filling: None,
             next_spare,
         })
@@ -117,17 +124,21 @@ impl FileDisk {
     fn take_spare(&mut self, capacity: u64) -> io::Result<PathBuf> {
         if let Some(filling) = self.filling.take() {
             match filling.join().expect("filling a file does not panic") {
-                Ok(path) => self.spares.push(path),
+                Ok(path) => self.spares.insert(0, (0, path)),
                 // Filling a file in the foreground meets the same error again, and reports it.
                 Err(error) => tracing::warn!(%error, "no spare log segment could be prepared"),
             }
         }
-        while let Some(path) = self.spares.pop() {
+        while !self.spares.is_empty() {
+            let (chore, path) = self.spares.remove(0);
+            self.janitor.wait_for(chore)?;
             if fs::metadata(&path)?.len() >= capacity {
                 return Ok(path);
             }
             fs::remove_file(&path)?;
         }
+        // A full disk may need the room of what is being removed.
+        self.janitor.wait()?;
         let path = self.spare_path();
         fill(path, capacity, Waiting::Yes)
     }
@@ -251,15 +262,18 @@ impl LogDisk for FileDisk {
     }
 
     fn reader(&mut self, id: u64) -> io::Result<Box<dyn SegmentReader>> {
-        Ok(Box::new(File::open(self.path(id))?))
+        // The janitor may rename it at any time.
+        let file = File::open(self.dir.join(format!("{id:016x}.log")));
+        Ok(Box::new(file.or_else(|_| File::open(self.path(id)))?))
     }
 
     fn retire(&mut self, id: u64) -> io::Result<()> {
         self.open.remove(&id);
         let path = self.path(id);
         self.retired.insert(id);
-        fs::rename(path, self.path(id))?;
-        self.sync_dir()
+        self.janitor
+            .give(Chore::Rename(path, self.path(id)))
+            .map(drop)
     }
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
@@ -268,11 +282,11 @@ impl LogDisk for FileDisk {
         self.retired.remove(&id);
         if self.spares.len() < SPARES_MAX {
             let spare = self.spare_path();
-            fs::rename(path, &spare)?;
-            self.spares.push(spare);
+            let chore = self.janitor.give(Chore::Rename(path, spare.clone()))?;
+            self.spares.push((chore, spare));
         } else {
-            fs::remove_file(path)?;
+            self.janitor.give(Chore::Remove(path))?;
         }
-        self.sync_dir()
+        Ok(())
     }
 }

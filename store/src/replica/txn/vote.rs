@@ -28,9 +28,9 @@ use crate::overlay::Layer;
 use crate::payload::{self, Limits, Writes};
 use bytes::Bytes;
 use rangekv_model::eval::{
-    attempt as attempt_to, give_up, Context, Evaluator, Lookups, Txn, View, Watches,
-    BYTES_PER_STEP, SEED_STEP,
+    give_up, Context, Evaluator, Lookups, Txn, View, Watches, BYTES_PER_STEP, SEED_STEP,
 };
+use rangekv_model::intake::briefly;
 use rangekv_proto::internal::lock_record;
 use rangekv_proto::internal::txn_reply::Replies;
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve};
@@ -419,7 +419,7 @@ impl Replica {
         let limits = Limits::of(ctx.config, ctx.cluster);
         let steps_max = ctx.config.evaluation_steps_max;
         let outcome = self.with_state(&**ctx.engine, |view| {
-            attempt_to(|| task.run(&context, view, model, &remembered, steps_max, limits))
+            briefly(|| task.run(&context, view, model, &remembered, steps_max, limits))
         });
         match outcome {
             Some(outcome) => {

@@ -1,0 +1,94 @@
+//! Gives an evaluation up if it keeps a thread that others wait for too long.
+//!
+//! [Steps](crate::eval::Txn::with_steps) bound most work, and do so alike in each run. They miss work whose cost nobody
+//! has counted, such as Lua's own functions, or reads that wait for the disk. So a process also sets a clock. The clock
+//! only decides *where* an evaluation runs, never its result. The simulation sets none.
+
+use crate::eval::give_up;
+use std::cell::Cell;
+use std::sync::OnceLock;
+
+/// The time that an evaluation may take, ns.
+const PATIENCE_NS: u64 = 5_000_000;
+/// The most that counts of the time between two looks, ns. The thread may only have waited for a processor.
+const GAP_MAX_NS: u64 = 2_000_000;
+/// Bytes that are compared or copied between two looks.
+const LOOK_EVERY_BYTES: usize = 128 << 10;
+
+static CLOCK: OnceLock<fn() -> u64> = OnceLock::new();
+
+/// Sets the monotonic clock of this process, in ns. Only the first call counts.
+pub fn set_clock(clock: fn() -> u64) {
+    CLOCK.get_or_init(|| clock);
+}
+
+/// The time of one evaluation. It begins at the first look, so a short evaluation reads no clock.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Stopwatch {
+    looked_ns: Option<u64>,
+    used_ns: u64,
+}
+
+impl Stopwatch {
+    /// Gives the evaluation up if its time is over.
+    pub fn look(self) -> Self {
+        match CLOCK.get() {
+            Some(clock) => self.at(clock()).unwrap_or_else(|| give_up()),
+            None => self,
+        }
+    }
+
+    /// `None` if the time is over.
+    fn at(self, now_ns: u64) -> Option<Self> {
+        let gap_ns = now_ns.saturating_sub(self.looked_ns.unwrap_or(now_ns));
+        let used_ns = self.used_ns + gap_ns.min(GAP_MAX_NS);
+        let looked_ns = Some(now_ns);
+        (used_ns < PATIENCE_NS).then_some(Stopwatch { looked_ns, used_ns })
+    }
+}
+
+thread_local! {
+    /// `None` unless the thread evaluates [briefly](crate::intake::briefly).
+    static RUNNING: Cell<Option<Stopwatch>> = const { Cell::new(None) };
+    static UNSEEN_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Sets the thread's stopwatch, and returns the one before.
+#[inline]
+pub(crate) fn replace(stopwatch: Option<Stopwatch>) -> Option<Stopwatch> {
+    RUNNING.replace(stopwatch)
+}
+
+/// Gives a brief evaluation up if its time is over.
+pub(crate) fn look() {
+    RUNNING.set(RUNNING.get().map(Stopwatch::look));
+}
+
+/// Says that the evaluation goes through so many bytes in memory, which takes no steps.
+#[inline]
+pub(crate) fn go_through(bytes: usize) {
+    let unseen = UNSEEN_BYTES.get() + bytes;
+    UNSEEN_BYTES.set(unseen % LOOK_EVERY_BYTES);
+    if unseen >= LOOK_EVERY_BYTES {
+        look();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lasts(looks_us: impl IntoIterator<Item = u64>) -> bool {
+        let mut looks = looks_us.into_iter();
+        let last = looks.try_fold(Stopwatch::default(), |watch, us| watch.at(us * 1000));
+        last.is_some()
+    }
+
+    #[test]
+    fn work_uses_the_time_up_and_one_long_pause_does_not() {
+        assert!(lasts(1_000_000..1_004_000));
+        assert!(!lasts(1_000_000..1_006_000));
+        assert!(lasts([0, 10, 900_000, 900_010]));
+        assert!(!lasts([0, 50_000, 100_000, 150_000]));
+    }
+}

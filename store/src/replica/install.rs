@@ -1,0 +1,199 @@
+//! Installs a received snapshot beside the worker.
+//!
+//! An installation flushes the state engine and syncs a dozen files. So another thread does it, and only the replica
+//! waits: it hears no message, counts no tick, and takes no Ready. Raft holds the snapshot meanwhile. The Ready that
+//! follows finds the state in place, and begins the log anew.
+//!
+//! Invariants:
+//! - Nothing else writes to the replica's keys, old or new, while it is installed. Its new bounds count as taken
+//!   (ranges-never-overlap, I2), and it can't be destroyed, since it has entries to replay.
+//! - The state is durable before the log forgets the entries that led to it, and before the leader hears of it. A crash
+//!   in between leaves a log that ends too early, which [recovery](crate::worker) begins anew.
+//!
+//! The worker itself installs the snapshot of a range that takes part in a merge: other replicas change with it.
+
+use super::outcomes::Outcomes;
+use super::ready::Round;
+use super::{Ctx, Replica};
+use crate::engine::{Staged, StateEngine, WriteBatch};
+use crate::meta::{self, Applied};
+use crate::metrics::SnapshotEvent;
+use crate::storage::SnapshotData;
+use bytes::Bytes;
+use raft::eraftpb::Snapshot;
+use raft::Ready;
+use rangekv_proto::RangeId;
+use std::sync::Arc;
+
+/// How far the records of the snapshot are that raft holds.
+pub(super) enum Arrival {
+    /// They are complete at this index, and not visible.
+    Staged(u64, Box<dyn Staged>),
+    Installing,
+    Installed(Applied),
+}
+
+/// An installation for another thread.
+pub struct Installation {
+    engine: Arc<dyn StateEngine>,
+    clear: Vec<(Bytes, Bytes)>,
+    staged: Box<dyn Staged>,
+    puts: WriteBatch,
+    result: Installed,
+}
+
+/// The result of an [`Installation`].
+pub struct Installed {
+    /// The range whose state was replaced.
+    pub range: RangeId,
+    applied: Applied,
+}
+
+impl Installation {
+    /// Replaces the range's state, durably. Blocks.
+    pub fn run(self) -> Installed {
+        self.engine.install(&self.clear, self.staged, &self.puts);
+        self.result
+    }
+}
+
+fn data_of(snapshot: &Snapshot) -> SnapshotData {
+    SnapshotData::decode(&snapshot.data).expect("checked when the message was admitted")
+}
+
+impl Replica {
+    /// Keeps the records of a snapshot whose message is stepped next.
+    pub fn stage(&mut self, index: u64, staged: Box<dyn Staged>) {
+        self.arrival = Some(Arrival::Staged(index, staged));
+    }
+
+    /// Drops staged records if raft did not accept their message.
+    pub fn drop_unaccepted_snapshot(&mut self) {
+        if self.raw.snap().is_none() {
+            self.arrival = None;
+        }
+    }
+
+    /// Whether another thread installs a snapshot of this replica.
+    pub fn is_installing(&self) -> bool {
+        matches!(self.arrival, Some(Arrival::Installing))
+    }
+
+    /// Hands out the installation of an accepted snapshot, unless the worker must do it. The replica then waits for
+    /// [`installed`](Self::installed).
+    pub fn install_aside(&mut self, engine: &Arc<dyn StateEngine>) -> Option<Installation> {
+        let is_staged = matches!(self.arrival, Some(Arrival::Staged(..)));
+        if !is_staged || self.merging().is_some() || !self.merges.absorbed_by_snapshot.is_empty() {
+            return None;
+        }
+        let snapshot = self.raw.snap()?.clone();
+        Some(self.installation(engine, &snapshot))
+    }
+
+    /// Another thread has installed the snapshot.
+    pub fn installed(&mut self, installed: Installed) {
+        assert!(
+            self.is_installing(),
+            "range {} waits for no installation",
+            self.range
+        );
+        self.arrival = Some(Arrival::Installed(installed.applied));
+    }
+
+    fn installation(&mut self, engine: &Arc<dyn StateEngine>, snapshot: &Snapshot) -> Installation {
+        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
+        let data = data_of(snapshot);
+        let Some(Arrival::Staged(staged_index, staged)) = self.arrival.replace(Arrival::Installing)
+        else {
+            panic!(
+                "range {}: a snapshot message without its records",
+                self.range
+            );
+        };
+        assert_eq!(staged_index, index, "records of another snapshot");
+        if std::mem::take(&mut self.collected).is_complete() {
+            // The snapshot includes these parts, and the entries that wait behind them.
+            self.unapplied.clear();
+        }
+        // replayed-before-destroyed
+        assert!(
+            self.unapplied.is_empty(),
+            "range {}: a snapshot while committed entries wait",
+            self.range
+        );
+        // A reader that saw the old state must not validate (lease-ends-first, I8).
+        self.cell.clear_lease();
+        let mut clear = Vec::from(meta::spans(&data.descriptor).all());
+        if let Some(old) = &self.descriptor {
+            clear.extend(meta::spans(old).all());
+        }
+        let applied = Applied {
+            index,
+            term,
+            clock_ms: data.clock_ms.max(self.clock_ms),
+        };
+        let mut puts = WriteBatch::default();
+        puts.put(meta::applied_key(self.range), applied.encode());
+        puts.put(
+            meta::descriptor_key(self.range),
+            meta::encode_descriptor(self.id, &data.descriptor),
+        );
+        match &data.merging {
+            Some(m) => puts.put(meta::merging_key(self.range), m.encode()),
+            None => puts.delete(meta::merging_key(self.range)),
+        }
+        // Ranges that this one has absorbed are removed in the same step that installs its state.
+        for merged in self.merges.absorbed_by_snapshot.drain(..) {
+            clear.extend(meta::spans(&merged.source).all());
+            merged.bury(&mut puts);
+        }
+        let range = self.range;
+        Installation {
+            engine: engine.clone(),
+            clear,
+            staged,
+            puts,
+            result: Installed { range, applied },
+        }
+    }
+
+    /// Step 2 of a [Ready](super::ready): the replica takes on the state of its snapshot.
+    pub(super) fn take_snapshot(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        ready: &Ready,
+        round: &mut Round<'_>,
+    ) {
+        let applied = match self.arrival {
+            Some(Arrival::Installed(applied)) => applied,
+            _ => {
+                self.installation(ctx.engine, ready.snapshot())
+                    .run()
+                    .applied
+            }
+        };
+        self.arrival = None;
+        let Applied { index, term, .. } = applied;
+        let snapshots = &ctx.metrics.snapshots;
+        snapshots.of(SnapshotEvent::Installed).increment();
+        tracing::info!(
+            group = self.range.0,
+            index,
+            node = self.store.0,
+            "installed a snapshot"
+        );
+        self.applied = applied;
+        self.outcomes = Outcomes::after(term, ctx.now.mono_ns);
+        self.clock_ms = applied.clock_ms;
+        self.durable_applied = index;
+        let hs = ready.hs().unwrap_or(self.raw.store().hard_state()).clone();
+        round.log.reset(self.range, index, term, &hs);
+        let store = self.raw.mut_store();
+        store.applied = applied;
+        store.reset(index, term);
+        let data = data_of(ready.snapshot());
+        self.set_merging(data.merging);
+        round.noted.push(self.range);
+        self.set_descriptor(data.descriptor);
+    }
+}

@@ -10,7 +10,7 @@ use crate::eval::{attempt, give_up, View, Visitor};
 use crate::patience::{self, Stopwatch};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Bytes that an evaluation reads or makes between two questions to its [`Guard`].
 const ASK_EVERY_BYTES: usize = 1 << 20;
@@ -35,12 +35,25 @@ pub struct Intake {
 /// Says whether an evaluation may go on.
 pub type Guard = Arc<dyn Fn(Intake) -> bool + Send + Sync>;
 
+static IS_SAFE: OnceLock<Box<dyn Fn(usize) -> bool + Send + Sync>> = OnceLock::new();
+
+/// Sets how this process answers [`is_safe`]. Only the first call counts.
+pub fn set_safety(is_safe: impl Fn(usize) -> bool + Send + Sync + 'static) {
+    IS_SAFE.get_or_init(|| Box::new(is_safe));
+}
+
+/// Whether the process can take so many more bytes, and still be some way from its limit. This is the last line of
+/// defence, for memory that nobody claims. Requests are refused earlier.
+pub fn is_safe(bytes: usize) -> bool {
+    IS_SAFE.get().is_none_or(|is_safe| is_safe(bytes))
+}
+
 thread_local! {
     /// Bytes until the next question.
     static LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The bytes that were scanned and fetched since the last question. The rest of what was taken was made.
     static UNASKED: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
-    /// `None` in a brief evaluation, and once the guard has refused.
+    /// `None` once the guard has refused.
     static GUARDED: RefCell<Option<(Guard, Intake)>> = const { RefCell::new(None) };
 }
 
@@ -76,17 +89,18 @@ pub fn briefly<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
     attempt(evaluation)
 }
 
-/// Runs an evaluation while `guard` agrees. `None` if it is [given up](give_up). Calls must not be nested.
+/// Runs an evaluation while `guard` agrees. `None` if it is [given up](give_up).
 pub fn guarded<T>(guard: &Guard, evaluation: impl FnOnce() -> T) -> Option<T> {
-    struct End;
-    impl Drop for End {
+    struct OuterGuard(Option<(Guard, Intake)>, (usize, usize));
+    impl Drop for OuterGuard {
         fn drop(&mut self) {
-            GUARDED.take();
+            GUARDED.set(self.0.take());
+            UNASKED.set(self.1);
         }
     }
-    let _outer = (Outer::replace(ASK_EVERY_BYTES, None), End);
-    UNASKED.take();
-    GUARDED.set(Some((guard.clone(), Intake::default())));
+    let _outer = Outer::replace(ASK_EVERY_BYTES, None);
+    let own = Some((guard.clone(), Intake::default()));
+    let _outer_guard = OuterGuard(GUARDED.replace(own), UNASKED.take());
     // A part of the evaluation may have caught the refusal, and taken it for another.
     attempt(evaluation).filter(|_| GUARDED.with_borrow(Option::is_some))
 }
@@ -103,6 +117,9 @@ pub fn make(bytes: usize) {
 
 #[cold]
 fn ask(next_bytes: usize) {
+    if patience::is_running() {
+        give_up();
+    }
     let agrees = GUARDED.with_borrow_mut(|guarded| {
         let (guard, intake) = guarded.as_mut()?;
         let (scanned, fetched) = UNASKED.take();
@@ -114,6 +131,8 @@ fn ask(next_bytes: usize) {
         guard(*intake).then_some(())
     });
     if agrees.is_none() {
+        // Destructors must not be given up again.
+        LEFT.set(usize::MAX);
         GUARDED.take();
         give_up();
     }

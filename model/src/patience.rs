@@ -59,6 +59,11 @@ pub(crate) fn replace(stopwatch: Option<Stopwatch>) -> Option<Stopwatch> {
     RUNNING.replace(stopwatch)
 }
 
+/// Whether the thread evaluates briefly.
+pub(crate) fn is_running() -> bool {
+    RUNNING.get().is_some()
+}
+
 /// Gives a brief evaluation up if its time is over.
 pub(crate) fn look() {
     RUNNING.set(RUNNING.get().map(Stopwatch::look));

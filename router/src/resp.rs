@@ -164,6 +164,11 @@ impl Parser {
         }
     }
 
+    /// Number of arguments that the unfinished command has so far.
+    pub fn arguments(&self) -> usize {
+        self.taken.len() + self.found.len()
+    }
+
     /// Says whether the client must log in. Until it has, its commands must be short.
     pub fn set_stranger(&mut self, is_stranger: bool) {
         self.is_stranger = is_stranger;

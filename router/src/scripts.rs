@@ -2,14 +2,17 @@
 //!
 //! `SCRIPT LOAD` tells all nodes that can be reached, and answers when they know the script. `EVAL` makes a script known
 //! on its own node, as in Redis. A node that restarts has forgotten all; clients then send the script again.
+//! So a node may also forget them when they take too much memory: first those that came with `EVAL`, then all.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rangekv_model::redis::script::Source;
+use rangekv_model::redis::script::{memory_max, Source};
 use std::collections::HashMap;
 
-/// Scripts that came with `EVAL` are forgotten when all take more than this, in bytes.
+/// Scripts are forgotten when all take more than this, in bytes. On a small store the bound is that of an interpreter.
 const BYTES_MAX: usize = 64 << 20;
+/// Memory of a script besides its text.
+const SCRIPT_BYTES: usize = 200;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -28,6 +31,12 @@ struct Script {
     is_loaded: bool,
 }
 
+impl Script {
+    fn bytes(&self) -> usize {
+        SCRIPT_BYTES + self.text.len()
+    }
+}
+
 impl Scripts {
     /// The text of a script.
     pub fn find(&self, name: &[u8]) -> Option<Bytes> {
@@ -44,15 +53,19 @@ impl Scripts {
             return name;
         }
         let mut known = self.0.write();
-        let text = source.text().clone();
-        known.bytes += text.len();
-        let script = Script { text, is_loaded };
-        if let Some(before) = known.scripts.insert(name.clone(), script) {
-            known.bytes -= before.text.len();
-        }
-        if known.bytes > BYTES_MAX {
+        // A copy: a slice would keep the whole buffer in which it was received.
+        let text = Bytes::copy_from_slice(source.text());
+        let (script, bytes_max) = (Script { text, is_loaded }, BYTES_MAX.min(memory_max()));
+        if known.bytes + script.bytes() > bytes_max {
             known.scripts.retain(|_, script| script.is_loaded);
-            known.bytes = known.scripts.values().map(|script| script.text.len()).sum();
+            known.bytes = known.scripts.values().map(Script::bytes).sum();
+        }
+        if known.bytes + script.bytes() > bytes_max {
+            *known = ByHash::default();
+        }
+        known.bytes += script.bytes();
+        if let Some(before) = known.scripts.insert(name.clone(), script) {
+            known.bytes -= before.bytes();
         }
         name
     }
@@ -75,14 +88,22 @@ mod tests {
         assert_eq!(loaded, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         let long = |n: usize| source(format!("return {n} -- {}", "x".repeat(BYTES_MAX / 3)));
         let names: Vec<String> = (0..3).map(|n| scripts.add(&long(n), false)).collect();
-        assert!(names
+        let known = names
             .iter()
-            .all(|name| scripts.find(name.as_bytes()).is_none()));
+            .map(|name| scripts.find(name.as_bytes()).is_some());
+        assert_eq!(known.collect::<Vec<_>>(), [false, false, true]);
         let upper = loaded.to_ascii_uppercase();
         assert_eq!(
             scripts.find(upper.as_bytes()),
             Some(Bytes::from("return 1"))
         );
+        (0..3).for_each(|n| drop(scripts.add(&long(n), true)));
+        assert_eq!(
+            scripts.find(loaded.as_bytes()),
+            None,
+            "loaded ones are bounded too"
+        );
+        scripts.add(&source("return 1".into()), true);
         scripts.clear();
         assert_eq!(scripts.find(loaded.as_bytes()), None);
     }

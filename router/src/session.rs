@@ -844,6 +844,7 @@ impl Session {
             subscriptions: self.pubsub.counts(),
             queued: self.transaction.queued(),
             watched: self.transaction.watched(),
+            watched_bytes: self.transaction.watched_bytes(),
             held_bytes: self.held_bytes,
             redirect: self.tracking.redirect(),
             broadcasts: self.tracking.broadcasts(),

@@ -272,7 +272,6 @@ fn copy_rate_bytes(typed: &str) -> Result<u64, String> {
 }
 
 fn log_history_bytes(typed: &str) -> Result<u64, String> {
-    let typed = if typed == "0" { "0B" } else { typed };
     config::bytes(typed).ok_or_else(|| "a size, such as 500MiB or 4GiB, or 0".into())
 }
 

@@ -2,8 +2,8 @@
 //! ones together, one for its compactions, and one for the entries that it reads for replicas that lag.
 //!
 //! The rate follows the clients. While they wait for the worker or the disk, it falls by a third five times a second.
-//! Otherwise it rises by a twentieth. So a quiet store moves its data quickly, and a busy one slowly. Urgent work names
-//! a rate that it keeps.
+//! Otherwise it rises by a twentieth. So a quiet store moves its data quickly, and a busy one slowly. After a pause it
+//! starts low again. Urgent work names a rate that it keeps.
 
 use crate::clock;
 use crate::node::worker::mailbox::Mailbox;
@@ -17,6 +17,8 @@ pub const RATE_MIN: u64 = 8 << 20;
 pub const RATE_AT_RISK: u64 = 32 << 20;
 /// The greatest rate of reads from the log, and of compactions that are in time, bytes per second.
 pub const RATE_MAX: u64 = 256 << 20;
+/// After a pause of this length the rate is [`RATE_AT_RISK`] at most: the clients may have changed.
+const PAUSE: Duration = Duration::from_secs(2);
 /// The time between two changes of the rate.
 const STEP: Duration = Duration::from_millis(200);
 
@@ -71,6 +73,9 @@ impl Pace {
     fn follow(&mut self, is_strained: bool, now: Instant) {
         if now < self.changed + STEP {
             return;
+        }
+        if now > self.changed + PAUSE {
+            self.rate = self.rate.min(RATE_AT_RISK);
         }
         self.changed = now;
         self.rate = if is_strained {
@@ -132,5 +137,7 @@ mod tests {
         assert_eq!(after(50, true), 8);
         assert!(after(10, false) > 12);
         assert_eq!(after(100, false), 256);
+        pace.follow(false, now + 2 * PAUSE);
+        assert!(pace.rate < 40 * MB, "after a pause");
     }
 }

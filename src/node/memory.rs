@@ -119,6 +119,8 @@ const COPIES: u64 = 3;
 const SHORT_PERCENT: u64 = 85;
 /// and accepted again when it uses less than this part.
 const ENOUGH_PERCENT: u64 = 75;
+/// Beyond this part, connections that make the process grow are closed.
+const SAFE_PERCENT: u64 = 88;
 /// Claims end at this part. So one greedy command leaves room for the buffers of other connections.
 const CLAIMS_PERCENT: u64 = 80;
 
@@ -180,6 +182,17 @@ impl MemoryWatch {
     /// Whether the process can take `bytes` more without running short of memory.
     pub fn has_room_for(&self, bytes: u64) -> bool {
         self.stays_below(SHORT_PERCENT, bytes)
+    }
+
+    /// See [`rangekv_model::intake::is_safe`]. Measures only if the process could have grown that far.
+    pub fn is_safe(&self, bytes: u64) -> bool {
+        let fits = |used: u64| used.saturating_add(bytes) <= self.part(SAFE_PERCENT);
+        let age_ns = clock::mono_ns().saturating_sub(self.measured_ns.load(Ordering::Relaxed));
+        let at_most = self.used_bytes.load(Ordering::Relaxed) + GROWTH_MAX * age_ns;
+        fits(at_most) || fits(self.used_now()) || {
+            give_back();
+            fits(self.measure())
+        }
     }
 
     /// A claim of no bytes yet.

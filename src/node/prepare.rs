@@ -23,7 +23,7 @@ use super::stores::NodeStores;
 use super::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
-use super::worker::catch_up;
+use super::worker::catch_up::CatchUp;
 use super::worker::disk::{self, DiskWatch};
 use super::worker::driver::{self, Post};
 use super::worker::evaluations::Evaluations;
@@ -47,7 +47,6 @@ use rangekv_router::server::Workplace;
 use rangekv_store::event::{Aside, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
-use rangekv_store::replica::catch_up::LogRead;
 use rangekv_store::replica::txn::Orphan;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::trace::{Election, Traced};
@@ -323,6 +322,11 @@ fn ways(
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
     let memory = MemoryWatch::new();
+    let (safety, room) = (memory.clone(), memory.clone());
+    rangekv_model::intake::set_safety(move |bytes| safety.is_safe(bytes as u64));
+    // A script holds its variables, and as much again in what it builds.
+    let job_bytes = 2 * options.memory().script;
+    let evaluations = Evaluations::start(move |jobs| room.has_room_for(jobs as u64 * job_bytes));
     let transport = transport(readers, memory.clone());
     let me = transport.me();
     let stores = NodeStores {
@@ -335,7 +339,7 @@ fn ways(
         shared: shared.clone(),
         placement: Placement::new(me, shared.clone(), mailbox.clone(), Handle::current()),
         routes_wanted: Arc::new(Notify::new()),
-        evaluations: Evaluations::start().context("the threads for long evaluations")?,
+        evaluations: evaluations.context("the threads for long evaluations")?,
     };
     read_reports(reports).context("the thread that reads the answers to heartbeats")?;
     let by = |way| {
@@ -451,7 +455,7 @@ struct StorePost {
     transport: Arc<Transport>,
     snapshots: SnapshotSender,
     evaluations: Evaluations,
-    log_reads: std::sync::mpsc::Sender<LogRead>,
+    for_replicas: CatchUp,
     memory: Arc<MemoryWatch>,
     mailbox: Arc<Mailbox>,
     orphanage: Orphanage,
@@ -485,7 +489,7 @@ impl StorePost {
             )
             .context("the snapshot threads")?,
             evaluations: stores.evaluations.clone(),
-            log_reads: catch_up::start(mailbox.clone()).context("the thread that reads the log")?,
+            for_replicas: CatchUp::start(mailbox).context("the threads for replicas that lag")?,
             memory: stores.memory.clone(),
             mailbox: mailbox.clone(),
             orphanage,
@@ -510,10 +514,11 @@ impl Post for StorePost {
     }
 
     fn aside(&self, work: Aside) {
-        if let Aside::Read(read) = work {
-            let sent = self.log_reads.send(read);
-            return sent.expect("the thread lives as long as this");
-        }
+        let work = match work {
+            Aside::Read(read) => return self.for_replicas.read(read),
+            Aside::Install(installation) => return self.for_replicas.install(installation),
+            Aside::Evaluate(_) => work,
+        };
         let (mailbox, memory) = (self.mailbox.clone(), self.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));
         self.evaluations.submit(Box::new(job));

@@ -18,7 +18,6 @@ use rangekv_store::event::{Aside, Event, Now, Outbox};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::sync::{Arc, Mutex};
 
 #[derive(Default)]

@@ -34,7 +34,11 @@ pub fn check(input: &[u8]) -> bool {
     let connection = http1::Builder::new()
         .half_close(true)
         .serve_connection(socket, service);
-    futures::executor::block_on(connection).is_ok() && has_any.get()
+    // The reader of bodies needs timers.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build();
+    runtime.unwrap().block_on(connection).is_ok() && has_any.get()
 }
 
 fn look_at(head: &Parts, sent: Vec<u8>) {

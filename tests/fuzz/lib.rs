@@ -21,6 +21,7 @@ mod doors {
     }
     pub mod http {
         pub mod answer;
+        pub mod body;
         pub mod query;
     }
     pub mod kv {

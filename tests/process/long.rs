@@ -16,6 +16,9 @@ const READ_ZEROS: &str = "return #redis.call('getrange', KEYS[1], 0, 49999999)";
 /// Few instructions, and seconds within a function of Lua's own.
 const IN_LUA: &str = "local s = ('x'):rep(1e6) for i = 1, 4000 do s:upper() end return #s";
 
+const SORTS: &str =
+    "local t, s = {}, ('\\0'):rep(1e5) for i = 1, 200 do t[i] = s end table.sort(t) return #t";
+
 fn ask(door: &mut Door, words: &[&str]) -> Reply {
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
     let reply = door.call(&words);
@@ -70,6 +73,7 @@ fn long_commands_succeed_and_leaders_stay() {
         (&["SETRANGE", "{t}text", "100000000", "x"], 100_000_001),
         (&["EVAL", READ_ZEROS, "1", "{t}text"], 50_000_000),
         (&["EVAL", IN_LUA, "1", "{t}text"], 1_000_000),
+        (&["EVAL", SORTS, "1", "{t}text"], 200),
         (&["DEL", "{t}set", "{t}copy", "{t}sorted", "{t}list"], 4),
     ] {
         assert_eq!(ask(&mut door, words), Reply::Integer(expected), "{words:?}");

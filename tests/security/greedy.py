@@ -189,7 +189,47 @@ def an_update_that_copies_a_list():
     assert at_once(4, lambda _: status(dynamo("UpdateItem", update))) == [400] * 4
 
 
-LOADS = [commands_that_read_little_and_make_much, an_update_that_copies_a_list,
+def send(port, count, request):
+    """Opens so many connections, and sends `request(n)` on each. Returns those that are still open."""
+    def one(n):
+        socket = door.connect(port)
+        socket.sendall(request(n))
+        return socket
+    return [result for first in range(0, count, 20) for result in at_once(20, lambda n: one(first + n))]
+
+
+def resp(*words):
+    return b"".join(redis.Connection().pack_command(*words))
+
+
+def what_a_door_keeps():
+    for n in range(500):
+        until("a script", lambda: client().script_load(f"return {n} --" + "x" * MB))
+    hold(send("Redis", 200, lambda n: resp("CLIENT", "SETNAME", "n" * MB)))
+    subscriber = client().pubsub()
+    at_once(1, lambda _: [subscriber.subscribe(f"{n}" + "c" * 100_000) or subscriber.get_message(timeout=1) for n in range(5000)])
+    subscriber.close()
+
+
+def replies_that_a_door_makes():
+    at_once(1, lambda _: client().execute_command("COMMAND", "INFO", *["acl"] * 500_000))
+    subscribers = send("Redis", 600, lambda n: resp("PSUBSCRIBE", f"[c{n}]*"))
+    at_once(1, lambda _: client().publish("c", "m" * MB))
+    hold(subscribers)
+
+
+def heads_of_http_requests():
+    hold(send("DynamoDB", 900, lambda _: b"POST / HTTP/1.1\r\nX-A: " + b"a" * 390_000))
+
+
+def readers_that_one_write_wakes():
+    readers = send("Redis", 800, lambda _: resp("XREAD", "BLOCK", 0, "STREAMS", "stream", "$"))
+    at_once(1, lambda _: client().xadd("stream", {"field": "v" * 900_000}))
+    hold(readers)
+
+
+LOADS = [what_a_door_keeps, replies_that_a_door_makes, heads_of_http_requests, readers_that_one_write_wakes,
+         commands_that_read_little_and_make_much, an_update_that_copies_a_list,
          one_reply_of_several_ranges, many_replies_of_several_ranges, many_replies_of_one_range_each,
          a_transaction_that_writes_and_reads, a_script_over_several_ranges,
          a_string_that_is_longer_than_the_memory, replies_that_nobody_reads,

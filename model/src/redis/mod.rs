@@ -115,6 +115,8 @@ impl Evaluator for RedisModel {
             Ok(command) => command,
             Err(error) => return CommandError::from(error).to_reply(),
         };
+        // Arguments are parsed, hashed and answered even if they lead to no record.
+        txn.spend(command.args.len() as u64 / 8);
         if txn.wishes() & UNITS != 0 {
             txn.set_author(codec::author(encoded));
         }

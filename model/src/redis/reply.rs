@@ -12,8 +12,8 @@ use bytes::Bytes;
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
 pub const BYTES_MAX: usize = 200 << 20;
 
-/// The most bytes around the text of a bulk string.
-const FRAME_BYTES: usize = 16;
+/// The most bytes of an integer, or around a text.
+const FRAME_BYTES: usize = 24;
 
 /// `+OK`.
 pub fn ok() -> Bytes {
@@ -194,6 +194,7 @@ impl Reply {
     /// A status; `text` is a single line.
     pub fn simple(&mut self, text: &str) -> &mut Self {
         debug_assert!(!text.contains(['\r', '\n']));
+        self.reserve(text.len());
         self.out.push(b'+');
         self.out.extend_from_slice(text.as_bytes());
         self.out.extend_from_slice(b"\r\n");
@@ -202,12 +203,14 @@ impl Reply {
 
     /// An integer.
     pub fn int(&mut self, value: i64) -> &mut Self {
+        self.reserve(0);
         push_line(&mut self.out, b':', value);
         self
     }
 
     /// A null; in RESP2 a null bulk string.
     pub fn nil(&mut self) -> &mut Self {
+        self.reserve(0);
         self.out.extend_from_slice(match self.protocol {
             Protocol::Resp2 => b"$-1\r\n",
             Protocol::Resp3 => b"_\r\n",
@@ -315,6 +318,7 @@ impl Reply {
     }
 
     fn header(&mut self, kind: u8, length: usize) -> &mut Self {
+        self.reserve(0);
         push_line(&mut self.out, kind, length as i64);
         self
     }

@@ -12,6 +12,7 @@ use crate::session::Client;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rangekv_model::redis::keys;
+use rangekv_model::redis::script::memory_max;
 use rangekv_proto::varint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,6 +20,9 @@ use std::sync::{Arc, Weak};
 
 /// The most keys that are remembered (Redis's default for `tracking-table-max-keys`).
 const KEYS_MAX: usize = 1_000_000;
+
+/// Memory of a remembered key besides its own bytes.
+const KEY_BYTES: usize = 200;
 
 /// Where clients that speak RESP2 hear of changed keys.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -49,6 +53,8 @@ struct Table {
     clients: BTreeMap<u64, Cacher>,
     /// Clients that have read a key.
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
+    /// At least the memory of `keys`. Removals count only when it is added up again.
+    bytes: usize,
 }
 
 /// Sizes of the table, for `INFO`.
@@ -96,14 +102,22 @@ impl Caches {
                 None => {
                     // A copy: a slice would keep the whole buffer in which it was received.
                     let key = Bytes::copy_from_slice(key);
+                    table.bytes += KEY_BYTES + key.len();
                     table.keys.insert(key, BTreeSet::from([id]));
                 }
             }
         }
-        while table.keys.len() > KEYS_MAX {
+        let mut bytes_max = memory_max();
+        if table.bytes > bytes_max {
+            table.bytes = table.keys.keys().map(|key| KEY_BYTES + key.len()).sum();
+            // So that they are not added up for each further key.
+            bytes_max -= bytes_max / 8;
+        }
+        while table.keys.len() > KEYS_MAX || table.bytes > bytes_max {
             let Some((key, readers)) = table.keys.pop_first() else {
                 break;
             };
+            table.bytes = table.bytes.saturating_sub(KEY_BYTES + key.len());
             table.tell(&key, readers);
         }
     }

@@ -28,6 +28,7 @@ use bytes::Bytes;
 use caches::Caches;
 use events::News;
 use parking_lot::{Mutex, RwLock};
+use rangekv_model::intake::is_safe;
 use rangekv_model::redis::events::{self as key_events, Classes, Event};
 use rangekv_model::redis::glob;
 use rangekv_model::redis::script::{self, Source};
@@ -130,9 +131,15 @@ impl Hub {
         }
         if !shard {
             for (pattern, subscribers) in registry.names(Space::Pattern) {
-                if glob::matches(pattern, channel) {
+                if !glob::matches(pattern, channel) {
+                    continue;
+                }
+                // Each pattern has a copy of the message.
+                if is_safe(payload.len()) {
                     let message = wire::push(&[b"pmessage", pattern, channel, payload]);
                     taken += leave(subscribers.values(), &message);
+                } else {
+                    subscribers.values().for_each(|outbox| outbox.cut_off());
                 }
             }
         }

@@ -131,7 +131,7 @@ impl Outbox {
         self.limit.soft_ms
     }
 
-    /// Closes a connection that was above the soft limit for too long.
+    /// Closes a connection that was above the soft limit for too long, or for whose message there is no memory.
     pub fn cut_off(&self) {
         let mut waiting = self.waiting.lock();
         if !waiting.closed {

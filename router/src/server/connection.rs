@@ -7,6 +7,7 @@ use crate::resp::Parser;
 use crate::session::{Client, Door, HangUp, Session};
 use crate::stores::Stores;
 use bytes::{Buf, Bytes, BytesMut};
+use rangekv_model::intake::is_safe;
 use rangekv_net::poll::ports::Next;
 use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
@@ -20,6 +21,16 @@ use std::time::{Duration, Instant};
 const KEEPALIVE: Duration = Duration::from_secs(300);
 /// Most memory that a single huge reply may occupy after it is written.
 const REPLIES_KEPT_BYTES: usize = 1 << 20;
+/// A connection asks whether the process is still safe each time that it has received so many bytes. They may have
+/// become subscriptions or a name, which no buffer counts.
+const UNASKED_BYTES_MAX: usize = 4 << 10;
+/// So many connections are accepted whatever memory is left: an operator must be able to come in.
+const CLIENTS_MIN: usize = 64;
+/// A connection that has moved more bytes than this in a turn frees its buffers when it has been quiet for [`TIDY_MS`].
+const TIDY_BYTES: usize = 16 << 10;
+const TIDY_MS: u64 = 1_000;
+/// Memory of an argument while its command is carried out, besides its bytes.
+const ARGUMENT_BYTES: usize = 100;
 /// Further copies of a command that the process holds while it carries the command out.
 const COMMAND_COPIES: usize = 4;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -39,6 +50,10 @@ pub(super) struct Connection {
     backlog: Backlog,
     /// Bytes that the connection held after its last turn.
     held_bytes: usize,
+    /// See [`UNASKED_BYTES_MAX`].
+    unasked_bytes: usize,
+    /// See [`TIDY_BYTES`].
+    tidy_at_ms: Option<u64>,
     /// While the client must log in.
     stranger: Option<Stranger>,
     /// Until when the client may read the error that ends the connection; `None` = the connection
@@ -75,6 +90,11 @@ impl Connection {
         }
         let now_ms = epoch.elapsed().as_millis() as u64;
         let clients_max = door.settings.clients_max();
+        let clients_max = if is_safe(0) {
+            clients_max
+        } else {
+            clients_max.min(CLIENTS_MIN)
+        };
         let (peer, local) = (peer.to_string(), local.to_string());
         let hang_up: Arc<dyn HangUp> = mailbox.clone();
         let Some(client) = door.clients.open(peer, local, hang_up, now_ms, clients_max) else {
@@ -109,6 +129,8 @@ impl Connection {
             },
             backlog: Backlog::default(),
             held_bytes: 0,
+            unasked_bytes: 0,
+            tidy_at_ms: None,
             farewell_until_ms: None,
             queued: false,
             timer_at_ms: None,
@@ -150,6 +172,12 @@ impl Connection {
     ) -> io::Result<Next> {
         let now_ms = now_us / 1000;
         let left_over = self.session.replies().len();
+        // The next bytes may complete a large command.
+        if self.buffer.len() > Client::LARGE_BYTES && self.ready.read {
+            if let Some(next) = self.end_if_memory_is_short() {
+                return Ok(next);
+            }
+        }
         self.session.begin_turn(now_us);
         let mut executed = self.execute_buffered(now_ms, stores);
         let (unread, mut received) = (self.buffer.len(), 0);
@@ -175,6 +203,14 @@ impl Connection {
         if !self.may_stay(received + to_send.saturating_sub(left_over), now_ms) {
             return Ok(Next::Close);
         }
+        self.unasked_bytes += received;
+        if self.unasked_bytes > UNASKED_BYTES_MAX {
+            self.unasked_bytes = 0;
+            if !is_safe(0) {
+                return Ok(self.end_for_memory());
+            }
+        }
+        self.tidy(received.max(to_send), now_ms);
         let held = self.buffer.len() + self.session.memory_bytes();
         let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
         if held > Client::LARGE_BYTES && has_grown {
@@ -217,6 +253,7 @@ impl Connection {
             self.session.next_timer(),
             self.backlog_ends_ms(),
             self.farewell_until_ms,
+            self.tidy_at_ms,
             self.stranger.as_ref().map(|stranger| stranger.until_ms),
         ];
         timers.into_iter().flatten().min()
@@ -239,25 +276,48 @@ impl Connection {
     /// buffer grows. A command is also copied into the log and the state engine.
     #[cold]
     fn end_if_memory_is_short(&mut self) -> Option<Next> {
-        let wanted = self.held_bytes + COMMAND_COPIES * self.buffer.len();
-        if self.door.node.has_memory_for(wanted) {
-            return None;
-        }
+        let command = COMMAND_COPIES * self.buffer.len() + ARGUMENT_BYTES * self.parser.arguments();
+        let fits = self.door.node.has_memory_for(self.held_bytes + command);
+        (!fits).then(|| self.end_for_memory())
+    }
+
+    #[cold]
+    fn end_for_memory(&mut self) -> Next {
         let is_told = self.session.is_refused();
         if !is_told {
-            let clients = &self.door.clients;
-            clients.count_short_of_memory(&self.client, self.held_bytes);
+            self.count_short_of_memory();
         }
         if self.session.replies().len() > Client::LARGE_BYTES {
             // The error would wait behind replies that the client does not take.
-            return Some(Next::Close);
+            return Next::Close;
         }
+        self.buffer = BytesMut::new();
+        self.parser = Parser::new(self.door.config.limits);
         if !is_told {
-            self.buffer = BytesMut::new();
-            self.parser = Parser::new(self.door.config.limits);
             self.session.close_for_memory();
         }
-        Some(Next::Turn)
+        Next::Turn
+    }
+
+    /// Counts and logs that the connection is closed for want of memory.
+    pub(super) fn count_short_of_memory(&self) {
+        let clients = &self.door.clients;
+        clients.count_short_of_memory(&self.client, self.held_bytes);
+    }
+
+    /// Frees the buffers of a connection that has been quiet. A pool has many, and each once had a large value.
+    fn tidy(&mut self, moved_bytes: usize, now_ms: u64) {
+        if moved_bytes > TIDY_BYTES {
+            self.tidy_at_ms = Some(now_ms + TIDY_MS);
+        } else if self.tidy_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            // Arguments are slices of the buffer.
+            self.args = Vec::new();
+            for buffer in [&mut self.buffer, self.session.replies()] {
+                if buffer.len() <= TIDY_BYTES {
+                    *buffer = BytesMut::from(&buffer[..]);
+                }
+            }
+        }
     }
 
     fn backlog_ends_ms(&self) -> Option<u64> {

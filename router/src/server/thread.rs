@@ -6,6 +6,7 @@ use super::outgoing::Outgoing;
 use super::Workplace;
 use crate::dispatch::IdHasher;
 use crate::stores::Stores;
+use rangekv_model::intake::{guarded, is_safe, Guard};
 use rangekv_net::poll::ports::{Next, Ports};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -36,6 +37,8 @@ struct Thread {
     /// [`Connection::timer_at_ms`].
     timers: BinaryHeap<Reverse<(u64, u64)>>,
     scratch: Vec<u8>,
+    /// Ends a turn whose replies the door makes itself, and has no memory for.
+    guard: Guard,
     stopping: bool,
 }
 
@@ -56,6 +59,7 @@ pub(super) fn start(
         queue: Vec::new(),
         timers: BinaryHeap::new(),
         scratch: vec![0; READ_BYTES_MAX],
+        guard: Arc::new(|intake| is_safe(2 * intake.next_bytes as usize)),
         stopping: false,
     };
     std::thread::Builder::new()
@@ -157,7 +161,13 @@ impl Thread {
         let (scratch, epoch, stores) = (&mut self.scratch[..], self.epoch, &self.outgoing);
         // A panic ends only this connection.
         let turn = catch_unwind(AssertUnwindSafe(|| {
-            connection.turn(scratch, now_us, epoch, stores)
+            let turn = guarded(&self.guard, || {
+                connection.turn(scratch, now_us, epoch, stores)
+            });
+            turn.unwrap_or_else(|| {
+                connection.count_short_of_memory();
+                Ok(Next::Close)
+            })
         }));
         match turn {
             Ok(Ok(Next::Wait)) => {}

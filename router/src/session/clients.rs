@@ -71,6 +71,8 @@ pub(super) struct Holdings {
     pub queued: Option<(usize, usize)>,
     /// Watched keys.
     pub watched: usize,
+    /// Their bytes.
+    pub watched_bytes: usize,
     /// Bytes of unanswered commands, and of replies that wait for earlier ones.
     pub held_bytes: usize,
     /// The connection that hears of changed keys, if this one tracks keys; 0 = itself.
@@ -285,9 +287,10 @@ impl Clients {
         for client in self.all() {
             let seen = client.seen.lock();
             let (no_evict, queued) = (seen.state.no_evict, seen.holdings.queued);
+            let kept = seen.holdings.watched_bytes + seen.state.name.len();
             drop(seen);
             let messages = client.known_outbox().map_or(0, |outbox| outbox.waiting().1);
-            let bytes = client.buffered() + queued.map_or(0, |(_, bytes)| bytes) + messages;
+            let bytes = client.buffered() + queued.map_or(0, |(_, bytes)| bytes) + messages + kept;
             if bytes > Client::LARGE_BYTES && !no_evict {
                 self.count_short_of_memory(&client, bytes);
                 client.kill();

@@ -135,6 +135,14 @@ impl Transaction {
         (self.queued, self.queued_bytes) = (Vec::new(), 0);
     }
 
+    /// Bytes of the watched keys and their stamps.
+    pub fn watched_bytes(&self) -> usize {
+        self.watched
+            .iter()
+            .map(|(key, stamp)| key.len() + stamp.len())
+            .sum()
+    }
+
     /// Number of watched keys.
     pub fn watched(&self) -> usize {
         self.watched.len()

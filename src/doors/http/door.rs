@@ -8,6 +8,7 @@ use super::site::{self, Site};
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use axum::{middleware, Router};
+use rangekv_model::intake::is_safe;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_router::metrics::DoorMetrics;
@@ -24,6 +25,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const STATUS_CONNECTIONS_MAX: u64 = 512;
 /// Strangers get half of them, so that they can't keep readers out.
 pub const STATUS_STRANGERS_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
+
+/// So many connections are accepted whatever memory is left.
+const CONNECTIONS_MIN: u64 = 64;
+/// A request of so many bytes is read whatever memory is left. Nothing else counts the head of a request.
+const REQUEST_BYTES_MIN: usize = 4 << 10;
 
 /// Connections and requests of a door since the process started.
 pub struct DoorCounters {
@@ -124,7 +130,9 @@ impl Listener for Counted {
         let door = &self.door;
         loop {
             let (stream, visitor) = self.gate.next().await;
-            if door.connections() >= door.connections_max {
+            let connections = door.connections();
+            if connections >= door.connections_max || connections >= CONNECTIONS_MIN && !is_safe(0)
+            {
                 door.refused.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
@@ -138,6 +146,7 @@ impl Listener for Counted {
                 guest: Guest(visitor),
                 door: door.clone(),
                 number,
+                unanswered_bytes: 0,
             };
             return (counted, peer);
         }
@@ -154,6 +163,8 @@ pub struct CountedStream {
     guest: Guest,
     door: Arc<DoorCounters>,
     number: u64,
+    /// Received since something was last sent.
+    unanswered_bytes: usize,
 }
 
 impl Drop for CountedStream {
@@ -171,7 +182,12 @@ impl AsyncRead for CountedStream {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let stripe = self.door.metrics.stripe(self.number);
-        stripe.received(buffer.filled().len() - before);
+        let bytes = buffer.filled().len() - before;
+        stripe.received(bytes);
+        self.unanswered_bytes += bytes;
+        if self.unanswered_bytes > REQUEST_BYTES_MIN && !is_safe(bytes) {
+            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -184,6 +200,7 @@ impl AsyncWrite for CountedStream {
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
         self.door.metrics.stripe(self.number).sent(written);
+        self.unanswered_bytes = 0;
         Poll::Ready(Ok(written))
     }
 

@@ -33,14 +33,14 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub struct Evaluations(Sender<Job>);
 
 impl Evaluations {
-    /// Starts the threads.
-    pub fn start() -> io::Result<Self> {
+    /// Starts the threads. `has_room` says whether the process has memory for so many jobs on added threads.
+    pub fn start(has_room: impl Fn(usize) -> bool + Send + 'static) -> io::Result<Self> {
         let (sender, jobs) = unbounded();
         let (hand, taker) = bounded(0);
         for _ in 0..THREADS_MIN {
             start(&taker, true)?;
         }
-        let deal = move || deal(&jobs, &hand, &taker);
+        let deal = move || deal(&jobs, &hand, &taker, &has_room);
         Builder::new().name("evaluations".into()).spawn(deal)?;
         Ok(Evaluations(sender))
     }
@@ -53,13 +53,18 @@ impl Evaluations {
 }
 
 /// Hands each job to an idle thread, in order.
-fn deal(jobs: &Receiver<Job>, hand: &Sender<Job>, taker: &Receiver<Job>) {
+fn deal(
+    jobs: &Receiver<Job>,
+    hand: &Sender<Job>,
+    taker: &Receiver<Job>,
+    has_room: &dyn Fn(usize) -> bool,
+) {
     let mut added: Vec<JoinHandle<()>> = Vec::new();
     for mut job in jobs {
         while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, PATIENCE) {
             job = waiting;
             added.retain(|thread| !thread.is_finished());
-            if THREADS_MIN + added.len() < THREADS_MAX {
+            if THREADS_MIN + added.len() < THREADS_MAX && has_room(added.len() + 1) {
                 let warn =
                     |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
                 added.extend(start(taker, false).inspect_err(warn));
@@ -92,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_job_does_not_wait_for_jobs_that_never_end() {
-        let evaluations = Evaluations::start().unwrap();
+        let evaluations = Evaluations::start(|_| true).unwrap();
         let (_never, endless) = unbounded::<()>();
         for _ in 0..2 * THREADS_MIN {
             let endless = endless.clone();

@@ -10,8 +10,10 @@
 mod brake;
 mod figures;
 mod install;
+mod mirrors;
 mod open;
 mod reclaim;
+mod shrink;
 pub mod threads;
 mod view;
 
@@ -24,12 +26,14 @@ use crate::fatal;
 use crate::metrics::Family;
 use brake::Brake;
 use bytes::Bytes;
+use mirrors::Mirrors;
 use rangekv_model::eval::{View, Visitor};
 use reclaim::Cleared;
 use rocksdb::{
     properties, BottommostLevelCompaction, CompactOptions, FlushOptions, Range, ReadOptions,
     ReadTier, WriteOptions, DB,
 };
+use shrink::Shrinker;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -50,6 +54,9 @@ const SIZE_BY_FILES_BYTES: u64 = 32 << 20;
 /// as a flush takes a processor.
 const OLD_VERSIONS_MAX: u64 = 250_000;
 
+/// A scan that steps over more tombstones than this, and more than half as many as records, leaves a mirror.
+const TOMBSTONES_MIN: u64 = 24;
+
 /// A state engine on RocksDB.
 pub struct RocksEngine {
     db: Arc<DB>,
@@ -59,6 +66,8 @@ pub struct RocksEngine {
     staging: PathBuf,
     next_staged: AtomicU64,
     stretches: Arc<Stretches>,
+    mirrors: Mirrors,
+    _shrinker: Shrinker,
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
     cleared: Cleared,
@@ -72,6 +81,8 @@ impl RocksEngine {
     pub fn open(dir: &Path, config: &RocksConfig) -> Result<Self, OpenError> {
         let brake = Arc::new(Brake::default());
         let (db, compactions, staging) = open::open(dir, config, brake.meter())?;
+        let shrinker =
+            Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let mut durable_options = ReadOptions::default();
@@ -83,6 +94,8 @@ impl RocksEngine {
             staging,
             next_staged: AtomicU64::new(0),
             stretches: Arc::default(),
+            mirrors: Mirrors::default(),
+            _shrinker: shrinker,
             old_versions: Arc::default(),
             cleared: Cleared::default(),
             write_options,
@@ -142,10 +155,33 @@ impl RocksEngine {
         if view::is_empty(start, end) {
             return;
         }
+        // A mirror has an end.
+        let mirrors = Some(&self.mirrors).filter(|_| !end.is_empty());
+        match mirrors.and_then(|mirrors| mirrors.find(start, end)) {
+            Some(records) if reverse => return records.scan_reverse(start, end, visit),
+            Some(records) => return records.scan(start, end, visit),
+            None => {}
+        }
+        let before = view::tombstones();
+        let (mut records, mut bytes, mut flow) = (0, 0, ControlFlow::Continue(()));
+        self.scan_tables((start, end), reverse, &mut |key, value| {
+            records += 1;
+            bytes += mirrors::bytes_of(key, value);
+            flow = visit(key, value);
+            flow
+        });
+        let is_slow = view::tombstones() - before > TOMBSTONES_MIN.max(records / 2);
+        if let Some(mirrors) = mirrors.filter(|_| is_slow && flow.is_continue()) {
+            mirrors.learn((start, end), bytes, |visit| {
+                self.scan_tables((start, end), false, visit)
+            });
+        }
+    }
+
+    fn scan_tables(&self, bounds: (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
         let (newest, freeze) = (view::Newest(&self.db), || view::Frozen::new(&self.db));
         view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
-            self.stretches
-                .scan(&newest, freeze, (start, end), reverse, visit)
+            self.stretches.scan(&newest, freeze, bounds, reverse, visit)
         });
     }
 }
@@ -187,9 +223,11 @@ impl StateEngine for RocksEngine {
             }
         }
         let _writing = self.stretches.writing(batch, None);
-        if let Err(error) = self.db.write_opt(writes, &self.write_options) {
-            fatal("writing to the state engine", &error);
-        }
+        self.mirrors.writing(Some(batch), || {
+            if let Err(error) = self.db.write_opt(writes, &self.write_options) {
+                fatal("writing to the state engine", &error);
+            }
+        });
         if !batch.delete_ranges.is_empty() {
             let last = self.db.latest_sequence_number();
             self.cleared.add(&batch.delete_ranges, last);

@@ -71,7 +71,7 @@ pub(super) fn context<'a>(
     }
 }
 
-fn is_read_only(waiter: &Waiter) -> bool {
+pub(super) fn is_read_only(waiter: &Waiter) -> bool {
     matches!(
         waiter.request.body,
         Body::Command {

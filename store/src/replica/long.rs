@@ -22,7 +22,7 @@
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
 //!   has its turn between two writes that travel in parts.
 
-use super::evaluate::Evaluation;
+use super::evaluate::{is_read_only, Evaluation};
 use super::large::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
 use super::txn::vote::{Outcome, Task};
@@ -39,7 +39,7 @@ use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
-use rangekv_model::intake::{guarded, Counted, Guard};
+use rangekv_model::intake::{guarded, is_safe, Counted, Guard};
 use rangekv_proto::{ClusterVersion, RangeId, RequestError, WriteId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -615,13 +615,26 @@ impl Replica {
         if let Written::Whole(writes) = &mut written {
             // These writes remove expired records. Units that other commands have written since are left alone: if the
             // command began again, it could see writes that its own connection sent after it.
-            writes.retain(|key, _| {
-                let unit = key.slice(..model.unit(key).len());
+            let may_remove = |unit: Bytes| {
                 let written = lead.long.written_since([&unit], running.since).is_some();
                 let mut removed = Touched::default();
                 removed.add(unit, Access::Write);
-                let obstacle = lead.table.obstacle(Who::Command, &removed, waiter.place);
-                descriptor.contains(key) && !written && obstacle.is_none()
+                !written
+                    && lead
+                        .table
+                        .obstacle(Who::Command, &removed, waiter.place)
+                        .is_none()
+            };
+            // A unit may have hundreds of thousands of records, as a hash whose fields expire together has.
+            let mut last: Option<(Bytes, bool)> = None;
+            writes.retain(|key, _| {
+                let unit = model.unit(key);
+                last.take_if(|(known, _)| known != unit);
+                let (_, may) = last.get_or_insert_with(|| {
+                    let unit = key.slice(..unit.len());
+                    (unit.clone(), may_remove(unit))
+                });
+                *may && descriptor.contains(key)
             });
             let limits = Limits::of(ctx.config, ctx.cluster);
             written = Written::new(std::mem::take(writes), &*model, limits);
@@ -764,7 +777,12 @@ impl Replica {
             let Some(Turn { request, place }) = lead.table.next_turn(may_take_long) else {
                 return;
             };
-            self.admit(ctx, Waiter { place, ..request }, false);
+            // Hundreds of reads may have waited for one large value, and each gets a copy.
+            if is_read_only(&request) && !is_safe(0) {
+                self.refuse_for_memory(request, None);
+            } else {
+                self.admit(ctx, Waiter { place, ..request }, false);
+            }
             if let Some(lead) = self.lead.as_mut() {
                 lead.table.end_turn(place);
             }

@@ -6,16 +6,15 @@ use raft::ProgressState;
 use rangekv_proto::{ReplicaId, ReplicaRole, StoreId};
 
 /// A replica that misses more bytes of entries is not near, however few they are.
-const NEAR_BYTES_MAX: u64 = 32 << 20;
+const NEAR_BYTES_MAX: u64 = 4 << 20;
 
 impl Replica {
     /// Whether a replica that has the log up to `matched` could soon take the next entry: it has answered, misses few
-    /// entries, and this log still has them (healthy-means-caught-up). Otherwise it needs a snapshot first, however
-    /// few they are.
+    /// entries and bytes, and they are still in memory (healthy-means-caught-up).
     pub(crate) fn is_near(&self, matched: u64, config: &Config) -> bool {
         let log = &self.raw.raft.raft_log;
         matched > 0
-            && matched + 1 >= log.first_index()
+            && matched >= self.raw.store().truncated().0
             && matched + config.catch_up_entries_max >= log.last_index()
             && self.raw.store().bytes_after(matched) <= NEAR_BYTES_MAX
     }

@@ -14,9 +14,6 @@
 use super::{Ctx, Held, ReadRound, Replica};
 use raft::ReadState;
 
-/// A round without an answer for this long is given up, ns. Its reads join the next one.
-const ROUND_RETRY_NS: u64 = 300_000_000;
-
 impl Replica {
     /// Starts a ReadIndex round if reads wait for one, or if the lease needs renewal.
     pub fn start_read_round(&mut self, ctx: &mut Ctx<'_>) {
@@ -36,8 +33,9 @@ impl Replica {
         }
         // Answers that came while the worker waited for its disk are only taken in after this. With a slow disk no
         // round would ever be confirmed if it were given up at once.
+        // Nor would any be over a slow network. Raft's heartbeats repeat the question, so it may wait for long.
         for round in &mut lead.rounds {
-            round.late = round.index.is_none() && now > round.sent_ns + ROUND_RETRY_NS;
+            round.late = round.index.is_none() && now > round.sent_ns + ctx.config.election_ns();
         }
         let served = &self.cell.local_reads;
         let served = served.load(std::sync::atomic::Ordering::Relaxed);

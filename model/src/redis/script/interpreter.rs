@@ -137,6 +137,11 @@ pub fn limit_memory(bytes: usize) {
     MEMORY_MAX.store(bytes, Ordering::Relaxed);
 }
 
+/// The most bytes of an interpreter. A door keeps no more of scripts' texts, or of tracked keys.
+pub fn memory_max() -> usize {
+    MEMORY_MAX.load(Ordering::Relaxed)
+}
+
 /// Ends the running script, from within [`Host::call`].
 pub fn abandon() -> ! {
     resume_unwind(Box::new(Abandoned))
@@ -287,7 +292,7 @@ impl Interpreter {
     fn new() -> mlua::Result<Interpreter> {
         let libraries = StdLib::MATH | StdLib::STRING | StdLib::TABLE;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
-        lua.set_memory_limit(MEMORY_MAX.load(Ordering::Relaxed))?;
+        lua.set_memory_limit(memory_max())?;
         let (now, json) = (NOW.with(Rc::clone), Rc::default());
         let natives = natives(&lua, &now, &json)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=redis");
@@ -440,6 +445,8 @@ impl Interpreter {
         };
         let Interpreter { lua, now, .. } = &*self;
         let strings = |all: &[Bytes]| -> mlua::Result<Table> {
+            let bytes = all.iter().map(Bytes::len).sum::<usize>();
+            spend((all.len() / 4 + bytes / BYTES_PER_STEP) as u64);
             // One by one: Rust can hold only about 8,000 strings of Lua at a time.
             let table = lua.create_table_with_capacity(all.len(), 0)?;
             for (at, text) in (1..).zip(all) {

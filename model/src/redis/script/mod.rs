@@ -47,7 +47,7 @@ use super::spec::{self, Flags, Group, Scope, Spec};
 use super::{stream, subcommands};
 use crate::eval::{Context, Txn, SEED_STEP};
 use bytes::Bytes;
-pub use interpreter::{limit_memory, Registered, FLAGS};
+pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
 use interpreter::{Code, Ended, Host, Start};
 use messages::Message;
 use sha1::{Digest, Sha1};

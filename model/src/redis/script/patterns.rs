@@ -36,7 +36,7 @@ pub enum Wanted {
     Each,
 }
 
-/// Makes the functions of the library `string` that may take long count their work first.
+/// Makes `table.sort`, and the functions of the library `string` that may take long, count their work first.
 pub fn meter(lua: &Lua) -> mlua::Result<()> {
     let library: Table = lua.globals().raw_get("string")?;
     for name in ["find", "match", "gmatch", "gsub", "rep"] {
@@ -47,6 +47,25 @@ pub fn meter(lua: &Lua) -> mlua::Result<()> {
         let function: mlua::Function = library.raw_get(name)?;
         library.raw_set(name, measured(lua, measure, function)?)?;
     }
+    let library: Table = lua.globals().raw_get("table")?;
+    let measure =
+        lua.create_function(|_, table: Value| table.as_table().map_or(Ok(()), measure_sort))?;
+    library.raw_set("sort", measured(lua, measure, library.raw_get("sort")?)?)
+}
+
+/// Each element takes part in about log n comparisons, and a comparison may go through a whole string.
+fn measure_sort(table: &Table) -> mlua::Result<()> {
+    const BYTES_PER_COMPARISON: usize = 32;
+    const COMPARISONS: usize = 4;
+    let count = table.raw_len();
+    let steps =
+        |comparisons: usize| (comparisons * count.max(1).ilog2() as usize / COMPARISONS) as u64;
+    spend(steps(count));
+    let mut bytes = 0;
+    for element in table.sequence_values::<Value>() {
+        bytes += element?.as_string().map_or(0, |text| text.as_bytes().len());
+    }
+    spend(steps(bytes / BYTES_PER_COMPARISON));
     Ok(())
 }
 

@@ -243,12 +243,12 @@ impl RocksEngine {
         let _writing = self.stretches.writing(puts, span);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        if let Err(error) = self
-            .db
-            .ingest_external_file_opts(&options, files.paths.clone())
-        {
-            fatal("installing a snapshot", &error);
-        }
+        self.mirrors.writing(None, || {
+            let paths = files.paths.clone();
+            if let Err(error) = self.db.ingest_external_file_opts(&options, paths) {
+                fatal("installing a snapshot", &error);
+            }
+        });
     }
 }
 

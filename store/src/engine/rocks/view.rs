@@ -31,7 +31,7 @@ thread_local! {
 }
 
 /// Number of tombstones that iterators have stepped over on this thread.
-fn tombstones() -> u64 {
+pub(super) fn tombstones() -> u64 {
     COUNTERS.with(|counters| counters.metric(PerfMetric::InternalDeleteSkippedCount))
 }
 

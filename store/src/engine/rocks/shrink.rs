@@ -1,0 +1,159 @@
+//! Gives the space of removed table files back in small steps.
+//!
+//! A file system that is mounted with `discard` tells the device of all blocks that it frees. Meanwhile the syncs of the
+//! raft log wait: 30 to 130 ms for a file of 64 MiB, measured on ext4. So a thread keeps the table files open, and
+//! RocksDB's removal frees nothing. The thread then cuts such a file down, a few MiB at a time. If the process ends, the
+//! kernel frees the rest.
+//!
+//! Invariant: a file is cut only when it has no name left. RocksDB removes no file that it still reads.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the shell: owns files and a thread"
+)]
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+/// Bytes of one step. Smaller files are left to RocksDB.
+const STEP_BYTES: u64 = 4 << 20;
+/// The pause after a step, unless more than [`BACKLOG_BYTES`] wait.
+const PAUSE: Duration = Duration::from_millis(20);
+const BACKLOG_BYTES: u64 = 1 << 30;
+/// How often the directory is read.
+const LOOK: Duration = Duration::from_secs(1);
+/// Files that are kept open: the newest ones, which are removed soonest.
+const FILES_MAX: usize = 256;
+/// With less free space, files are freed at once.
+const FREE_BYTES_MIN: u64 = 8 << 30;
+
+/// The thread ends when this is dropped.
+pub(super) struct Shrinker {
+    _alive: Sender<()>,
+}
+
+impl Shrinker {
+    /// Looks after the table files in `dir`.
+    pub fn start(dir: PathBuf) -> io::Result<Self> {
+        let (alive, end) = channel();
+        let thread = std::thread::Builder::new().name("shrink".into());
+        thread.spawn(move || run(&dir, &end))?;
+        Ok(Shrinker { _alive: alive })
+    }
+}
+
+fn run(dir: &Path, end: &Receiver<()>) {
+    let (mut held, mut pause) = (Held::default(), LOOK);
+    while end.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        pause = held.go_on(dir).unwrap_or_else(|error| {
+            tracing::debug!(%error, "removed table files are freed at once");
+            held = Held::default();
+            LOOK
+        });
+    }
+}
+
+#[derive(Default)]
+struct Held {
+    /// By their paths, which grow with time.
+    named: BTreeMap<PathBuf, File>,
+    /// With their lengths.
+    removed: Vec<(File, u64)>,
+    steps: u32,
+}
+
+impl Held {
+    /// Takes one step, or looks for work. Returns the pause before the next call.
+    fn go_on(&mut self, dir: &Path) -> io::Result<Duration> {
+        let space = rustix::fs::statvfs(dir)?;
+        if space.f_bavail * space.f_frsize < FREE_BYTES_MIN {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.steps += 1;
+        if self.removed.is_empty() || self.steps * PAUSE >= LOOK {
+            self.steps = 0;
+            self.look(dir)?;
+        }
+        self.step()
+    }
+
+    fn look(&mut self, dir: &Path) -> io::Result<()> {
+        for (path, file) in std::mem::take(&mut self.named) {
+            let found = file.metadata()?;
+            if found.nlink() > 0 {
+                self.named.insert(path, file);
+            } else {
+                self.removed.push((file, found.len()));
+            }
+        }
+        let mut paths = Vec::new();
+        for item in fs::read_dir(dir)? {
+            paths.push(item?.path());
+        }
+        paths.retain(|path| path.extension().is_some_and(|end| end == "sst"));
+        paths.sort_unstable();
+        let room = FILES_MAX.saturating_sub(self.removed.len());
+        for path in paths.into_iter().rev().take(room) {
+            let is_large = || fs::metadata(&path).is_ok_and(|found| found.len() > STEP_BYTES);
+            if !self.named.contains_key(&path) && is_large() {
+                // RocksDB may just have removed it.
+                let file = OpenOptions::new().write(true).open(&path);
+                self.named.extend(file.map(|file| (path, file)));
+            }
+        }
+        while self.named.len() > room {
+            self.named.pop_first();
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> io::Result<Duration> {
+        let Some((file, length)) = self.removed.last_mut() else {
+            return Ok(LOOK);
+        };
+        *length = length.saturating_sub(STEP_BYTES);
+        file.set_len(*length)?;
+        // Blocks are discarded when the journal is committed. Otherwise many steps would be one.
+        file.sync_all()?;
+        self.removed.retain(|(_, length)| *length > 0);
+        let backlog: u64 = self.removed.iter().map(|(_, length)| length).sum();
+        Ok(if backlog > BACKLOG_BYTES {
+            PAUSE / 10
+        } else {
+            PAUSE
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_without_any_name_is_cut() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
+        let files = ["1.sst", "2.sst", "3.sst"].map(|name| File::create(path(name)).unwrap());
+        files
+            .iter()
+            .for_each(|file| file.set_len(3 * STEP_BYTES).unwrap());
+        let mut held = Held::default();
+        held.look(dir.path()).unwrap();
+        fs::hard_link(path("2.sst"), path("backup")).unwrap();
+        fs::remove_file(path("2.sst")).unwrap();
+        fs::remove_file(path("3.sst")).unwrap();
+        held.look(dir.path()).unwrap();
+        for left in [2, 1, 0, 0] {
+            held.step().unwrap();
+            let steps = files
+                .each_ref()
+                .map(|file| file.metadata().unwrap().len() / STEP_BYTES);
+            assert_eq!(steps, [3, 3, left]);
+        }
+    }
+}

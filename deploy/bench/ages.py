@@ -31,6 +31,14 @@ def online(pipe, n):
     pipe.smembers("online")
 
 
+def crowd(pipe, n):
+    """600 users who are online, too many for one record."""
+    pipe.sadd("crowd", f"user{n}")
+    pipe.srem("crowd", f"user{n - 600}")
+    if n % 20 == 0:
+        pipe.smembers("crowd")
+
+
 def fields(pipe, n):
     """A hash of 20 fields whose names change."""
     pipe.hset("fields", f"f{n}", n)
@@ -76,7 +84,7 @@ def main():
         client.zadd("jobs", {f"old{n}": n - JOBS for n in range(first, first + 10_000)})
         client.hset("scattered", mapping={f"f{n * 7919 % 1_000_003}": n for n in range(first, first + 10_000)})
     print(f"{'µs of processor time':50} {'at first':>8} {'at the end':>10} {'ratio':>6}")
-    for case in (window, online, fields, jobs, scattered):
+    for case in (window, online, crowd, fields, jobs, scattered):
         begin = JOBS
         run(client, case, begin, begin + MEASURED // 10)
         begin += MEASURED // 10

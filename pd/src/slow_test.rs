@@ -148,10 +148,7 @@ fn the_second_slow_store_waits_for_the_first() {
     cluster.set(2, 300 * MS, 80);
     cluster.set(4, 500 * MS, 80);
     assert_eq!(cluster.run(5)[3..], [4, 4], "the slower one");
-    // Silence is no sign of being well.
-    cluster.silent.push(4);
     assert_eq!(cluster.run(60), [4; 60]);
-    cluster.silent.clear();
     cluster.set(4, 2 * MS, 80);
     assert_eq!(cluster.run(32)[29..], [4, 2, 2]);
 }
@@ -186,8 +183,8 @@ fn a_slow_store_that_falls_silent_makes_way_for_another_one() {
     let mut cluster = Cluster::new(5);
     cluster.set(2, 300 * MS, 80);
     assert_eq!(cluster.run(5).last(), Some(&2));
-    cluster.set(4, 200 * MS, 80);
-    assert_eq!(cluster.run(5).last(), Some(&2));
     cluster.silent.push(2);
-    assert_eq!(cluster.run(1), [4]);
+    assert_eq!(cluster.run(60), [2; 60], "silence is no sign of being well");
+    cluster.set(4, 200 * MS, 80);
+    assert_eq!(cluster.run(5).last(), Some(&4));
 }

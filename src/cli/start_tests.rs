@@ -62,6 +62,13 @@ fn caches_are_of_a_given_size_or_follow_the_memory() {
 }
 
 #[test]
+fn sizes_are_checked() {
+    assert_eq!(options("--memory 2GiB").memory_bytes, Some(2 << 30));
+    assert!(parse("--memory 100MiB").is_err_and(|why| why.contains("at least 256MiB")));
+    assert_eq!(options("--log-history 0").log_history_bytes, 0);
+}
+
+#[test]
 fn no_flags_make_a_cluster_of_one() {
     let options = options("");
     assert_eq!(options.first_start, FirstStart::Single);

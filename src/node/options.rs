@@ -145,6 +145,11 @@ impl NodeOptions {
         self.redis_threads.unwrap_or_else(|| threads(1))
     }
 
+    /// Makes `memory_bytes` the bound of this process. To be called before its memory is shared out.
+    pub fn limit_memory(&self) {
+        crate::procfs::limit_memory(self.memory_bytes.unwrap_or(u64::MAX));
+    }
+
     /// How this process shares out its memory. A placement node reads next to nothing.
     pub fn memory(&self) -> Budget {
         let cache_bytes = match self.role {

@@ -21,9 +21,7 @@ pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
     log(log_format);
     end_with_panics_of_threads();
     keep_files_from_others();
-    if let Some(bytes) = options.memory_bytes {
-        crate::procfs::limit_memory(bytes);
-    }
+    options.limit_memory();
     if std::env::var_os(ENDS_WITH_PARENT).is_some() {
         let signal = Some(rustix::process::Signal::TERM);
         if let Err(error) = rustix::process::set_parent_process_death_signal(signal) {

@@ -29,6 +29,7 @@ fn segments_are_written_in_place_and_recycled() {
     assert_eq!(disk.read(1).unwrap().len(), 3 << 20);
     disk.create(2, 3 << 20).unwrap();
     disk.remove(1).unwrap();
+    assert_eq!(disk.list().unwrap(), [2]);
     drop(disk);
 
     // One spare was prepared in the background, the other one was segment 1.

@@ -226,6 +226,8 @@ impl Worker {
             log.hard_state.commit = applied.index;
             self.log
                 .reset(range, applied.index, applied.term, &log.hard_state);
+            // The replica may acknowledge this index without any further write.
+            self.write_and_sync();
         }
         let last = log.truncated_index + log.entries.len() as u64;
         log.hard_state.commit = log.hard_state.commit.max(applied.index);

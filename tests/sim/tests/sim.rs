@@ -287,8 +287,8 @@ fn slow_snapshots_hold_up_nothing_else() {
     let drain = |seed| drain_slowly(seed).unwrap_or_else(|e| panic!("drain_slowly({seed}): {e}"));
     let times: Vec<u64> = (1..5).map(|seed| drain(seed) / MS).collect();
     assert!(
-        times.iter().any(|ms| *ms > 10_000),
-        "no drain was slow: {times:?}"
+        times.iter().all(|ms| *ms > 4_000),
+        "a drain took less than two slow snapshots: {times:?}"
     );
 }
 

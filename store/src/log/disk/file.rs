@@ -41,6 +41,8 @@ pub struct FileDisk {
     /// Files that can become segments, filled and synced, each with the number of the chore that gives it its name.
     spares: Vec<(u64, PathBuf)>,
     janitor: Janitor,
+    /// Segments up to this one are retired or removed, though the janitor may not have come to their files yet.
+    unlisted_through: u64,
     /// Prepares one spare file, so that a new segment need not wait for it.
     filling: Option<JoinHandle<io::Result<PathBuf>>>,
     next_spare: u64,
@@ -85,6 +87,7 @@ impl FileDisk {
             retired: HashSet::new(),
             spares,
             janitor,
+            unlisted_through: 0,
             filling: None,
             next_spare,
         })
@@ -203,6 +206,7 @@ impl LogDisk for FileDisk {
                 ids.push(id);
             }
         }
+        ids.retain(|id| *id > self.unlisted_through);
         ids.sort_unstable();
         Ok(ids)
     }
@@ -269,6 +273,7 @@ impl LogDisk for FileDisk {
 
     fn retire(&mut self, id: u64) -> io::Result<()> {
         self.open.remove(&id);
+        self.unlisted_through = self.unlisted_through.max(id);
         let path = self.path(id);
         self.retired.insert(id);
         self.janitor
@@ -278,6 +283,7 @@ impl LogDisk for FileDisk {
 
     fn remove(&mut self, id: u64) -> io::Result<()> {
         self.open.remove(&id);
+        self.unlisted_through = self.unlisted_through.max(id);
         let path = self.path(id);
         self.retired.remove(&id);
         if self.spares.len() < SPARES_MAX {

@@ -79,7 +79,7 @@ pub(super) struct Syncing {
     /// replica is destroyed first.
     pub released: Vec<Message>,
     /// An admin entry was applied between rounds. Its commit must be durable before it is advertised
-    /// (admin-commit-durable, I11).
+    /// (admin-commit-durable, I11). Or the log has begun anew at a start.
     pub first: bool,
 }
 
@@ -126,6 +126,11 @@ impl Replica {
             || self.has_parts_to_propose()
             || self.has_parts_to_write()
             || self.can_apply()
+    }
+
+    /// Has the next round sync the log before any message of this replica leaves.
+    pub(crate) fn sync_before_speaking(&mut self) {
+        self.syncing.first = true;
     }
 
     /// The worker has applied an admin entry between rounds, and has written its batch.

@@ -171,10 +171,19 @@ impl Worker {
                     applied: applied.index,
                 });
             }
+            let truncated = (log.truncated_index, log.truncated_term);
             let log = self.repair(range, log, applied);
+            let is_anew = truncated != (log.truncated_index, log.truncated_term);
             let logged_ms = log.entries.iter().rev().find_map(payload::clock_ms);
             latest_ms = latest_ms.max(applied.clock_ms).max(logged_ms.unwrap_or(0));
             self.insert(now, range, id, log, applied, Some(descriptor));
+            if is_anew {
+                // It may acknowledge the applied index without any further write.
+                self.replicas
+                    .get_mut(&range)
+                    .expect("just inserted")
+                    .sync_before_speaking();
+            }
         }
         Ok(latest_ms)
     }
@@ -226,8 +235,6 @@ impl Worker {
             log.hard_state.commit = applied.index;
             self.log
                 .reset(range, applied.index, applied.term, &log.hard_state);
-            // The replica may acknowledge this index without any further write.
-            self.write_and_sync();
         }
         let last = log.truncated_index + log.entries.len() as u64;
         log.hard_state.commit = log.hard_state.commit.max(applied.index);

@@ -364,9 +364,10 @@ impl Drop for Claim {
 }
 
 /// Returns freed memory to the system. The allocator does that only while threads allocate, so a store that refuses
-/// all work would stay short of memory.
+/// all work would stay short of memory. Blocks that one thread has allocated and another has freed come back only
+/// when the first one calls this.
 #[allow(unsafe_code)]
-fn give_back() {
+pub fn give_back() {
     extern "C" {
         fn mi_collect(force: bool);
     }

@@ -12,7 +12,7 @@ use super::mailbox::{Inbox, Taken};
 use super::syncers::Syncers;
 use super::watchdog::{Doing, Pulse};
 use crate::clock;
-use crate::node::memory::{is_refusable, MemoryWatch};
+use crate::node::memory::{give_back, is_refusable, MemoryWatch};
 use rangekv_net::poll::ports::Ports;
 use rangekv_proto::StoreId;
 use rangekv_store::event::{Aside, Event, Outbox, SnapshotToSend};
@@ -88,6 +88,10 @@ pub fn run(
             continue;
         }
         pulse.begin(Doing::Working);
+        // Other threads have freed the replies that this one made.
+        if now.mono_ns >= worker.next_tick() && memory.is_short() {
+            give_back();
+        }
         handled = events.len();
         let until_ns = now.mono_ns + REQUESTS_MAX.as_nanos() as u64;
         let latest_ns = Cell::new(now.mono_ns);

@@ -21,6 +21,12 @@ pub fn mono_ns() -> u64 {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// Processor time that the calling thread has taken, ns.
+pub fn thread_ns() -> u64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
+
 /// Milliseconds of the monotonic clock.
 pub fn now_ms() -> u64 {
     mono_ns() / 1_000_000

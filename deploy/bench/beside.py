@@ -25,6 +25,13 @@ def transaction():
     return len(pipe.execute())
 
 
+def pipelined_reads():
+    pipe = CLIENT.pipeline(transaction=False)
+    for _ in range(500):
+        pipe.smembers("{t}some")
+    return len(pipe.execute())
+
+
 def long_values():
     """Eight clients each write five values of 1 MB per second."""
     def write(client):
@@ -47,6 +54,7 @@ CASES = {
     "ZRANGESTORE of 100,000": lambda: CLIENT.zrangestore("{t}range", "{t}transaction", 0, -1),
     "SINTERCARD of 400,000 and 400,000": lambda: CLIENT.sintercard(2, ["{t}a", "{t}b"]),
     "SORT of 400,000": lambda: len(CLIENT.sort("{t}a")),
+    "500 SMEMBERS of 9,000": pipelined_reads,
     "SETBIT 4294967295": lambda: CLIENT.setbit("{t}bits", 4294967295, 1),
     "SETRANGE 100000000": lambda: CLIENT.setrange("{t}text", 100_000_000, "x"),
     "40 values of 1 MB a second": long_values,
@@ -66,6 +74,7 @@ def ask(port, key, stop, found):
 
 
 def main():
+    CLIENT.sadd("{t}some", *range(9_000))
     for name in ("{t}a", "{t}b"):
         for first in range(0, 400_000, 10_000):
             CLIENT.sadd(name, *range(first, first + 10_000))

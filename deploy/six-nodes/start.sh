@@ -11,7 +11,8 @@ cd "$BASE"
 for n in $(seq $NODES); do
     runs "$n" && { echo "$(name "$n") runs already"; continue; }
     if [ "$n" -eq 1 ]; then
-        how=(--bootstrap --bootstrap-members "$(name 1)=$(grpc 1)")
+        # One range for each node, so that cluster clients see several owners of slots.
+        how=(--bootstrap --bootstrap-members "$(name 1)=$(grpc 1)" --initial-ranges "$NODES")
     else
         how=(--join "$(grpc 1)")
     fi

@@ -437,6 +437,13 @@ impl<'a> Txn<'a> {
         spend_of(self.whole.unwrap_or(&self.steps), steps);
     }
 
+    /// Says that the evaluation will visit so many records. It is given up at once if it has fewer steps left.
+    pub fn foresee(&self, records: usize) {
+        if records as u64 > self.steps_left() {
+            give_up();
+        }
+    }
+
     /// Counts a read or a write of a record. In a part, this evaluation counts it too: a read when it gets here, a
     /// write when the part is [taken over](Self::take_over).
     fn spend_on(&self, bytes: usize) {

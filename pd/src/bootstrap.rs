@@ -36,16 +36,9 @@ pub const DATA_RANGES_MAX: usize = redis::SLOTS as usize;
 /// Maximum number of members at bootstrap. More stores can join later.
 pub const MEMBERS_MAX: usize = 1_000;
 
-/// Default number of data ranges at bootstrap: one for each store to lead, and at least three, so
-/// that some can move when stores join. More ranges would fold fewer commands into a log entry
-/// (docs/PERFORMANCE.md), and ranges that grow are split anyway.
-pub const fn default_data_ranges(members: usize) -> usize {
-    if members < 3 {
-        3
-    } else {
-        members
-    }
-}
+/// Default number of data ranges at bootstrap. All writes then share their log entries and messages
+/// (docs/PERFORMANCE.md). The range is split when it grows, or keeps its leader busy.
+pub const DATA_RANGES_DEFAULT: usize = 1;
 
 /// A member of a new cluster, written as `name=address`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -363,7 +356,7 @@ mod tests {
             .ranges
             .iter()
             .map(|r| plan.preferred_leader(r.id).unwrap());
-        let most = if data_ranges == default_data_ranges(n) && (3..=5).contains(&n) {
+        let most = if data_ranges == n && (3..=5).contains(&n) {
             1
         } else {
             2
@@ -428,7 +421,7 @@ mod tests {
 
     #[test]
     fn five_stores() {
-        let plan = plan(5, default_data_ranges(5));
+        let plan = plan(5, 5);
         assert_eq!(plan.ranges.len(), 6);
         assert_eq!(plan.ranges[1].start, &[0x10][..]);
         assert_eq!(plan.ranges[1].end, &[0x20, 0x0c, 0xcc][..]);

@@ -359,6 +359,7 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         || known.leader_store != now.leader_store
         || known.term != now.term
         || known.lagging != now.lagging
+        || known.is_burden != now.is_burden
         // Any key that divides the load will do. A different one need not be reported.
         || known.load_key.is_empty() != now.load_key.is_empty()
         || moved(known.size_bytes, now.size_bytes, 1 << 20)

@@ -12,7 +12,7 @@
 //!   is lost, no empty ranges are created in its place.
 //! - A cluster created by stores has no such record, and this module creates no ranges in it.
 
-use crate::bootstrap::{data_ranges_on, default_data_ranges, DATA_RANGES_MAX};
+use crate::bootstrap::{data_ranges_on, DATA_RANGES_DEFAULT, DATA_RANGES_MAX};
 use crate::keys;
 use crate::state::{allocate_ids, read_state, refuse, Refused, StoreRole, StoreState};
 use prost::Message;
@@ -70,7 +70,7 @@ pub fn ranges_of(
         return Ok(Vec::new());
     }
     let count = match wanted {
-        0 => default_data_ranges(1),
+        0 => DATA_RANGES_DEFAULT,
         count => count as usize,
     };
     // Read the state again: registering the store may have used an id.

@@ -106,7 +106,7 @@ pub struct RangeStatus {
     pub load_key: Bytes,
     /// When the range's bounds last changed, as far as this leader knows.
     pub reshaped_ms: u64,
-    /// Since when the load has been at or above `range-split-qps`; `None` = it is below.
+    /// Since when the load has been a burden to the leader, or at or above `range-split-qps`; `None` = it is not.
     pub hot_since_ms: Option<u64>,
 }
 
@@ -320,6 +320,7 @@ impl Leader {
                 full: status.is_some_and(StoreStatus::is_full),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
+                is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
             }
         };
         let mut views: Vec<StoreView> = present(state).map(view).collect();
@@ -342,6 +343,7 @@ impl Leader {
             full: false,
             placement: any_placement && !data.contains(&id),
             slow: None,
+            is_slow_too: false,
         }));
         views
     }
@@ -457,7 +459,7 @@ impl Leader {
             .is_some_and(|route| route.leader == Some(hint))
         {
             let known = self.ranges.get(&range.id);
-            let busy = report.reads + report.writes >= config.range_split_qps;
+            let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
             let hot_since_ms = known.and_then(|s| s.hot_since_ms).unwrap_or(now_ms);
             let reshaped_ms = if before == version(&self.routes) {
                 known.map_or(now_ms, |s| s.reshaped_ms)

@@ -563,3 +563,29 @@ fn a_slow_leader_of_the_placement_driver_gives_up_all_data_and_its_successor_kno
         assert_eq!(reply.slow.as_ref(), Some(&said));
     }
 }
+
+#[test]
+fn a_range_that_is_a_burden_for_a_while_is_split() {
+    for is_burden in [false, true] {
+        let (mut leader, state) = (Leader::default(), state(3));
+        let mut heartbeat = full(1, 6, &[2]);
+        heartbeat.ranges[0] = RangeReport {
+            writes: 20_000,
+            load_key: [&2u64.to_be_bytes()[..], b"half"].concat().into(),
+            is_burden,
+            ..heartbeat.ranges[0].clone()
+        };
+        let is_split = |second: &u64| {
+            for store in [2, 3] {
+                leader.heartbeat(second * 1_000, 7, &full(store, 6, &[]), &state);
+            }
+            let orders = leader
+                .heartbeat(second * 1_000, 7, &heartbeat, &state)
+                .orders;
+            orders
+                .iter()
+                .any(|o| matches!(o.step, Some(pb::order::Step::Split(_))))
+        };
+        assert_eq!((0..30).find(is_split), is_burden.then_some(HOT_MS / 1_000));
+    }
+}

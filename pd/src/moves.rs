@@ -123,6 +123,7 @@ mod tests {
             full: false,
             placement: false,
             slow: None,
+            is_slow_too: false,
         };
         let range = |id| {
             let mut range = RangeView {

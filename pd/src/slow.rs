@@ -37,7 +37,7 @@ struct Kind {
 const KINDS: [Kind; 3] = [
     Kind {
         figure: |pace| pace.sync_us,
-        floor_us: 50_000,
+        floor_us: 20_000,
         what: "syncs of its disk take",
     },
     Kind {
@@ -89,6 +89,12 @@ impl SlowStores {
     pub fn of(&self, store: StoreId) -> Option<&Slowness> {
         let slow = self.slow.as_ref().filter(|s| s.store == store);
         slow.map(|s| &s.said)
+    }
+
+    /// Whether `store` has been slow for a while, but another store is slower. It keeps its leaders, and gets no more.
+    pub fn is_next(&self, store: StoreId, now_ms: u64) -> bool {
+        let since_ms = self.suspects.get(&store);
+        self.slow.is_some() && since_ms.is_some_and(|ms| now_ms.saturating_sub(*ms) >= SLOW_FOR_MS)
     }
 
     /// `store` reports what an earlier leader of range 1 has said to it.

@@ -39,6 +39,7 @@ impl Cluster {
             full: false,
             placement: false,
             slow: None,
+            is_slow_too: false,
         };
         self.paces.keys().map(view).collect()
     }
@@ -78,7 +79,7 @@ fn a_store_is_slow_after_a_while_and_leads_again_when_it_has_been_well() {
     let said = cluster.slow.of(StoreId(2)).unwrap();
     assert_eq!(said.why, "syncs of its disk take 300 ms, elsewhere 2 ms");
     // Neither slow nor well, then well, but not for long enough.
-    cluster.set(2, 40 * MS, 80);
+    cluster.set(2, 15 * MS, 80);
     assert_eq!(cluster.run(60), [2; 60]);
     cluster.set(2, 3 * MS, 80);
     assert_eq!(cluster.run(29), [2; 29]);
@@ -128,7 +129,7 @@ fn a_disk_that_stores_share_makes_none_of_them_slow() {
 fn noise_in_an_idle_cluster_makes_none_slow() {
     let mut cluster = Cluster::new(3);
     // Many times slower, but quick.
-    cluster.set(1, 45 * MS, 25 * MS);
+    cluster.set(1, 18 * MS, 25 * MS);
     assert_eq!(cluster.run(20), [0; 20]);
     // A moment.
     cluster.set(1, 400 * MS, 200 * MS);
@@ -187,4 +188,14 @@ fn a_slow_store_that_falls_silent_makes_way_for_another_one() {
     assert_eq!(cluster.run(60), [2; 60], "silence is no sign of being well");
     cluster.set(4, 200 * MS, 80);
     assert_eq!(cluster.run(5).last(), Some(&4));
+}
+
+#[test]
+fn a_second_slow_store_is_next() {
+    let mut cluster = Cluster::new(5);
+    cluster.set(2, 300 * MS, 80);
+    cluster.set(4, 45 * MS, 80);
+    assert_eq!(cluster.run(4), [0, 0, 0, 2]);
+    let is_next = |store| cluster.slow.is_next(StoreId(store), cluster.now_ms);
+    assert_eq!([1, 3, 4, 5].map(is_next), [false, false, true, false]);
 }

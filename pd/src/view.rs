@@ -41,12 +41,14 @@ pub struct StoreView {
     pub placement: bool,
     /// Why the store counts as slow, and is to lead no data; `None` = it doesn't.
     pub slow: Option<String>,
+    /// The store is slow as well. It gets no more leaders.
+    pub is_slow_too: bool,
 }
 
 impl StoreView {
     /// Whether leaders may move to the store.
     pub fn can_lead(&self) -> bool {
-        self.live && !self.draining && self.slow.is_none()
+        self.live && !self.draining && self.slow.is_none() && !self.is_slow_too
     }
 }
 
@@ -79,7 +81,7 @@ pub struct RangeView {
     pub writes: u64,
     /// A key that divides the load; empty = none is known.
     pub load_key: Bytes,
-    /// The load has been at or above `range-split-qps` for some time.
+    /// The load has been a burden to the leader, or at or above `range-split-qps`, for some time.
     pub hot: bool,
 }
 

@@ -47,6 +47,7 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
                 full: false,
                 placement: false,
                 slow: None,
+                is_slow_too: false,
             });
         }
         view.ranges = (1..)

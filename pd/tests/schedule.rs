@@ -107,6 +107,7 @@ fn command(script: &mut Script, line: &str) {
                 full: is("full"),
                 placement: is("placement"),
                 slow: is("slow").then(|| "syncs take long".into()),
+                is_slow_too: false,
             });
             view.stores.sort_by_key(|s| s.id);
         }
@@ -278,6 +279,7 @@ fn any_view() -> impl Strategy<Value = ClusterView> {
                 full: false,
                 placement,
                 slow: (id == slow).then(String::new),
+                is_slow_too: false,
             })
             .collect();
         let ranges = ranges

@@ -16,6 +16,7 @@
 // Every command.
 mod door;
 mod expected;
+mod replies;
 mod start;
 mod unanswered;
 
@@ -196,9 +197,6 @@ pub struct Session {
 
 /// Bytes of replies that a connection makes in one turn.
 const TURN_BYTES: usize = 16 << 20;
-/// A connection keeps so many spare vectors, with room for so many arguments, at most.
-const SPARES_MAX: usize = 16;
-const SPARE_ARGS_MAX: usize = 8;
 
 impl Session {
     /// The session of a new connection. Responses of stores go to `sink`, and come back through
@@ -479,6 +477,7 @@ impl Session {
             bytes,
             awaited_bytes,
             did: Did::Nothing,
+            was: None,
             stage,
         });
     }
@@ -766,46 +765,8 @@ impl Session {
         let done = std::mem::replace(&mut entry.stage, Stage::Done(reply));
         entry.did = done.does();
         self.note(|| done.args(), took_us);
-        if let Stage::Single { mut args, .. } = done {
-            if args.capacity() <= SPARE_ARGS_MAX && self.spare_args.len() < SPARES_MAX {
-                args.clear();
-                self.spare_args.push(args);
-            }
-        }
-    }
-
-    /// Moves replies from the front of the queue to the buffer.
-    fn drain(&mut self, now_ms: u64, stores: &dyn Stores) {
-        self.end_download(now_ms);
-        loop {
-            self.finish_front(now_ms, stores);
-            self.end_walk(now_ms);
-            let long =
-                |entry: &Unanswered| matches!(entry.stage, Stage::Download(_) | Stage::Stream(_));
-            if self.queue.front().is_some_and(long) && !self.download_front(now_ms, stores) {
-                return;
-            }
-            let done = |entry: &Unanswered| matches!(entry.stage, Stage::Done(_));
-            if !self.queue.front().is_some_and(done) {
-                return;
-            }
-            let Some(entry) = self.queue.pop_front() else {
-                return;
-            };
-            if let Stage::Done(reply) = entry.stage {
-                self.send_reply(entry.context, entry.began_us, reply);
-            }
-            self.held_bytes -= entry.bytes;
-            self.awaited_bytes -= entry.awaited_bytes;
-            self.transaction.answered(self.first);
-            self.first += 1;
-            while self
-                .waiting
-                .front()
-                .is_some_and(|number| *number < self.first)
-            {
-                self.waiting.pop_front();
-            }
+        if matches!(done, Stage::Single { .. } | Stage::Gather(_)) {
+            self.queue[(number - self.first) as usize].was = Some(done);
         }
     }
 
@@ -873,44 +834,5 @@ impl Session {
             remembered: self.tracking.remembers(),
             command: usize::MAX,
         }
-    }
-
-    /// Counts the reply to the first unanswered command, and adds it to the buffer.
-    fn send_reply(&mut self, context: Context, began_us: u64, reply: Bytes) {
-        self.tally
-            .replied(context.command, began_us, &reply, &self.door.metrics);
-        if self.calls.is_tracing() {
-            self.end_trace(&reply);
-        }
-        if !self.audited.is_empty() {
-            self.audit_reply(&reply);
-        }
-        if context.muted {
-            return;
-        }
-        if self.out.len() + reply.len() > self.out.capacity().max(memory::SMALL_BUFFER_BYTES) {
-            return self.grow_buffer(reply);
-        }
-        self.out.extend_from_slice(&reply);
-    }
-
-    fn push_reply(&mut self, context: Context, reply: Bytes) {
-        let began_us = self.tally.turn_us();
-        if self.queue.is_empty() {
-            self.send_reply(context, began_us, reply);
-            self.first += 1;
-            return;
-        }
-        let bytes = 64 + reply.len();
-        self.held_bytes += bytes;
-        self.queue.push_back(Unanswered {
-            context,
-            began_us,
-            deadline_ms: u64::MAX,
-            bytes,
-            awaited_bytes: 0,
-            did: Did::Nothing,
-            stage: Stage::Done(reply),
-        });
     }
 }

@@ -73,6 +73,9 @@ pub trait Stores: Send + Sync {
         Arc::new(|_| true)
     }
 
+    /// Returns the calling thread's freed memory to the system, if memory is short. Cheap otherwise.
+    fn give_back_memory(&self) {}
+
     /// Evaluates a read-only command on the calling thread if this store leads `range` at `version`
     /// under a valid lease. `None` = it can't; use [`send`](Self::send).
     fn read_local(

@@ -393,3 +393,30 @@ fn a_write_behind_a_get_is_never_seen_by_it() {
         assert_eq!(&replies[1..], [&b"+OK\r\n"[..], b"$5\r\nshort\r\n"]);
     }
 }
+
+#[test]
+fn answered_writes_to_other_keys_behind_a_get_do_not_disturb_it() {
+    let config = Config {
+        whole_reply_bytes_max: 1_000,
+        ..config(1_000, PIECE_BYTES)
+    };
+    // The other keys' range answers first in some of the seeds.
+    for seed in 0..20 {
+        let mut client = Client::new(seed, Faults::default(), config);
+        let value = filling(100_000, 1);
+        client.ask(&[b"SET", b"k", &value]);
+        client.world.fake.split_at(&keys::slot_start(8192));
+        client.world.fake.transfer(0, 2);
+        client.world.fake.transfer(1, 1);
+        client.ask(&[b"MGET", b"{k}short", b"a"]);
+        client.send(&[b"GET", b"k"]);
+        client.send(&[b"SET", b"a", b"1"]);
+        client.send(&[b"MSET", b"{a}1", b"1", b"{a}2", b"2"]);
+        let all: Vec<Bytes> = client.typed.drain(..).collect();
+        client.typed.push_back(all.concat().into());
+        assert!(
+            bulk(&client.replies()[0]).is_some_and(|read| read == value),
+            "seed {seed}"
+        );
+    }
+}

@@ -101,7 +101,7 @@ pub struct DemoArgs {
     #[arg(long, default_value_t = 9080)]
     pub kv_http_port: u16,
 
-    /// Data ranges to begin with [default: by the number of stores].
+    /// Data ranges to begin with [default: 1].
     #[arg(long, value_parser = start::ranges_parser())]
     pub initial_ranges: Option<u64>,
 

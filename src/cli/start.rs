@@ -166,7 +166,7 @@ pub struct StartArgs {
     #[arg(long, alias = "raftRedisMap", value_name = "GRPC=REDIS,…")]
     pub redis_map: Option<String>,
 
-    /// Data ranges of a new cluster, 1 to 16384 [default: by the number of members]. In a cluster
+    /// Data ranges of a new cluster, 1 to 16384 [default: 1]. Ranges split when they grow or are busy. In a cluster
     /// of placement nodes the first store that joins says how many.
     #[arg(long, value_name = "N", value_parser = ranges_parser())]
     pub initial_ranges: Option<u64>,
@@ -175,6 +175,15 @@ pub struct StartArgs {
     /// serve more reads at a time; fewer cost less where several stores share a machine.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=64))]
     pub redis_threads: Option<u64>,
+
+    /// Most threads that carry out writes, 1 to 16 [default: half the cores, 6 at most]. A store uses as many of
+    /// them as its load needs.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    pub workers: Option<u8>,
+
+    /// So many of them get work even under little load, which costs more processor time [default: 1].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    pub workers_min: Option<u8>,
 
     /// For applications that expect a single Redis.
     #[command(flatten)]
@@ -409,6 +418,13 @@ impl StartArgs {
         options.redis_threads = self
             .redis_threads
             .and_then(|n| NonZeroUsize::new(n as usize));
+        if let Some((least, most)) = self.workers_min.zip(self.workers).filter(|(a, b)| a > b) {
+            return Err(Invalid(format!(
+                "--workers-min {least} is more than --workers {most}"
+            )));
+        }
+        options.workers_max = self.workers.map(usize::from);
+        options.workers_min = self.workers_min.map_or(1, usize::from);
         options.secure = self.secure.plan();
         options.trace = self.trace.plan()?;
         Ok(Start {

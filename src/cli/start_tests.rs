@@ -266,6 +266,7 @@ fn contradictions() {
             "--bootstrap --join a:1 --id n --address b:1 --data-dir d",
             "--join and --bootstrap contradict",
         ),
+        ("--workers 0", "1..=16"),
         ("--initial-ranges 0", "1..=16384"),
         ("--initial-ranges 16385", "1..=16384"),
         ("--redis-threads 0", "1..=64"),

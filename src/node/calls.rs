@@ -147,7 +147,7 @@ impl Calls {
             command: command.clone(),
         };
         if read_only || self.shared.cluster_version() < ClusterVersion::NAMED_WRITES {
-            return self.call(target, body, read_only, within).await;
+            return Box::pin(self.call(target, body, read_only, within)).await;
         }
         let write = |asked: SentTo, mark| {
             // Only a write that was sent to one certain leader can be asked for.
@@ -163,7 +163,8 @@ impl Calls {
             let term = asked.term;
             PeerCall::Range(Request { term, ..request })
         };
-        self.repeat(target, write, false, within).await
+        // Callers copy this future several times, also for local reads.
+        Box::pin(self.repeat(target, write, false, within)).await
     }
 
     /// A heartbeat to the placement driver's leader.
@@ -324,7 +325,7 @@ impl Calls {
             return response;
         };
         let doubt = Doubt::new(&self.names, id, asked, sent_ms, &route, why);
-        self.find_out(doubt, deadline_ms).await
+        Box::pin(self.find_out(doubt, deadline_ms)).await
     }
 
     /// The reply to a write, or an error that says whether it can be sent again.

@@ -24,6 +24,7 @@ use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::{Body, EvaluatorId, ReplySink, Request, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -117,8 +118,10 @@ const FRESH_NS: u64 = 1_000_000;
 const COPIES: u64 = 3;
 /// Requests are refused when the process uses more than this part of the usable memory,
 const SHORT_PERCENT: u64 = 85;
-/// and accepted again when it uses less than this part.
+/// and accepted again when it uses less than this part,
 const ENOUGH_PERCENT: u64 = 75;
+/// or has been below the first for so long, ns. What is left by then belongs to no request, and may stay.
+const SETTLED_NS: u64 = 2_000_000_000;
 /// Beyond this part, connections that make the process grow are closed.
 const SAFE_PERCENT: u64 = 88;
 /// Claims end at this part. So one greedy command leaves room for the buffers of other connections.
@@ -154,6 +157,8 @@ pub struct MemoryWatch {
     /// The sum of all [`Claim`]s.
     claimed_bytes: AtomicU64,
     short: AtomicBool,
+    /// When the process was last seen above [`SHORT_PERCENT`], monotonic ns.
+    above_ns: AtomicU64,
 }
 
 impl MemoryWatch {
@@ -192,6 +197,18 @@ impl MemoryWatch {
         fits(at_most) || fits(self.used_now()) || {
             give_back();
             fits(self.measure())
+        }
+    }
+
+    /// Returns this thread's freed memory to the system beyond [`ENOUGH_PERCENT`], at most once in a [`LOOK`]. Each thread that
+    /// makes large values for others must call this now and then, see [`give_back`].
+    #[inline]
+    pub fn give_back_if_scarce(&self) {
+        thread_local!(static DUE_NS: Cell<u64> = const { Cell::new(0) });
+        let is_scarce = self.used_bytes.load(Ordering::Relaxed) > self.part(ENOUGH_PERCENT);
+        if is_scarce && clock::mono_ns() >= DUE_NS.get() {
+            give_back();
+            DUE_NS.set(clock::mono_ns() + LOOK.as_nanos() as u64);
         }
     }
 
@@ -295,7 +312,7 @@ impl MemoryWatch {
             give_back();
             used_bytes = self.measure();
         }
-        self.note(used_bytes);
+        self.note(used_bytes, now_ns);
         let free_bytes = self.part(SHORT_PERCENT).saturating_sub(used_bytes);
         let wait_ns = if self.is_short() {
             latest_ns
@@ -305,14 +322,15 @@ impl MemoryWatch {
         self.due_ns.store(now_ns + wait_ns, Ordering::Relaxed);
     }
 
-    fn note(&self, used_bytes: u64) {
+    fn note(&self, used_bytes: u64, now_ns: u64) {
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
-        let percent = if self.is_short() {
-            ENOUGH_PERCENT
-        } else {
-            SHORT_PERCENT
-        };
-        let short = used_bytes > self.part(percent);
+        let is_above = used_bytes > self.part(SHORT_PERCENT);
+        if is_above {
+            self.above_ns.store(now_ns, Ordering::Relaxed);
+        }
+        let is_settled = now_ns >= self.above_ns.load(Ordering::Relaxed) + SETTLED_NS;
+        let is_enough = is_settled || used_bytes <= self.part(ENOUGH_PERCENT);
+        let short = is_above || self.is_short() && !is_enough;
         if short == self.short.swap(short, Ordering::Relaxed) {
             return;
         }
@@ -367,7 +385,7 @@ impl Drop for Claim {
 /// all work would stay short of memory. Blocks that one thread has allocated and another has freed come back only
 /// when the first one calls this.
 #[allow(unsafe_code)]
-pub fn give_back() {
+fn give_back() {
     extern "C" {
         fn mi_collect(force: bool);
     }
@@ -420,15 +438,21 @@ mod tests {
             ..MemoryWatch::default()
         };
         for (used, short) in [(339, false), (341, true), (310, true), (299, false)] {
-            watch.note(used * MIB);
+            watch.note(used * MIB, 0);
             assert_eq!(watch.is_short(), short, "{used} MiB");
             assert_eq!(watch.trouble().is_some(), short);
         }
-        watch.note(350 * MIB);
+        watch.note(341 * MIB, 0);
+        watch.note(330 * MIB, SETTLED_NS);
+        assert!(
+            !watch.is_short(),
+            "memory that stays refuses nothing for ever"
+        );
+        watch.note(350 * MIB, 9 * SETTLED_NS);
         let trouble = watch.trouble().unwrap();
         assert!(trouble.contains("350 of 400 MiB"), "{trouble}");
         let unlimited = MemoryWatch::new();
-        unlimited.note(1 << 20);
+        unlimited.note(1 << 20, 0);
         assert!(!unlimited.is_short());
     }
 
@@ -485,7 +509,7 @@ mod tests {
                 ..MemoryWatch::default()
             };
             full.short.store(true, Ordering::Relaxed);
-            full.note(budget.cache + budget.beside_cache());
+            full.note(budget.cache + budget.beside_cache(), 0);
             assert!(!full.is_short(), "{mib} MiB: {budget:?}");
         }
         // Where nothing is known of the machine, the flag is believed.

@@ -7,11 +7,14 @@ use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;
 use rangekv_pd::state::StoreRole;
 use std::num::NonZeroUsize;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Beyond it, more threads of a kind are of no use.
 const THREADS_MAX: usize = 16;
+/// The first worker takes in all events. That is about a quarter of all work.
+const WORKERS_USUAL_MAX: usize = 6;
 
 /// Less would hold not even the indexes of the files in use.
 pub const CACHE_BYTES_MIN: u64 = 32 << 20;
@@ -58,10 +61,14 @@ pub struct NodeOptions {
     /// Somebody asked for that very address: without it the process can't start.
     pub kv_http_asked_for: bool,
     /// Data ranges that a bootstrap makes, or the first store of a cluster of placement nodes;
-    /// `None` = by the number of members.
+    /// `None` = one.
     pub data_ranges: Option<usize>,
     /// Threads for Redis connections; `None` = as many as there are cores.
     pub redis_threads: Option<NonZeroUsize>,
+    /// Most threads that share the work on replicas; `None` = half the cores.
+    pub workers_max: Option<usize>,
+    /// So many of them get work whatever the load is; at least 1.
+    pub workers_min: usize,
     /// The Redis door refuses `CLUSTER`.
     pub redis_standalone: bool,
     /// Pipelined Redis commands take effect in their order, whatever their ranges.
@@ -123,6 +130,8 @@ impl Default for NodeOptions {
             kv_http_asked_for: false,
             data_ranges: None,
             redis_threads: None,
+            workers_max: None,
+            workers_min: 1,
             redis_standalone: false,
             redis_ordered_pipelines: false,
             memory_bytes: None,
@@ -143,6 +152,12 @@ impl NodeOptions {
     /// a machine each should have its share (docs/PERFORMANCE.md "What helped").
     pub fn redis_threads(&self) -> NonZeroUsize {
         self.redis_threads.unwrap_or_else(|| threads(1))
+    }
+
+    /// How many threads may share the work on replicas. The doors and RocksDB need the other cores.
+    pub fn workers(&self) -> RangeInclusive<usize> {
+        let usual = threads(2).get().min(WORKERS_USUAL_MAX);
+        self.workers_min..=self.workers_max.unwrap_or(usual).max(self.workers_min)
     }
 
     /// Makes `memory_bytes` the bound of this process. To be called before its memory is shared out.

@@ -24,13 +24,16 @@ use super::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
 use super::worker::catch_up::CatchUp;
+use super::worker::crew::Crew;
 use super::worker::disk::{self, DiskWatch};
-use super::worker::driver::{self, Post};
+use super::worker::driver::{self, Sources};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::{mailbox, Inbox, Limits, Mailbox};
 use super::worker::pace;
+use super::worker::round::{Post, Rounds};
 use super::worker::storage::{self, Opened};
 use super::worker::syncers::Syncers;
+use super::worker::warming::Warming;
 use super::worker::watchdog::{self, Pulse};
 use crate::clock;
 use crate::identity::Identity;
@@ -53,6 +56,7 @@ use rangekv_store::trace::{Election, Traced};
 use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -76,6 +80,7 @@ pub struct Prepared {
     inbox: Inbox,
     ports: Ports,
     syncers: Syncers,
+    workers: RangeInclusive<usize>,
     /// What each thread of the Redis door works with.
     pub places: Vec<Workplace>,
     post: StorePost,
@@ -90,17 +95,40 @@ impl Prepared {
             meet_others(&self.running).await;
         }
         let pulse = self.running.pulse.clone();
-        let memory = self.running.stores.memory.clone();
+        let stores = self.running.stores.clone();
         let Prepared {
             mut worker,
             inbox,
             ports,
             syncers,
+            workers,
             post,
             ..
         } = self;
+        let metrics = stores.shared.metrics.clone();
+        let warming = Warming::start(&stores.reader, &stores.disk_waits, &stores.mailbox, metrics);
+        let sources = Sources {
+            inbox,
+            ports,
+            warming: warming.context("the threads that read the disk")?,
+        };
         worker.measure_with(Box::new(clock::mono_ns));
-        let run = move || driver::run(worker, inbox, ports, post, &pulse, &syncers, &memory);
+        let run = move || {
+            let rounds = Rounds {
+                post: &post,
+                syncers: &syncers,
+                memory: &stores.memory,
+                disk_waits: &stores.disk_waits,
+            };
+            std::thread::scope(|scope| {
+                let busy = stores.mailbox.busy_percent.clone();
+                let crew = Crew::start(scope, &mut worker, workers, &rounds, busy);
+                let crew =
+                    crew.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
+                driver::run(&mut worker, sources, &rounds, crew, &pulse);
+            });
+            worker
+        };
         let thread = std::thread::Builder::new().name("worker".into()).spawn(run);
         thread.context("the worker's thread")
     }
@@ -204,6 +232,7 @@ pub async fn prepare(
         inbox,
         ports,
         syncers,
+        workers: options.workers(),
         places,
         post,
         is_new: opened.is_new,
@@ -322,16 +351,17 @@ fn ways(
     let readers = [worker, &reports].into_iter().chain(&ports);
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
     let memory = MemoryWatch::new();
-    let (safety, room) = (memory.clone(), memory.clone());
+    let safety = memory.clone();
     rangekv_model::intake::set_safety(move |bytes| safety.is_safe(bytes as u64));
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
-    let evaluations = Evaluations::start(move |jobs| room.has_room_for(jobs as u64 * job_bytes));
+    let evaluations = Evaluations::start(memory.clone(), job_bytes);
     let transport = transport(readers, memory.clone());
     let me = transport.me();
     let stores = NodeStores {
         me,
         memory,
+        disk_waits: Arc::default(),
         way: MAIN,
         mailbox: mailbox.clone(),
         transport,

@@ -5,6 +5,7 @@ use super::placement::Placement;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
+use super::worker::warming::DiskWaits;
 use crate::clock;
 use bytes::Bytes;
 use rangekv_model::intake::Guard;
@@ -30,6 +31,8 @@ pub struct NodeStores {
     pub transport: Arc<Transport>,
     /// Reads without the worker.
     pub reader: LocalReader,
+    /// Whether such reads must keep off the disk.
+    pub disk_waits: Arc<DiskWaits>,
     /// What the worker publishes.
     pub shared: Arc<StoreShared>,
     /// Whether requests can be taken at all.
@@ -84,9 +87,14 @@ impl Stores for NodeStores {
         if self.memory.is_short_at(now.mono_ns) {
             return None;
         }
+        let is_cold = self.disk_waits.is_cold(now.mono_ns);
+        if is_cold && !self.reader.cold_records(evaluator, command).is_empty() {
+            return None;
+        }
         let read = self.reader.begin(range, version, evaluator, command, now)?;
         // The clock is read again: the lease must cover the whole read.
         let mono_ns = clock::mono_ns();
+        self.disk_waits.note(now.mono_ns, mono_ns);
         read.validate(Now { mono_ns, ..now })
     }
 
@@ -100,6 +108,10 @@ impl Stores for NodeStores {
 
     fn memory_guard(&self) -> Guard {
         self.memory.guard()
+    }
+
+    fn give_back_memory(&self) {
+        self.memory.give_back_if_scarce();
     }
 
     fn local_routes(&self) -> Vec<Route> {

@@ -70,7 +70,7 @@ impl Tracer {
             return work.await;
         };
         let (current, began_ns) = (Current::new(mark()), unix_ns());
-        let done = current.run(work).await;
+        let done = Box::pin(current.run(work)).await;
         let answered = Answered {
             mark: current.mark,
             name,

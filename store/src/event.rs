@@ -54,6 +54,13 @@ pub enum Event {
         /// One or more envelopes.
         envelopes: Bytes,
     },
+    /// One envelope of an [`Event::Raft`], which [`Worker::sort`](crate::worker::Worker::sort) has opened.
+    Message {
+        /// The store that sent it.
+        from: StoreId,
+        /// The message.
+        envelope: Envelope,
+    },
     /// A snapshot arrived whole and verified.
     SnapshotReceived {
         /// Carries the MsgSnapshot.
@@ -85,6 +92,8 @@ pub enum Event {
         /// Duration of the sync, ns.
         took_ns: u64,
     },
+    /// What a helper hears of an [`Event::Synced`]: the job's sequence.
+    Durable(u64),
     /// A [`LongEvaluation`] has ended.
     Evaluated(Evaluated),
     /// A [`LogRead`] has ended.

@@ -296,6 +296,10 @@ pub struct Metrics {
     pub quiesced: Gauge,
     /// Replicas on this store, initialised or not.
     pub replicas: Gauge,
+    /// Threads that share the work on replicas.
+    pub workers: Gauge,
+    /// Requests for which other threads have read the disk first.
+    pub warmed: Counter,
     /// Replicas that lead.
     pub leaders: Gauge,
 }
@@ -318,6 +322,8 @@ impl Default for Metrics {
             commands: Counter::default(),
             lookups: LookupCounters::default(),
             long_evaluations: Counter::default(),
+            workers: Gauge::default(),
+            warmed: Counter::default(),
             votes: Counters::default(),
             parts_ended: Counters::default(),
             lock_waits: Counter::default(),
@@ -415,6 +421,11 @@ impl Metrics {
                 "rangekv_long_evaluations_total",
                 "Evaluations that took long, and went to other threads.",
                 self.long_evaluations.get(),
+            ),
+            Family::counter(
+                "rangekv_cold_requests_total",
+                "Requests whose records other threads have read from disk for the worker.",
+                self.warmed.get(),
             ),
             Family::counter(
                 "rangekv_commands_total",
@@ -589,6 +600,11 @@ impl Metrics {
                 "rangekv_replicas",
                 "Replicas on this store.",
                 self.replicas.get(),
+            ),
+            Family::gauge(
+                "rangekv_workers",
+                "Threads that share the work on replicas now.",
+                self.workers.get(),
             ),
             Family::gauge(
                 "rangekv_leaders",

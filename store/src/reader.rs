@@ -22,6 +22,9 @@ use std::sync::Arc;
 
 /// Steps that an evaluation may take here, see [`Txn::with_steps`]. Other connections of the thread wait for it.
 const STEPS: u64 = 10_000;
+/// See [`LocalReader::cold_records`].
+const LOOKED_AT_BYTES_MAX: usize = 1 << 20;
+const LOOKED_AT_UNITS_MAX: usize = 100;
 
 /// Serves local reads of one store. Cheap to clone, usable from any thread.
 #[derive(Clone)]
@@ -53,6 +56,22 @@ impl LocalReader {
             evaluators,
             seed: Arc::default(),
         }
+    }
+
+    /// The records of the units that a command names, as far as they must be read from a file. Commands that are too long
+    /// to be looked at twice have none.
+    pub fn cold_records(&self, evaluator: EvaluatorId, command: &Bytes) -> Vec<Bytes> {
+        let model = self.evaluators.get(evaluator);
+        let model = model.filter(|_| command.len() <= LOOKED_AT_BYTES_MAX);
+        let mut units = model.map_or(Vec::new(), |model| model.named(command));
+        units.truncate(LOOKED_AT_UNITS_MAX);
+        units.retain(|unit| !self.engine.is_in_memory(unit));
+        units
+    }
+
+    /// Brings records into the caches. Waits for the disk.
+    pub fn warm(&self, records: &[Bytes]) {
+        records.iter().for_each(|key| drop(self.engine.get(key)));
     }
 
     /// Evaluates a read-only command. `None`: only the worker can answer, for one of these reasons: there is no lease,

@@ -266,14 +266,15 @@ impl GroupStorage {
         self.entries_bytes
     }
 
+    /// The entries in memory that follow `index`, the last one first.
+    pub fn entries_after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        let all = self.entries.iter().rev();
+        all.take_while(move |entry| entry.index > index)
+    }
+
     /// Bytes of the entries in memory that follow `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        let after = self
-            .entries
-            .iter()
-            .rev()
-            .take_while(|entry| entry.index > index);
-        after.map(entry_bytes).sum()
+        self.entries_after(index).map(entry_bytes).sum()
     }
 
     /// The group's whole live state, for rewriting it at the log's tail.

@@ -204,6 +204,12 @@ impl Traces {
         self.done.extend(left.map(|open| open.traced));
     }
 
+    /// Another worker goes on with the requests of `range`.
+    pub(crate) fn hand_over(&mut self, range: RangeId, to: &mut Traces) {
+        let of_range = self.open.extract_if(.., |o| o.traced.range == range);
+        to.open.extend(of_range);
+    }
+
     /// A replica has won an election.
     pub(crate) fn elected(&mut self, election: Election) {
         self.elections.push(election);

@@ -10,7 +10,8 @@ use rangekv_model::intake::Guard;
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::RedisModel;
-use rangekv_proto::internal::{admin_command as admin, AdminCommand};
+use rangekv_proto::internal::{admin_command as admin, txn_request as txn};
+use rangekv_proto::internal::{AdminCommand, Attempt, PartAddress, TxnRequest};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
@@ -104,13 +105,19 @@ impl Store {
         }
     }
 
+    fn term(&self, range: RangeId) -> u64 {
+        let route = self.shared.cell(range).and_then(|cell| cell.route());
+        route.and_then(|route| route.leader).expect("it leads").term
+    }
+
     fn request(&mut self, range: RangeId, body: Body) -> u64 {
         self.sent += 1;
         let cell = self.shared.cell(range).expect("a range of the store");
+        let is_part = matches!(body, Body::Txn(_));
         let request = Request {
             range,
             version: cell.version(),
-            term: 0,
+            term: if is_part { self.term(range) } else { 0 },
             mark: Mark::NONE,
             body,
         };
@@ -125,13 +132,27 @@ impl Store {
 
     /// Sends a Redis command. Returns its token.
     fn send(&mut self, range: RangeId, line: &str) -> u64 {
-        let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let body = Body::Command {
             evaluator: EvaluatorId::REDIS,
             read_only: line.starts_with("\0COUNT") || line.starts_with("MGET"),
-            command: encode_command(Protocol::Resp2, 0, &args),
+            command: command(line),
         };
         self.request(range, body)
+    }
+
+    /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
+    fn tell(&mut self, kind: txn::Kind) {
+        let request = TxnRequest {
+            attempt: Some(Attempt {
+                store: 9,
+                boot: 1,
+                number: 1,
+            }),
+            kind: Some(kind),
+        };
+        let token = self.request(RangeId(2), Body::Txn(request.encode_to_vec().into()));
+        (0..10).for_each(|_| self.round());
+        self.take_reply(token).expect("an answer").unwrap();
     }
 
     fn change(&mut self, range: RangeId, kind: admin::Kind) -> u64 {
@@ -152,6 +173,11 @@ impl Store {
 }
 
 const COUNT: &str = "\0COUNT  1000";
+
+fn command(line: &str) -> Bytes {
+    let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+    encode_command(Protocol::Resp2, 0, &args)
+}
 
 /// `MSET` of the keys with these numbers.
 fn mset(numbers: std::ops::Range<u32>, value: &str) -> String {
@@ -220,6 +246,38 @@ fn a_command_that_finds_keys_on_its_way_waits_for_large_writes_to_them() {
         let left = counted(store.ask(COUNT));
         assert!(left == 0 || left == 60, "{left} of 60 keys are left");
     }
+}
+
+#[test]
+fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 75);
+    store.ask(&mset(0..60, "old")).unwrap();
+    let set = command("SET new v");
+    let anchor = RedisModel.named(&set).remove(0);
+    let address = PartAddress {
+        anchor: anchor.clone(),
+        range: 2,
+        version: store.shared.cell(RangeId(2)).unwrap().version(),
+        term: store.term(RangeId(2)),
+    };
+    // Its client may be told OK as soon as all parts are prepared.
+    store.tell(txn::Kind::Prepare(txn::Prepare {
+        commands: Some(txn::Commands {
+            evaluator: EvaluatorId::REDIS.0.into(),
+            commands: vec![set],
+        }),
+        parts: vec![address.clone()],
+        head: Some(address),
+        steps: 0,
+        anchor: anchor.clone(),
+    }));
+    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+    let units = Vec::new();
+    store.tell(txn::Kind::Commit(txn::Commit { anchor, units }));
+    assert_eq!(store.evaluations.len(), 1, "the flush takes long");
+    store.settle();
+    store.take_reply(flush).expect("an answer").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0);
 }
 
 #[test]

@@ -48,6 +48,7 @@ scripts!(
     minority_answers_nothing,
     all_stop_at_once,
     barrier_and_proof,
+    read_over_a_slow_network,
     merge_two_ranges,
     merge_is_given_up,
     merge_leader_crashes_before_the_commit,
@@ -70,3 +71,19 @@ scripts!(
     transaction_in_a_snapshot,
     transaction_without_a_door,
 );
+
+/// Too long for a script's file.
+#[test]
+fn a_replica_that_misses_a_few_large_entries_does_not_keep_up() {
+    for (value_bytes, expected) in [(10, "p22 p23\n"), (1 << 20, "p22\n")] {
+        let mut cluster = support::Cluster::new();
+        for line in ["cluster 3", "campaign s1 r2", "tick 1", "cut-one-way s1 s3"] {
+            cluster.run(line);
+        }
+        for _ in 0..5 {
+            cluster.run(&format!("s1 set a {}", "v".repeat(value_bytes)));
+        }
+        cluster.run("tick 5");
+        assert_eq!(cluster.run("keeping-up s1 r2"), expected);
+    }
+}

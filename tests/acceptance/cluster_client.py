@@ -32,7 +32,8 @@ def with_several_owners(host, port):
     deadline = time.monotonic() + 90
     while True:
         client = RedisCluster(host=host, port=port)
-        owners = {node.port for node in client.get_primaries()}
+        # `get_primaries` leaves out an owner that the map names as a replica further down.
+        owners = {nodes[0].port for nodes in client.nodes_manager.slots_cache.values()}
         if len(owners) > 1:
             return client, owners
         client.close()

@@ -32,7 +32,7 @@ class Drill(Base):
         if self.mounted:
             run("mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", self.hosts[-1].disk)
         for host in self.hosts:
-            first = ["--bootstrap", "--bootstrap-members", self.members] if host is self.hosts[0] else []
+            first = ["--bootstrap", "--bootstrap-members", self.members, "--initial-ranges", "5"] if host is self.hosts[0] else []
             host.run(["/app", "--id", host.name, "--address", host.grpc, "--data-dir", host.data, *first])
         self.load = None
 

@@ -147,8 +147,8 @@ class Drill(Base):
         try:
             def split():
                 routes = grpc(first, "Distribution/ListRoutes")
-                # Pick a data range with two bounds, which are in base64, and split it at a key between them.
-                route = next(r for r in routes["routes"] if r["routeId"] != "1" and r.get("start") and r.get("end"))
+                # Bounds are in base64. The first data range is split just behind its start.
+                route = next(r for r in routes["routes"] if r["routeId"] != "1" and r.get("start"))
                 return routes, route
             routes, route = split()
             import base64

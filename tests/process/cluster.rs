@@ -57,6 +57,8 @@ pub struct Node {
     /// Flags that say how the node finds its cluster: `--bootstrap` with the members on n1,
     /// `--join` on nodes that join.
     pub flags: Vec<String>,
+    /// Data ranges of the cluster that the node bootstraps, unless the flags say so.
+    ranges: usize,
     /// The node is started without `--id`, and so makes a cluster of its own.
     pub single: bool,
     /// The node is a placement node: `rangekv pd`. Only its addresses for gRPC and HTTP are used.
@@ -80,6 +82,8 @@ impl Cluster {
             .map(|node| format!("{}={}", node.name, node.grpc))
             .collect();
         if let Some(first) = nodes.first_mut() {
+            // Most tests are about several ranges, with a leader on each node.
+            first.ranges = size.max(3);
             first.flags = vec![
                 "--bootstrap".into(),
                 "--bootstrap-members".into(),
@@ -159,6 +163,7 @@ impl Node {
             data_dir: root.join(&name).join("data"),
             environment: Vec::new(),
             flags: Vec::new(),
+            ranges: 1,
             single: false,
             placement: false,
             sync_ms: None,
@@ -207,6 +212,14 @@ impl Node {
         }
         arguments.extend(["--data-dir".into(), self.data_dir.clone().into()]);
         arguments.extend(self.flags.iter().map(Into::into));
+        let has = |flag: &str| self.flags.iter().any(|given| given == flag);
+        if has("--bootstrap") && !has("--initial-ranges") {
+            arguments.extend(["--initial-ranges".into(), self.ranges.to_string().into()]);
+        }
+        // Whatever a test does, it does to a store with several workers, too.
+        if self.name == "n2" {
+            arguments.extend(["--workers-min", "3"].map(OsString::from));
+        }
         arguments
     }
 

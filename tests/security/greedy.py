@@ -229,13 +229,66 @@ def readers_that_one_write_wakes():
     hold(readers)
 
 
-# These run only by name. Stores don't yet survive them every time: see "Short memory" in docs/OPERATIONS.md.
-UNSURE = [what_a_door_keeps, replies_that_a_door_makes, heads_of_http_requests, readers_that_one_write_wakes]
+def replies_that_sockets_take():
+    """The kernel takes each reply. The buffers that they have passed through must go."""
+    until("it is set", lambda: client().set("middling", b"v" * 120_000))
+    for key, count in [("middling", 900), (KEYS[0], 500)]:
+        hold(send("Redis", count, lambda _: resp("GET", key)))
+
+
+def what_connections_name():
+    for command in ("DEL", "MGET"):
+        at_once(4, lambda n: client().execute_command(command, *[f"{n}-{at}" for at in range(250_000)]))
+    def watch(n):
+        with client().pipeline() as watcher:
+            for at in range(1500):
+                watcher.watch(f"{n}-{at}" + "w" * 100_000)
+    at_once(4, watch)
+    tracked = b"".join(resp("EXISTS", f"{n}" + "t" * 50_000) for n in range(2000))
+    hold(send("Redis", 1, lambda _: resp("HELLO", 3) + resp("CLIENT", "TRACKING", "ON") + tracked))
+
+
+def short_calls_of_long_scripts():
+    padding = "\n--" + "x" * 200_000
+    digest = until("a script", lambda: client().script_load("return 1" + padding))
+    library = "#!lua name=long\nredis.register_function('f', function() return 1 end)" + padding
+    until("a function", lambda: client().function_load(library, replace=True))
+    for call in [("EVALSHA", digest, 1, "k"), ("FCALL", "f", 1, "k")]:
+        for atomic in (True, False):
+            calls = client().pipeline(transaction=atomic)
+            for _ in range(3000 if atomic else 500):
+                calls.execute_command(*call)
+            at_once(1, lambda _: calls.execute())
+    shared = ("#!lua name=wide\nlocal d = 'x' for i = 1, 20 do d = d .. d end\nfor i = 1, 600 do "
+              "redis.register_function{function_name = 'g' .. i, callback = function() end, description = d} end")
+    assert_refused(("FUNCTION", "LOAD", shared))
+
+
+def unfinished_grpc_calls():
+    def frame(kind, flags, stream, body):
+        return len(body).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + body
+    fields = {":method": "POST", ":scheme": "http", ":path": "/RaftAdmin/Status", ":authority": "x",
+              "content-type": "application/grpc", "te": "trailers"}
+    head = b"".join(bytes([0, len(name), *name.encode(), len(text), *text.encode()]) for name, text in fields.items())
+    def connect(_):
+        socket = door.connect("gRPC")
+        socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b""))
+        socket.recv(999)
+        socket.sendall(frame(4, 1, 0, b""))
+        for stream in (1, 3, 5):
+            announced = frame(0, 0, stream, (4 * MB).to_bytes(5, "big"))
+            socket.sendall(frame(1, 4, stream, head) + announced + frame(0, 0, stream, b"x" * 16_000) * 240)
+        return socket
+    hold(at_once(45, connect))
+
+
 LOADS = [commands_that_read_little_and_make_much, an_update_that_copies_a_list,
          one_reply_of_several_ranges, many_replies_of_several_ranges, many_replies_of_one_range_each,
          a_transaction_that_writes_and_reads, a_script_over_several_ranges,
          a_string_that_is_longer_than_the_memory, replies_that_nobody_reads,
-         bodies_on_the_key_value_port, answers_on_the_key_value_port, bodies_for_dynamodb, answers_of_dynamodb]
+         bodies_on_the_key_value_port, answers_on_the_key_value_port, bodies_for_dynamodb, answers_of_dynamodb,
+         what_a_door_keeps, replies_that_a_door_makes, heads_of_http_requests, readers_that_one_write_wakes,
+         replies_that_sockets_take, what_connections_name, short_calls_of_long_scripts, unfinished_grpc_calls]
 
 
 def peak_mib(node):
@@ -251,7 +304,7 @@ def check():
     door.wait(tls=False, password=False)
     for key in KEYS:
         until("it is set", lambda: client().set(key, b"v" * MB))
-    for load in [load for load in UNSURE + LOADS if load.__name__ in sys.argv[2:]] or LOADS:
+    for load in [load for load in LOADS if load.__name__ in sys.argv[2:]] or LOADS:
         load()
         assert [node.process.poll() for node in nodes] == [None] * 3, load.__name__
         for node in nodes:

@@ -7,12 +7,14 @@
 //! True, false and null are type bytes alone. Never change a code: old records are read for ever.
 
 use super::number::Number;
-use super::value::{Item, Value, DEPTH_MAX};
+use super::value::{item_size, Item, Value, DEPTH_MAX};
 use crate::intake::make;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
+/// A node of a B-tree has room for so many elements.
+const NODE_ELEMENTS: usize = 11;
 
 mod code {
     pub const S: u8 = 1;
@@ -30,17 +32,22 @@ mod code {
 
 /// The record of `item`.
 pub fn encode_item(item: &Item) -> Vec<u8> {
-    let mut out = vec![FORMAT];
+    let mut out = Vec::with_capacity(32 + item_size(item));
+    out.push(FORMAT);
     put_map(&mut out, item);
     out
 }
 
 /// The item of a record; `None` if it is damaged or of a later format.
 pub fn decode_item(record: &[u8]) -> Option<Item> {
-    let (format, rest) = record.split_first()?;
-    let mut input = Input(rest);
-    let item = (*format == FORMAT).then(|| input.map(0))??;
+    let mut input = Input(map_of(record)?);
+    let item = input.map(0)?;
     input.0.is_empty().then_some(item)
+}
+
+/// The encoded map of a record; `None` if the record is of a later format.
+pub(super) fn map_of(record: &[u8]) -> Option<&[u8]> {
+    record.strip_prefix(&[FORMAT])
 }
 
 /// Appends `value`.
@@ -120,11 +127,29 @@ fn put_number(out: &mut Vec<u8>, n: &Number) {
     put_length(out, coefficient);
 }
 
+/// The beginning of an encoded value. So many elements follow that of a list, a map or a set.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "named as the variants of `Value`")]
+pub enum Head<'a> {
+    /// Not checked for being UTF-8.
+    S(&'a [u8]),
+    N(Number),
+    B(&'a [u8]),
+    Bool(bool),
+    Null,
+    L(usize),
+    M(usize),
+    Ss(usize),
+    Ns(usize),
+    Bs(usize),
+}
+
 /// What is left to decode.
 pub struct Input<'a>(pub &'a [u8]);
 
 impl<'a> Input<'a> {
     /// One byte.
+    #[inline]
     pub fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;
@@ -132,7 +157,11 @@ impl<'a> Input<'a> {
     }
 
     /// A number in LEB128.
+    #[inline]
     pub fn number(&mut self) -> Option<u128> {
+        if self.0.first().is_some_and(|byte| *byte < 0x80) {
+            return self.byte().map(u128::from);
+        }
         let mut n = 0u128;
         for shift in (0..128).step_by(7) {
             let byte = self.byte()?;
@@ -149,12 +178,14 @@ impl<'a> Input<'a> {
     }
 
     /// A count of things that each take at least one byte.
+    #[inline]
     pub fn count(&mut self) -> Option<usize> {
         let n = usize::try_from(self.number()?).ok()?;
         (n <= self.0.len()).then_some(n)
     }
 
     /// Bytes with their length.
+    #[inline]
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = self.count()?;
         let (bytes, rest) = self.0.split_at_checked(length)?;
@@ -167,7 +198,8 @@ impl<'a> Input<'a> {
         String::from_utf8(self.bytes()?.to_vec()).ok()
     }
 
-    fn decimal(&mut self) -> Option<Number> {
+    /// A number as the value of an attribute, or as an element of a set.
+    pub fn decimal(&mut self) -> Option<Number> {
         let zigzag = u32::try_from(self.number()?).ok()?;
         let signed = (zigzag >> 1) as i32 ^ -((zigzag & 1) as i32);
         let coefficient = self.number()?;
@@ -178,57 +210,84 @@ impl<'a> Input<'a> {
         )
     }
 
-    /// A value that lies in `depth` lists and maps.
-    pub fn value(&mut self, depth: usize) -> Option<Value> {
+    /// The beginning of a value that lies in `depth` lists and maps.
+    #[inline]
+    pub fn head(&mut self, depth: usize) -> Option<Head<'a>> {
         if depth > DEPTH_MAX + 1 {
             return None;
         }
         Some(match self.byte()? {
-            code::S => Value::S(self.text()?),
-            code::N => Value::N(self.decimal()?),
-            code::B => Value::B(Bytes::copy_from_slice(self.bytes()?)),
-            code::FALSE => Value::Bool(false),
-            code::TRUE => Value::Bool(true),
-            code::NULL => Value::Null,
-            code::L => {
-                let count = self.count()?;
-                make(count * size_of::<Value>());
-                Value::L(
-                    (0..count)
-                        .map(|_| self.value(depth + 1))
-                        .collect::<Option<_>>()?,
-                )
-            }
-            code::M => Value::M(self.map(depth + 1)?),
-            code::SS => Value::Ss(self.set(Input::text)?),
-            code::NS => Value::Ns(self.set(Input::decimal)?),
-            code::BS => Value::Bs(self.set(|input| input.bytes().map(Bytes::copy_from_slice))?),
+            code::S => Head::S(self.bytes()?),
+            code::N => Head::N(self.decimal()?),
+            code::B => Head::B(self.bytes()?),
+            code::FALSE => Head::Bool(false),
+            code::TRUE => Head::Bool(true),
+            code::NULL => Head::Null,
+            code::L => Head::L(self.count()?),
+            code::M => Head::M(self.count()?),
+            code::SS => Head::Ss(self.count()?),
+            code::NS => Head::Ns(self.count()?),
+            code::BS => Head::Bs(self.count()?),
             _ => return None,
+        })
+    }
+
+    /// A value that lies in `depth` lists and maps.
+    pub fn value(&mut self, depth: usize) -> Option<Value> {
+        Some(match self.head(depth)? {
+            Head::S(text) => Value::S(String::from_utf8(text.to_vec()).ok()?),
+            Head::N(number) => Value::N(number),
+            Head::B(bytes) => Value::B(Bytes::copy_from_slice(bytes)),
+            Head::Bool(truth) => Value::Bool(truth),
+            Head::Null => Value::Null,
+            Head::L(count) => {
+                make(count * size_of::<Value>());
+                let elements = (0..count).map(|_| self.value(depth + 1));
+                Value::L(elements.collect::<Option<_>>()?)
+            }
+            Head::M(count) => Value::M(self.entries(count, depth + 1)?),
+            Head::Ss(count) => Value::Ss(self.set(count, Input::text)?),
+            Head::Ns(count) => Value::Ns(self.set(count, Input::decimal)?),
+            Head::Bs(count) => {
+                Value::Bs(self.set(count, |input| input.bytes().map(Bytes::copy_from_slice))?)
+            }
         })
     }
 
     /// Reads a map whose values lie at this depth; `None` = the bytes are no map.
     pub fn map(&mut self, depth: usize) -> Option<BTreeMap<String, Value>> {
         let count = self.count()?;
+        self.entries(count, depth)
+    }
+
+    fn entries(&mut self, count: usize, depth: usize) -> Option<BTreeMap<String, Value>> {
         make(tree_bytes::<(String, Value)>(count));
-        (0..count)
-            .map(|_| Some((self.text()?, self.value(depth)?)))
-            .collect()
+        let mut entry = || Some((self.text()?, self.value(depth)?));
+        // `collect` fills the tree's nodes, but first copies everything into a vector.
+        if count > NODE_ELEMENTS {
+            return (0..count).map(|_| entry()).collect();
+        }
+        let mut map = BTreeMap::new();
+        for _ in 0..count {
+            let (name, value) = entry()?;
+            map.insert(name, value);
+        }
+        Some(map)
     }
 
     fn set<T: Ord>(
         &mut self,
+        count: usize,
         mut element: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<BTreeSet<T>> {
-        let count = self.count()?;
         make(tree_bytes::<T>(count));
         (0..count).map(|_| element(self)).collect()
     }
 }
 
-/// Memory of a B-tree of `count` elements. Each of its nodes has room for eleven, even if it holds one.
+/// Memory of a B-tree of `count` elements. Each node has its full size, even if it holds one.
 fn tree_bytes<T>(count: usize) -> usize {
-    count.next_multiple_of(11) * size_of::<T>()
+    count.next_multiple_of(NODE_ELEMENTS) * size_of::<T>()
 }
 
 #[cfg(test)]

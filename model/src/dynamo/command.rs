@@ -5,6 +5,7 @@
 
 use super::codec::{put_bytes, put_length, put_map, Input};
 use super::effects::Effect;
+use super::encoded::EncodedItems;
 use super::plan::Plan;
 use super::schema::{KeyAttribute, KeySchema, KeyType};
 use super::stream::Shard;
@@ -209,7 +210,7 @@ pub struct Done {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct PageFound {
     /// The items that passed the filter, projected.
-    pub items: Vec<Item>,
+    pub items: EncodedItems,
     /// The number of items that passed the filter, even if only this number was asked for.
     pub count: u32,
     /// Items looked at.
@@ -262,6 +263,13 @@ pub enum Reply {
 
 // ---- Encoding
 
+/// The beginning of a command or a reply, with room for most.
+fn begin() -> Vec<u8> {
+    let mut out = Vec::with_capacity(512);
+    out.push(FORMAT);
+    out
+}
+
 pub(super) fn flag(out: &mut Vec<u8>, flag: bool) {
     out.push(u8::from(flag));
 }
@@ -308,7 +316,7 @@ impl KeyAttribute {
 
     pub(super) fn get(input: &mut Input<'_>) -> Option<KeyAttribute> {
         let name = input.text()?;
-        let kind = KeyType::named(&input.text()?)?;
+        let kind = KeyType::named(std::str::from_utf8(input.bytes()?).ok()?)?;
         Some(KeyAttribute { name, kind })
     }
 }
@@ -365,7 +373,12 @@ pub(super) fn many<T>(
     get: impl Fn(&mut Input<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {
     let count = input.count()?;
-    (0..count).map(|_| get(input)).collect()
+    // The count is the sender's word.
+    let mut all = Vec::with_capacity(count.min(128));
+    for _ in 0..count {
+        all.push(get(input)?);
+    }
+    Some(all)
 }
 
 fn item(input: &mut Input<'_>) -> Option<Item> {
@@ -464,18 +477,24 @@ pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[Operation]) {
 }
 
 impl Command {
+    /// The encoding of a [`Command::Each`] with these operations.
+    pub fn encode_each<'a>(operations: impl ExactSizeIterator<Item = &'a Operation>) -> Bytes {
+        let mut out = begin();
+        out.push(2);
+        put_length(&mut out, operations.len() as u128);
+        operations.for_each(|operation| operation.put(&mut out));
+        out.into()
+    }
+
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = begin();
         match self {
             Command::One(one) => {
                 out.push(1);
                 one.put(&mut out);
             }
-            Command::Each(each) => {
-                out.push(2);
-                encode_operations(&mut out, each);
-            }
+            Command::Each(each) => return Command::encode_each(each.iter()),
             Command::All(all) => {
                 out.push(3);
                 encode_operations(&mut out, all);
@@ -676,7 +695,7 @@ impl Ended {
 impl Reply {
     /// The encoding for the wire.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = begin();
         let ended = |out: &mut Vec<u8>, all: &[Ended]| {
             put_length(out, all.len() as u128);
             all.iter().for_each(|e| e.put(out));
@@ -692,8 +711,7 @@ impl Reply {
             }
             Reply::Page(found) => {
                 out.push(3);
-                put_length(&mut out, found.items.len() as u128);
-                found.items.iter().for_each(|i| put_map(&mut out, i));
+                found.items.put(&mut out);
                 for n in [found.count, found.scanned, found.bytes] {
                     put_length(&mut out, n.into());
                 }
@@ -756,7 +774,7 @@ impl Reply {
             1 => Reply::Ended(many(input, Ended::get)?),
             2 => Reply::Cancelled(many(input, Ended::get)?),
             3 => Reply::Page(PageFound {
-                items: many(input, item)?,
+                items: EncodedItems::get(input)?,
                 count: small(input)?,
                 scanned: small(input)?,
                 bytes: small(input)?,

@@ -88,6 +88,11 @@ impl Effects {
         Ok(())
     }
 
+    /// Whether the table has neither indexes nor a stream.
+    pub fn are_none(&self) -> bool {
+        self.plan.is_empty()
+    }
+
     /// As [`Index::check`], for all indexes.
     pub fn check(&self, item: &Item, before: Option<&Item>) -> Result<(), String> {
         let mut indexes = self.plan.indexes.iter();

@@ -11,6 +11,7 @@ use super::apart;
 use super::codec::{decode_item, encode_item};
 use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
 use super::effects::{self, Effect, Effects};
+use super::encoded::measure;
 use super::expr::ast::Condition;
 use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
@@ -309,15 +310,19 @@ fn operate(
         return Err(Stop::OutsideRange);
     }
     let record = txn.get(&key);
-    let old = match &record {
-        Some(record) => Some(read(record, &key)?),
-        None => None,
-    };
     let writes = !matches!(one.verb, Verb::Get | Verb::Check);
     if writes {
         effects.begin(context, one.table.id, txn)?;
     }
     let e = &one.expressions;
+    let is_blind = e.condition.is_none() && !(one.want_old || one.want_new) && effects.are_none();
+    if is_blind && one.verb == Verb::Put {
+        return replace(key, record.as_deref(), &one.item, txn);
+    }
+    let old = match &record {
+        Some(record) => Some(read(record, &key)?),
+        None => None,
+    };
     let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
     if let Some(text) = &e.condition {
         let wanted = parse_condition(Kind::Condition, text, &placeholders).map_err(Stop::Failed)?;
@@ -393,6 +398,23 @@ fn operate(
         new_bytes: new_bytes as u32,
         old: old.filter(|_| one.want_old),
         new: new.filter(|_| one.want_new),
+    }))
+}
+
+/// Writes an item where only the size of the one before matters.
+fn replace(key: Bytes, old: Option<&[u8]>, new: &Item, txn: &mut Txn<'_>) -> Result<Ended, Stop> {
+    let (old_bytes, _) = old
+        .map_or(Some((0, 0)), measure)
+        .ok_or_else(|| unreadable(&key))?;
+    let new_bytes = item_size(new);
+    if new_bytes > ITEM_BYTES_MAX {
+        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
+    }
+    txn.put(key, encode_item(new));
+    Ok(Ended::Done(Done {
+        old_bytes: old_bytes as u32,
+        new_bytes: new_bytes as u32,
+        ..Done::default()
     }))
 }
 
@@ -495,23 +517,32 @@ fn walk(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop
         ..PageFound::default()
     };
     let mut stop = None;
-    let mut visit = |key: &[u8], record: &[u8]| {
-        let item = match read(record, key) {
-            Ok(item) => item,
-            Err(why) => {
-                stop = Some(why);
-                return ControlFlow::Break(());
+    // Takes the item of a record in, and returns its size.
+    let take = |found: &mut PageFound, record: &[u8]| {
+        if filter.is_none() && paths.is_none() {
+            found.count += 1;
+            if page.count_only {
+                return measure(record).map(|(size, _)| size);
             }
-        };
-        found.scanned += 1;
-        found.bytes += item_size(&item) as u32;
+            return found.items.push_record(record);
+        }
+        let item = decode_item(record)?;
         if filter.as_ref().is_none_or(|f| condition::holds(f, &item)) {
             found.count += 1;
             if !page.count_only {
                 let shown = paths.as_ref().map(|p| project(&item, p));
-                found.items.push(shown.unwrap_or(item));
+                found.items.push(shown.as_ref().unwrap_or(&item));
             }
         }
+        Some(item_size(&item))
+    };
+    let mut visit = |key: &[u8], record: &[u8]| {
+        let Some(size) = take(&mut found, record) else {
+            stop = Some(unreadable(key));
+            return ControlFlow::Break(());
+        };
+        found.scanned += 1;
+        found.bytes += size as u32;
         if found.scanned >= page.items_max || found.bytes >= page.bytes_max {
             found.stopped_at = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());

@@ -242,6 +242,8 @@ fn pages_keep_order_limits_and_their_range() {
     let sorts = |reply: &Reply| match reply {
         Reply::Page(found) => found
             .items
+            .decode()
+            .unwrap()
             .iter()
             .map(|i| i["sk"].clone())
             .collect::<Vec<_>>(),
@@ -357,7 +359,7 @@ fn counters(records: &mut Records) -> Vec<(Value, Value)> {
         panic!("no page")
     };
     let counted = |item: &Item| (item["sk"].clone(), item["c"].clone());
-    found.items.iter().map(counted).collect()
+    found.items.decode().unwrap().iter().map(counted).collect()
 }
 
 #[test]
@@ -513,7 +515,13 @@ fn walks_pass_by_what_is_remembered() {
         let Reply::Page(found) = run(&mut records, &Command::Page(page)) else {
             panic!("no page")
         };
-        let mut sorts: Vec<Value> = found.items.iter().map(|i| i["sk"].clone()).collect();
+        let mut sorts: Vec<Value> = found
+            .items
+            .decode()
+            .unwrap()
+            .iter()
+            .map(|i| i["sk"].clone())
+            .collect();
         if reverse {
             sorts.reverse();
         }

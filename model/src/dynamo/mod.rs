@@ -17,6 +17,7 @@ mod apart;
 pub mod codec;
 pub mod command;
 pub mod effects;
+pub mod encoded;
 mod evaluate;
 pub mod expr;
 pub mod index;

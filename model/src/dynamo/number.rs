@@ -236,8 +236,12 @@ impl Number {
             coefficient,
             exponent,
         };
-        let again = Number::normal(negative, &number.digits(), i64::from(exponent)).ok()?;
-        (again == number).then_some(number)
+        let is_normal = || {
+            !coefficient.is_multiple_of(10)
+                && coefficient < 10u128.pow(DIGITS_MAX)
+                && (MAGNITUDE_MIN..=MAGNITUDE_MAX).contains(&number.magnitude())
+        };
+        (number == Number::ZERO || is_normal()).then_some(number)
     }
 }
 
@@ -328,17 +332,20 @@ impl fmt::Display for Number {
         if self.negative {
             f.write_str("-")?;
         }
-        let digits = self.coefficient.to_string();
         let exponent = i32::from(self.exponent);
         if exponent >= 0 {
-            return write!(f, "{digits}{:0<1$}", "", exponent as usize);
+            write!(f, "{}", self.coefficient)?;
+            return (0..exponent).try_for_each(|_| f.write_str("0"));
         }
+        let digits = self.coefficient.to_string();
         let point = digits.len() as i32 + exponent;
         if point <= 0 {
             write!(f, "0.{:0<1$}{digits}", "", -point as usize)
         } else {
             let (whole, fraction) = digits.split_at(point as usize);
-            write!(f, "{whole}.{fraction}")
+            [whole, ".", fraction]
+                .iter()
+                .try_for_each(|part| f.write_str(part))
         }
     }
 }

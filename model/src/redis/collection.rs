@@ -222,6 +222,13 @@ impl Collection {
         });
     }
 
+    /// Says that the evaluation will visit so many elements, see [`Txn::foresee`](crate::eval::Txn::foresee).
+    pub fn foresee(&self, call: &Call<'_, '_>, elements: usize) {
+        if self.packed.is_none() {
+            call.txn.foresee(elements);
+        }
+    }
+
     /// All members or fields with their values.
     pub fn all_members(&self, view: &dyn View) -> Vec<(Bytes, Bytes)> {
         let mut all = Vec::with_capacity(self.len().min(1 << 16));

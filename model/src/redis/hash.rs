@@ -138,6 +138,7 @@ fn all(call: &mut Call<'_, '_>, fields: bool, values: bool) -> Outcome {
     };
     let mut visited = 0;
     if let Some(hash) = hash {
+        hash.foresee(call, size);
         hash.members(&*call.txn, 0, &mut |_, field, value| {
             visited += 1;
             if fields {

@@ -133,6 +133,7 @@ pub(crate) fn lrange(call: &mut Call<'_, '_>) -> Outcome {
     let list = open(call)?;
     let found = list.and_then(|list| {
         let (start, stop) = range_within(start, stop, list.meta.size)?;
+        list.foresee(call, (stop - start) as usize);
         Some(position::range(&list, &*call.txn, start, stop))
     });
     let mut reply = Reply::new(call.protocol);

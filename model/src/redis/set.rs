@@ -113,6 +113,7 @@ pub(crate) fn smembers(call: &mut Call<'_, '_>) -> Outcome {
     reply.set(set.as_ref().map_or(0, Collection::len));
     if let Some(set) = set {
         let mut visited = 0;
+        set.foresee(call, set.len());
         set.members(&*call.txn, 0, &mut |_, member, _| {
             reply.bulk(member);
             visited += 1;

@@ -5,11 +5,10 @@
 //! left one: first its replicas, then its leader. Each of these is a separate operator, and each
 //! round decides anew which is next. Only one pair is merged at a time, the first in key order.
 //!
-//! A cluster keeps its initial number of ranges, even if they are empty: one for each store to
-//! lead, and at least three. They will spread future load.
+//! A cluster that has come to have one range for each store, and at least three, keeps so many even if they are
+//! empty. It has needed them once, or was made with them.
 
 use super::Verdict;
-use crate::bootstrap::default_data_ranges;
 use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -19,6 +18,8 @@ const ME: Scheduler = Scheduler::MergeRanges;
 
 /// A range with more requests per second is not cold.
 const COLD_QPS_MAX: u64 = 50;
+/// Merges leave at least so many data ranges.
+const RANGES_KEPT_MIN: usize = 3;
 
 /// Proposes the next operator for the first suitable pair.
 pub fn schedule(view: &ClusterView) -> Verdict {
@@ -28,7 +29,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let data = view.ranges.iter().filter(|r| r.range.id != PLACEMENT_RANGE);
     let (data, least) = (
         data.count(),
-        default_data_ranges(view.data_stores().count()),
+        view.data_stores().count().max(RANGES_KEPT_MIN),
     );
     if data <= least {
         let text = format!("{data} ranges; {least} are kept in any case");

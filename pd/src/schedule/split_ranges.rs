@@ -1,6 +1,6 @@
 //! Splits ranges that hold at least `range-split-size` bytes, in the middle of their bytes. Also
-//! splits ranges whose load has been at least `range-split-qps` for a while, at a key that divides
-//! the load.
+//! splits ranges whose load has been at least `range-split-qps` for a while, or a [burden](is_burden) to their leader, at
+//! a key that divides the load. Other stores and other cores can then take one half.
 //!
 //! The range's leader finds the middle, and samples the load. A single hot key is no reason for a
 //! split: if no key divides the load, nothing is done.
@@ -15,6 +15,20 @@ const ME: Scheduler = Scheduler::SplitRanges;
 
 /// Maximum number of splits running at the same time.
 const AT_ONCE_MAX: usize = 4;
+
+/// A worker that takes this part of a core is busy, percent.
+const BUSY_PERCENT: u64 = 60;
+/// A range with fewer requests per second is no burden. Its commands are dear, and few samples tell their keys.
+const BURDEN_QPS_MIN: u64 = 1_000;
+
+/// Whether a range with `qps` requests per second should be split for the sake of its leader. That store leads `led_qps`
+/// in all, and its busiest worker takes `busy_percent` of a core.
+///
+/// Only a range with a third of the load counts. So a cluster that is too small for its load ends with a few ranges for
+/// each store. More would only cost time.
+pub fn is_burden(qps: u64, led_qps: u64, busy_percent: u64) -> bool {
+    busy_percent >= BUSY_PERCENT && qps >= BURDEN_QPS_MIN && 3 * qps > led_qps
+}
 
 /// Proposes the first suitable ranges in key order.
 pub fn schedule(view: &ClusterView) -> Verdict {
@@ -58,4 +72,17 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         (n, _) => verdict.because(ME, format!("{n} more ranges have to wait")),
     }
     verdict
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_burden;
+
+    #[test]
+    fn a_burden_is_much_of_the_load_of_a_busy_worker() {
+        assert!(is_burden(20_000, 20_000, 60) && is_burden(10_000, 20_000, 95));
+        assert!(!is_burden(40_000, 40_000, 40));
+        assert!(!is_burden(5_000, 20_000, 95));
+        assert!(!is_burden(50, 50, 95));
+    }
 }

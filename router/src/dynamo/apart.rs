@@ -226,6 +226,10 @@ impl Work for Items {
         EvaluatorId::DYNAMO
     }
 
+    fn is_read_only(&self) -> bool {
+        self.read_only
+    }
+
     fn begin(&mut self, repeats: u32) {
         self.looks = self.read_only && repeats < LOOKS_MAX;
         self.groups.clear();

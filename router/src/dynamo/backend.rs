@@ -28,6 +28,16 @@ pub trait Backend: Send + Sync + 'static {
         place: Destination,
         read_only: bool,
         command: &Command,
+    ) -> impl Future<Output = Result<Reply, DynamoError>> + Send {
+        self.encoded_command(place, read_only, command.encode())
+    }
+
+    /// As [`command`](Self::command), for the command's encoding.
+    fn encoded_command(
+        &self,
+        place: Destination,
+        read_only: bool,
+        command: Bytes,
     ) -> impl Future<Output = Result<Reply, DynamoError>> + Send;
 
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.

@@ -12,6 +12,7 @@ use super::items::{key_of, usable, Draft};
 use super::json::{self, item_json};
 use super::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
 use super::table::plan;
+use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model::dynamo::command::{
     Command, Done, Ended, Expressions, Operation, Reply, Table, Verb,
@@ -33,10 +34,11 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const ROUNDS_MAX: usize = 8;
 
 /// One operation, and the JSON that is returned if it was not carried out.
-struct BatchOperation {
+struct BatchOperation<'a> {
     table: usize,
+    key: Bytes,
     operation: Operation,
-    original: Json,
+    original: &'a Json,
 }
 
 /// BatchGetItem.
@@ -64,7 +66,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
             "Too many items requested for the BatchGetItem call",
         ));
     }
-    let (mut parts, mut records) = (Vec::new(), Vec::new());
+    let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
     let mut seen = BTreeSet::new();
     for (at, (name, _, expressions, keys)) in drafts.iter().enumerate() {
         let (record, table) = usable(backend, table_of_arn(name)).await?;
@@ -78,17 +80,17 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
                 expressions.clone(),
                 key,
             )?;
-            if !seen.insert(key_of(&part.operation)) {
+            if !seen.insert(part.key.clone()) {
                 return Err(duplicates());
             }
             parts.push(part);
         }
     }
-    let (done, left) = run(backend, parts, true).await?;
+    let (done, left) = run(backend, &parts, true).await?;
     let mut responses = Map::new();
     let mut units = vec![Units::default(); drafts.len()];
     let mut bytes = 0;
-    let mut unprocessed: Vec<BatchOperation> = left;
+    let mut unprocessed = left;
     for (name, ..) in &drafts {
         responses.insert((*name).clone(), json!([]));
     }
@@ -116,7 +118,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
             body
         });
         if let Some(keys) = entry["Keys"].as_array_mut() {
-            keys.push(part.original);
+            keys.push(part.original.clone());
         }
     }
     let mut response = json!({ "Responses": responses, "UnprocessedKeys": again });
@@ -131,7 +133,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     let tables = tables_of(&request)?;
     let mut drafts = Vec::new();
     for (name, list) in tables {
-        let mut writes = Vec::new();
+        let mut writes = Vec::with_capacity(WRITES_MAX);
         for original in json::array(list)? {
             let one = Parameters::of(original)?;
             let (put, delete) = (one.object("PutRequest")?, one.object("DeleteRequest")?);
@@ -167,7 +169,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             "Too many items requested for the BatchWriteItem call",
         ));
     }
-    let (mut parts, mut records) = (Vec::new(), Vec::new());
+    let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
     let mut seen = BTreeSet::new();
     let mut names = Vec::new();
     for (at, (name, writes)) in drafts.into_iter().enumerate() {
@@ -183,13 +185,13 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
                     .check(&part.operation.item, None)
                     .map_err(DynamoError::validation)?;
             }
-            if !seen.insert(key_of(&part.operation)) {
+            if !seen.insert(part.key.clone()) {
                 return Err(duplicates());
             }
             parts.push(part);
         }
     }
-    let (done, left) = run(backend, parts, false).await?;
+    let (done, left) = run(backend, &parts, false).await?;
     let mut units = vec![Units::default(); names.len()];
     let mut response = json!({});
     for (part, done) in done {
@@ -207,7 +209,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     for part in left {
         let entry = again.entry(names[part.table].clone()).or_insert(json!([]));
         if let Some(list) = entry.as_array_mut() {
-            list.push(part.original);
+            list.push(part.original.clone());
         }
     }
     response["UnprocessedItems"] = again.into();
@@ -233,15 +235,15 @@ fn duplicates() -> DynamoError {
     DynamoError::validation("Provided list of item keys contains duplicates")
 }
 
-fn part(
+fn part<'a>(
     at: usize,
     table: &Table,
     verb: Verb,
     item: rangekv_model::dynamo::value::Item,
     expressions: Expressions,
-    original: &Json,
-) -> Result<BatchOperation> {
-    let draft = Draft {
+    original: &'a Json,
+) -> Result<BatchOperation<'a>> {
+    let mut draft = Draft {
         table: String::new(),
         verb,
         item,
@@ -251,31 +253,27 @@ fn part(
         },
         want_failed: false,
     };
+    let operation = draft.take_operation(table)?;
     Ok(BatchOperation {
         table: at,
-        operation: draft.operation(table)?,
-        original: original.clone(),
+        key: key_of(&operation),
+        operation,
+        original,
     })
 }
 
-/// Carries out operations that seem to lie in one range.
+/// Carries out the operations at these places of `parts`, which seem to lie in one range.
 async fn send<B: Backend>(
     backend: &B,
-    group: &[(usize, BatchOperation)],
+    parts: &[BatchOperation<'_>],
+    group: &[usize],
     read_only: bool,
 ) -> Result<Reply> {
-    let place = Destination::At(key_of(&group[0].1.operation));
-    let operations = || {
-        group
-            .iter()
-            .map(|(_, part)| part.operation.clone())
-            .collect()
-    };
-    match backend
-        .command(place, read_only, &Command::Each(operations()))
-        .await?
-    {
-        Reply::Spreads => apart::each(backend, operations()).await,
+    let place = Destination::At(parts[group[0]].key.clone());
+    let operations = || group.iter().map(|at| &parts[*at].operation);
+    let command = Command::encode_each(operations());
+    match backend.encoded_command(place, read_only, command).await? {
+        Reply::Spreads => Box::pin(apart::each(backend, operations().cloned().collect())).await,
         reply => Ok(reply),
     }
 }
@@ -283,29 +281,34 @@ async fn send<B: Backend>(
 /// Carries out `parts`, in all their ranges at once. Returns the parts that were carried out, with their
 /// results, and those that are left. Deletions are sent apart from other writes, because a range whose
 /// disk is full carries out nothing else.
-async fn run<B: Backend>(
+async fn run<'p, 'a, B: Backend>(
     backend: &B,
-    parts: Vec<BatchOperation>,
+    parts: &'p [BatchOperation<'a>],
     read_only: bool,
-) -> Result<(Vec<(BatchOperation, Done)>, Vec<BatchOperation>)> {
-    let mut todo: Vec<(usize, BatchOperation)> = parts.into_iter().enumerate().collect();
-    let mut done: Vec<(usize, BatchOperation, Done)> = Vec::new();
-    let mut left = Vec::new();
+) -> Result<(
+    Vec<(&'p BatchOperation<'a>, Done)>,
+    Vec<&'p BatchOperation<'a>>,
+)> {
+    let mut todo: Vec<usize> = (0..parts.len()).collect();
+    let mut results: Vec<Option<Done>> = vec![None; parts.len()];
     let mut failure = None;
     for _ in 0..ROUNDS_MAX {
-        let mut groups = BTreeMap::<_, Vec<(usize, BatchOperation)>>::new();
-        for (at, part) in std::mem::take(&mut todo) {
-            let range = backend.range_of(&key_of(&part.operation));
-            let deletes = part.operation.verb == Verb::Delete;
-            groups.entry((range, deletes)).or_default().push((at, part));
+        let mut groups = BTreeMap::<_, Vec<usize>>::new();
+        for at in std::mem::take(&mut todo) {
+            let range = backend.range_of(&parts[at].key);
+            let deletes = parts[at].operation.verb == Verb::Delete;
+            groups.entry((range, deletes)).or_default().push(at);
         }
-        let replies = join_all(groups.values().map(|group| send(backend, group, read_only))).await;
+        let sent = groups
+            .values()
+            .map(|group| send(backend, parts, group, read_only));
+        let replies = join_all(sent).await;
         for (group, reply) in groups.into_values().zip(replies) {
             match reply {
                 Ok(Reply::Ended(ended)) if ended.len() == group.len() => {
-                    for ((at, part), ended) in group.into_iter().zip(ended) {
+                    for (at, ended) in group.into_iter().zip(ended) {
                         match ended {
-                            Ended::Done(found) => done.push((at, part, found)),
+                            Ended::Done(found) => results[at] = Some(found),
                             Ended::Invalid(why) => return Err(DynamoError::validation(why)),
                             other => return Err(not_understood(&Reply::Ended(vec![other]))),
                         }
@@ -314,28 +317,24 @@ async fn run<B: Backend>(
                 Ok(Reply::OutsideRange) => todo.extend(group),
                 Ok(other) => return Err(not_understood(&other)),
                 Err(error) if error.kind == Exception::Internal => return Err(error),
-                Err(error) => {
-                    failure = Some(error);
-                    left.extend(group);
-                }
+                Err(error) => failure = Some(error),
             }
         }
         if todo.is_empty() {
             break;
         }
     }
-    left.extend(todo);
-    match failure {
-        Some(error) if done.is_empty() => return Err(error),
-        _ => {}
+    let (mut done, mut left) = (Vec::with_capacity(parts.len()), Vec::new());
+    for (part, result) in parts.iter().zip(results) {
+        match result {
+            Some(result) => done.push((part, result)),
+            None => left.push(part),
+        }
     }
-    done.sort_by_key(|(at, ..)| *at);
-    left.sort_by_key(|(at, _)| *at);
-    let done = done.into_iter().map(|(_, part, found)| (part, found));
-    Ok((
-        done.collect(),
-        left.into_iter().map(|(_, part)| part).collect(),
-    ))
+    match failure {
+        Some(error) if done.is_empty() => Err(error),
+        _ => Ok((done, left)),
+    }
 }
 
 fn add_capacity(response: &mut Json, wanted: Wanted, records: &[TableRecord], units: &[Units]) {

@@ -103,14 +103,24 @@ impl Draft {
 
     /// Checks the operation against its table.
     pub fn operation(&self, table: &Table) -> Result<Operation> {
-        check_key(&table.schema, &self.item, self.verb != Verb::Put)?;
+        self.operation_on(self.item.clone(), table)
+    }
+
+    /// As [`operation`](Self::operation). The draft is left without its item.
+    pub fn take_operation(&mut self, table: &Table) -> Result<Operation> {
+        let item = std::mem::take(&mut self.item);
+        self.operation_on(item, table)
+    }
+
+    fn operation_on(&self, item: Item, table: &Table) -> Result<Operation> {
+        check_key(&table.schema, &item, self.verb != Verb::Put)?;
         if let Some(update) = &self.parsed.update {
             check_update_keys(update, &table.schema)?;
         }
         Ok(Operation {
             verb: self.verb,
             table: table.clone(),
-            item: self.item.clone(),
+            item,
             expressions: self.parsed.expressions.clone(),
             want_old: false,
             want_new: false,
@@ -144,9 +154,9 @@ pub fn key_of(operation: &Operation) -> bytes::Bytes {
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
     let wanted = Wanted::of(&request)?;
     let consistent = request.flag("ConsistentRead")?;
-    let draft = Draft::read(&request, Verb::Get)?;
+    let mut draft = Draft::read(&request, Verb::Get)?;
     let (record, model) = usable(backend, &draft.table).await?;
-    let done = one(backend, draft.operation(&model)?).await?;
+    let done = one(backend, draft.take_operation(&model)?).await?;
     let units = capacity::read(done.old_bytes.into(), consistent);
     body(&Got {
         item: done.old.as_ref().map(ItemText),
@@ -169,13 +179,14 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
     let wanted = Wanted::of(&request)?;
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let returned = Return::of(&request, verb)?;
-    let draft = Draft::read(&request, verb)?;
+    let mut draft = Draft::read(&request, verb)?;
     let (record, model) = usable(backend, &draft.table).await?;
-    let mut operation = draft.operation(&model)?;
+    let mut operation = draft.take_operation(&model)?;
+    let key = metrics.then(|| model.schema.key_in(&operation.item));
     operation.want_old = matches!(returned, Return::AllOld | Return::UpdatedOld);
     operation.want_new = matches!(returned, Return::AllNew | Return::UpdatedNew);
     let done = if will_spread(backend, &record, &operation)? {
-        only(apart::each(backend, vec![operation]).await?)?
+        only(Box::pin(apart::each(backend, vec![operation])).await?)?
     } else {
         one(backend, operation).await?
     };
@@ -195,10 +206,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
     if let Some(attributes) = attributes.filter(|a| !a.is_empty()) {
         response["Attributes"] = item_json(&attributes);
     }
-    if metrics {
-        if let Some(collection) = indexes::collection(backend, &record, &draft.item) {
-            response["ItemCollectionMetrics"] = collection;
-        }
+    if let Some(collection) = key.and_then(|key| indexes::collection(backend, &record, &key)) {
+        response["ItemCollectionMetrics"] = collection;
     }
     if let Some(capacity) = wanted.json(&record, &units) {
         response["ConsumedCapacity"] = capacity;
@@ -242,7 +251,9 @@ pub async fn one<B: Backend>(backend: &B, operation: Operation) -> Result<Done> 
     let read_only = operation.verb == Verb::Get;
     let command = Command::One(operation);
     match (backend.command(place, read_only, &command).await?, command) {
-        (Reply::Spreads, Command::One(one)) => only(apart::each(backend, vec![one]).await?),
+        (Reply::Spreads, Command::One(one)) => {
+            only(Box::pin(apart::each(backend, vec![one])).await?)
+        }
         (reply, _) => only(reply),
     }
 }

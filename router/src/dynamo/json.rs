@@ -15,10 +15,11 @@ const INVALID: &str = "One or more parameter values were invalid: ";
 
 /// An item of a request.
 pub fn item(json: &Json) -> Result<Item> {
-    object(json)?
-        .iter()
-        .map(|(name, value)| Ok((name.clone(), attribute(value)?)))
-        .collect()
+    let mut item = Item::new();
+    for (name, value) in object(json)? {
+        item.insert(name.clone(), attribute(value)?);
+    }
+    Ok(item)
 }
 
 /// An attribute value of a request: an object whose only key is the type.
@@ -39,13 +40,13 @@ fn value(json: &Json, depth: usize) -> Result<Value> {
         return Err(nested_too_deep());
     }
     const TYPES: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "L", "M", "SS", "NS", "BS"];
-    let known = object(json)?
+    let mut known = object(json)?
         .iter()
         .filter(|(name, value)| TYPES.contains(&name.as_str()) && !value.is_null());
-    let known: Vec<_> = known.collect();
-    let [(name, inner)] = known[..] else {
-        return Err(DynamoError::validation(match known.len() {
-            0 => "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
+    let first = known.next();
+    let Some((name, inner)) = first.filter(|_| known.next().is_none()) else {
+        return Err(DynamoError::validation(match first {
+            None => "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
             _ => "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes",
         }));
     };

@@ -20,6 +20,7 @@ pub mod error;
 mod expressions;
 pub mod indexes;
 mod items;
+mod items_text;
 pub mod json;
 mod key_condition;
 mod legacy;
@@ -126,13 +127,29 @@ pub async fn answer<B: Backend>(
     let answer = match operation {
         // Items are written directly to the body, not converted to a JSON tree first.
         "GetItem" => return items::get(backend, request).await,
-        "Query" => return pages::query(backend, request).await,
-        "Scan" => return pages::scan(backend, request).await,
-        "PutItem" => items::write(backend, request, Verb::Put).await,
-        "UpdateItem" => items::write(backend, request, Verb::Update).await,
-        "DeleteItem" => items::write(backend, request, Verb::Delete).await,
+        "Query" => return Box::pin(pages::query(backend, request)).await,
+        "Scan" => return Box::pin(pages::scan(backend, request)).await,
+        "PutItem" => Box::pin(items::write(backend, request, Verb::Put)).await,
+        "UpdateItem" => Box::pin(items::write(backend, request, Verb::Update)).await,
+        "DeleteItem" => Box::pin(items::write(backend, request, Verb::Delete)).await,
+        "BatchWriteItem" => Box::pin(batch::write(backend, request)).await,
+        // This future is copied several times, and is as large as the largest one within it.
+        _ => Box::pin(answer_other(backend, caller, operation, request)).await,
+    };
+    answer.map(|json| match json {
+        Json::Null => String::new(),
+        json => json.to_string(),
+    })
+}
+
+async fn answer_other<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    operation: &str,
+    request: Parameters<'_>,
+) -> Result<Json, DynamoError> {
+    match operation {
         "BatchGetItem" => batch::get(backend, request).await,
-        "BatchWriteItem" => batch::write(backend, request).await,
         "TransactGetItems" => transact::get(backend, request).await,
         "TransactWriteItems" => transact::write(backend, request).await,
         "ExecuteStatement" => partiql::execute(backend, caller, request).await,
@@ -156,9 +173,5 @@ pub async fn answer<B: Backend>(
         "DescribeLimits" => Ok(tables::limits()),
         "DescribeEndpoints" => Ok(tables::endpoints(caller)),
         _ => Err(refused::operation(operation)),
-    };
-    answer.map(|json| match json {
-        Json::Null => String::new(),
-        json => json.to_string(),
-    })
+    }
 }

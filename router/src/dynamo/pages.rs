@@ -6,6 +6,7 @@ use super::error::DynamoError;
 use super::expressions::{self, Parsed};
 use super::indexes;
 use super::items::usable;
+use super::items_text;
 use super::json::{body, ItemText};
 use super::key_condition;
 use super::request::{check_table_name, Parameters};
@@ -323,25 +324,34 @@ impl PageOptions {
         let unreadable = || not_understood(&Reply::Failed("an unreadable key".into()));
         let decode = |key: &Bytes| keys::decode(source.stored(), key).ok_or_else(unreadable);
         let last = found.stopped_at.as_ref().map(decode).transpose()?;
-        let items = || found.items.iter().map(ItemText).collect();
-        body(&Found {
+        let summary = body(&Found {
             count: found.count,
             scanned_count: found.scanned,
-            items: (!self.count_only).then(items),
             last_evaluated_key: last.as_ref().map(ItemText),
             consumed_capacity: self.wanted.json(&source.record, &units),
-        })
+        })?;
+        if self.count_only {
+            return Ok(summary);
+        }
+        let mut text = br#"{"Items":"#.to_vec();
+        items_text::write(&mut text, &found.items).ok_or_else(damaged)?;
+        text.push(b',');
+        text.extend_from_slice(&summary.as_bytes()[1..]);
+        String::from_utf8(text).map_err(|_| damaged())
     }
 }
 
-/// The answer to a Query or Scan.
+/// The error for a page with an item that can't be read.
+pub fn damaged() -> DynamoError {
+    not_understood(&Reply::Failed("an unreadable item".into()))
+}
+
+/// The answer to a Query or Scan, except for its items.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Found<'a> {
     count: u32,
     scanned_count: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    items: Option<Vec<ItemText<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_evaluated_key: Option<ItemText<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -398,7 +408,7 @@ pub async fn walk<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
         all.count += found.count;
         all.scanned += found.scanned;
         all.bytes += found.bytes;
-        all.items.extend(found.items);
+        all.items.append(found.items);
         if found.stopped_at.is_some() {
             all.stopped_at = found.stopped_at;
             break;

@@ -182,7 +182,8 @@ async fn step<B: Backend>(
         expressions: condition.clone(),
         ..items::about(verb, table, key)
     };
-    let ended = items::each(backend, found.items.iter().map(operation).collect()).await?;
+    let keys = found.items.decode().ok_or_else(super::pages::damaged)?;
+    let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
     let done = ended
         .iter()
         .filter(|one| matches!(one, Ended::Done(_)))

@@ -19,10 +19,8 @@ use std::time::{Duration, Instant};
 
 /// Time without a byte after which the kernel checks whether a client is still there.
 const KEEPALIVE: Duration = Duration::from_secs(300);
-/// Most memory that a single huge reply may occupy after it is written.
-const REPLIES_KEPT_BYTES: usize = 1 << 20;
-/// A connection asks whether the process is still safe each time that it has received so many bytes. They may have
-/// become subscriptions or a name, which no buffer counts.
+/// A connection asks whether the process is still safe each time that it has moved so many bytes. They may have
+/// become subscriptions or a name, which no buffer counts. And thousands of small buffers are a large one.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
 /// So many connections are accepted whatever memory is left: an operator must be able to come in.
 const CLIENTS_MIN: usize = 64;
@@ -50,8 +48,10 @@ pub(super) struct Connection {
     backlog: Backlog,
     /// Bytes that the connection held after its last turn.
     held_bytes: usize,
-    /// See [`UNASKED_BYTES_MAX`].
-    unasked_bytes: usize,
+    /// Received, and of replies. See [`UNASKED_BYTES_MAX`].
+    unasked_bytes: (usize, usize),
+    /// The most bytes that the buffer of replies has had. It keeps their memory, however few are left.
+    replies_bytes: usize,
     /// See [`TIDY_BYTES`].
     tidy_at_ms: Option<u64>,
     /// While the client must log in.
@@ -129,7 +129,8 @@ impl Connection {
             },
             backlog: Backlog::default(),
             held_bytes: 0,
-            unasked_bytes: 0,
+            unasked_bytes: (0, 0),
+            replies_bytes: 0,
             tidy_at_ms: None,
             farewell_until_ms: None,
             queued: false,
@@ -200,18 +201,18 @@ impl Connection {
         }
         let to_send = self.session.replies().len();
         self.write()?;
-        if !self.may_stay(received + to_send.saturating_sub(left_over), now_ms) {
+        let made = to_send.saturating_sub(left_over);
+        if !self.may_stay(received + made, now_ms) {
             return Ok(Next::Close);
         }
-        self.unasked_bytes += received;
-        if self.unasked_bytes > UNASKED_BYTES_MAX {
-            self.unasked_bytes = 0;
-            if !is_safe(0) {
-                return Ok(self.end_for_memory());
-            }
+        if !self.is_bearable(received, made) {
+            return Ok(self.end_for_memory());
         }
         self.tidy(received.max(to_send), now_ms);
-        let held = self.buffer.len() + self.session.memory_bytes();
+        let written = self
+            .replies_bytes
+            .saturating_sub(self.session.replies().len());
+        let held = self.buffer.len() + self.session.memory_bytes() + written;
         let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
         if held > Client::LARGE_BYTES && has_grown {
             if let Some(next) = self.end_if_memory_is_short() {
@@ -272,6 +273,23 @@ impl Connection {
         true
     }
 
+    /// Counts the bytes that a turn has received, and those of its new replies. Returns whether the process can bear the
+    /// connection any longer. Beyond its [safe](is_safe) memory, it only bears those that send little and read all.
+    #[inline]
+    fn is_bearable(&mut self, received: usize, made: usize) -> bool {
+        let is_due = |unasked: &mut usize, bytes| {
+            *unasked += bytes;
+            *unasked > UNASKED_BYTES_MAX && std::mem::take(unasked) > 0
+        };
+        let has_sent_much = is_due(&mut self.unasked_bytes.0, received);
+        let has_got_much = is_due(&mut self.unasked_bytes.1, made);
+        if !(has_sent_much || has_got_much) || is_safe(0) {
+            return true;
+        }
+        self.free_buffers();
+        !has_sent_much && self.session.replies().is_empty()
+    }
+
     /// Ends the connection if the process has no memory for its next step. Replies are copied once more when their
     /// buffer grows. A command is also copied into the log and the state engine.
     #[cold]
@@ -287,7 +305,7 @@ impl Connection {
         if !is_told {
             self.count_short_of_memory();
         }
-        if self.session.replies().len() > Client::LARGE_BYTES {
+        if !self.session.replies().is_empty() && !self.ready.write {
             // The error would wait behind replies that the client does not take.
             return Next::Close;
         }
@@ -310,14 +328,20 @@ impl Connection {
         if moved_bytes > TIDY_BYTES {
             self.tidy_at_ms = Some(now_ms + TIDY_MS);
         } else if self.tidy_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            // Arguments are slices of the buffer.
-            self.args = Vec::new();
-            for buffer in [&mut self.buffer, self.session.replies()] {
-                if buffer.len() <= TIDY_BYTES {
-                    *buffer = BytesMut::from(&buffer[..]);
-                }
+            self.free_buffers();
+        }
+    }
+
+    /// Replaces buffers that hold little by ones of that size.
+    fn free_buffers(&mut self) {
+        // Arguments are slices of the buffer.
+        self.args = Vec::new();
+        for buffer in [&mut self.buffer, self.session.replies()] {
+            if buffer.len() <= TIDY_BYTES {
+                *buffer = BytesMut::from(&buffer[..]);
             }
         }
+        self.replies_bytes = self.session.replies().len();
     }
 
     fn backlog_ends_ms(&self) -> Option<u64> {
@@ -367,6 +391,7 @@ impl Connection {
     /// Writes as many replies as the socket takes.
     fn write(&mut self) -> io::Result<()> {
         let replies = self.session.replies();
+        self.replies_bytes = self.replies_bytes.max(replies.len());
         while self.ready.write && !replies.is_empty() {
             match (&self.stream).write(replies) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
@@ -379,8 +404,8 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        if replies.is_empty() && replies.capacity() > REPLIES_KEPT_BYTES {
-            *replies = BytesMut::new();
+        if replies.is_empty() && self.replies_bytes > Client::LARGE_BYTES {
+            (*replies, self.replies_bytes) = (BytesMut::new(), 0);
         }
         Ok(())
     }

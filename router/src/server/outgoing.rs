@@ -78,6 +78,10 @@ impl Stores for Outgoing {
         self.stores.claim_memory(bytes)
     }
 
+    fn give_back_memory(&self) {
+        self.stores.give_back_memory();
+    }
+
     fn memory_guard(&self) -> Guard {
         self.stores.memory_guard()
     }

@@ -95,6 +95,7 @@ impl Thread {
                 self.turn(id, now_us);
             }
             self.outgoing.flush();
+            self.outgoing.give_back_memory();
             if self.stopping && self.connections.is_empty() {
                 return;
             }

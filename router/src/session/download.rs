@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use rangekv_model::redis::codec::{encode_slices, Protocol};
 use rangekv_model::redis::download::{self, Answer};
 use rangekv_model::redis::text::PIECE_BYTES;
-use rangekv_model::redis::{keys, reply, spec};
+use rangekv_model::redis::{keys, reply};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -331,14 +331,8 @@ impl Session {
     /// fetched have not read it yet.
     fn did_behind(&self, index: usize, key: &Bytes) -> Did {
         let did = |entry: &Unanswered| {
-            let names = match &entry.stage {
-                Stage::Single { spec, args } | Stage::Answered { spec, args, .. } => {
-                    spec::record_keys(spec, entry.context.db, args).contains(key)
-                }
-                Stage::Gather(gather) => gather.keys().contains(key),
-                _ => true,
-            };
-            if names {
+            let stage = entry.was.as_ref().unwrap_or(&entry.stage);
+            if stage.names(entry.context.db, key).unwrap_or(true) {
                 entry.did.max(entry.stage.does())
             } else {
                 Did::Nothing

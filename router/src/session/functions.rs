@@ -9,6 +9,7 @@ use super::{Session, ERRAND};
 use crate::functions::{Functions, Reading};
 use crate::reply as parse;
 use bytes::Bytes;
+use rangekv_model::intake::make;
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::functions::{FUNCTION, LIBRARIES};
 use rangekv_model::redis::spec::Spec;
@@ -174,6 +175,8 @@ fn in_call(
 ) -> Option<Vec<Bytes>> {
     let mut args = args.to_vec();
     args[1] = functions.find(&args[1], now_ms, since)?;
+    // Each call is sent with a copy of its own.
+    make(args[1].len());
     Some(args)
 }
 
@@ -194,5 +197,7 @@ fn in_transaction(
         Some(encode_command(command.protocol, command.db, &args))
     });
     let watched = exec::watched(args).unwrap_or_default();
-    Some(exec::arguments(&watched, commands.collect::<Option<_>>()?))
+    let commands: Vec<Bytes> = commands.collect::<Option<_>>()?;
+    make(commands.iter().map(Bytes::len).sum());
+    Some(exec::arguments(&watched, commands))
 }

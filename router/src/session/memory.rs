@@ -9,9 +9,6 @@ use rangekv_model::redis::reply::{self, Reply};
 /// Above this share of the machine's memory, in percent, `MEMORY DOCTOR` warns.
 const HIGH_PERCENT: u64 = 90;
 
-/// The buffer of replies grows to so many bytes without a look at the memory.
-pub(super) const SMALL_BUFFER_BYTES: usize = 1 << 20;
-
 /// Bytes of memory, as far as they are known.
 struct MemoryUse {
     used: u64,
@@ -26,20 +23,6 @@ impl Session {
     pub(crate) fn memory_bytes(&self) -> usize {
         let queued = self.transaction.queued().map_or(0, |(_, bytes)| bytes);
         self.held_bytes + queued + self.out.len()
-    }
-
-    /// Adds a reply for which the buffer is too small. Cuts the connection if there is no memory for a copy of both.
-    #[cold]
-    pub(super) fn grow_buffer(&mut self, reply: Bytes) {
-        let bytes = self.out.len() + reply.len();
-        if self.out.is_empty() {
-            // Nothing is copied if the reply is the only user of its memory.
-            self.out = reply.into();
-        } else if self.door.node.has_memory_for(bytes) {
-            self.out.extend_from_slice(&reply);
-        } else if !std::mem::replace(&mut self.is_cut, true) {
-            self.door.clients.count_short_of_memory(&self.client, bytes);
-        }
     }
 
     /// Ends the connection because memory is short. Commands that have begun are still answered.

@@ -49,6 +49,8 @@ fn line(micros: u64, db: u8, address: &str, args: &[Bytes]) -> Bytes {
     let (seconds, rest) = (micros / 1_000_000, micros % 1_000_000);
     let mut line = format!("+{seconds}.{rest:06} [{db} {address}]");
     for arg in secrets::without(args) {
+        // A byte may take four, and the line is copied for other nodes.
+        rangekv_model::intake::make(4 * arg.len());
         quote(&mut line, &arg);
     }
     line.push_str("\r\n");

@@ -65,7 +65,8 @@ impl SlowLog {
             took_us,
             args: shortened(args),
             address: client.address.clone(),
-            name: client.name(),
+            // Names are ASCII, and may have any length.
+            name: client.name().chars().take(ARG_BYTES_MAX).collect(),
         };
         log.next_id += 1;
         log.entries.push_front(entry);

@@ -104,6 +104,7 @@ impl Session {
             author: self.tracking.author().unwrap_or(0),
             is_monitored: self.door.pubsub.news.is_monitored(),
         };
+        let key_count = keys.len();
         let work: Box<dyn Work> = match spec.name {
             "watch" => Box::new(Watch::new(keys)),
             "xread" if follow::has_open_end(spec, args) => Box::new(Ends::new(keys)),
@@ -123,6 +124,9 @@ impl Session {
             )),
         };
         let mut run = Run::new(transactions.clone(), work, command.deadline_ms);
+        if let Err(failure) = run.claim_keys(key_count, stores) {
+            return Begun::Reply(reply_of(Err(failure)));
+        }
         run.trace(self.calls.mark(number));
         let io = Io {
             now_ms,

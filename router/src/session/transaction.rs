@@ -25,6 +25,7 @@ use crate::pubsub::Hub;
 use crate::reply as parse;
 use crate::stores::Stores;
 use bytes::Bytes;
+use rangekv_model::intake::make;
 use rangekv_model::redis::codec::{encode_command, Command, Protocol};
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::reply::{self, Reply};
@@ -290,6 +291,8 @@ impl Session {
             if spec.group == Group::Scripting {
                 self.attach_rights(queued);
                 scripting::resolve(&self.door.pubsub, queued);
+                // A short call has become its script and its user's rights. It is copied here and into the `EXEC`.
+                make(2 * queued.iter().map(Bytes::len).sum::<usize>());
                 calls_functions |= script::calls_function(&queued[0]);
             }
             commands.push(encode_command(context.protocol, db, queued));

@@ -11,7 +11,7 @@ use crate::retry::DoorError;
 use bytes::Bytes;
 use rangekv_model::redis::codec::Protocol;
 use rangekv_model::redis::reply;
-use rangekv_model::redis::spec::Spec;
+use rangekv_model::redis::spec::{self, Spec};
 
 /// A command whose reply is not yet in the connection's buffer.
 pub(super) struct Unanswered {
@@ -21,8 +21,10 @@ pub(super) struct Unanswered {
     pub bytes: usize,
     /// What the reply is [expected](super::expected) to take; 0 once it is there.
     pub awaited_bytes: usize,
-    /// What the command may have done to any key; known once it is answered.
+    /// What the command may have done to keys; known once it is answered.
     pub did: Did,
+    /// Its stage before it was answered, if that names its keys.
+    pub was: Option<Stage>,
     pub stage: Stage,
 }
 
@@ -117,6 +119,17 @@ impl Stage {
             Did::Write
         } else {
             Did::Read
+        }
+    }
+
+    /// Whether the command names a record key in database `db`; `None` if it may use any.
+    pub fn names(&self, db: u8, key: &Bytes) -> Option<bool> {
+        match self {
+            Stage::Single { spec, args } | Stage::Answered { spec, args, .. } => {
+                Some(spec::record_keys(spec, db, args).contains(key))
+            }
+            Stage::Gather(gather) => Some(gather.keys().contains(key)),
+            _ => None,
         }
     }
 

@@ -27,7 +27,7 @@ use super::work::{Next, Vote, Work};
 use super::{count, Transactions};
 use crate::cache::{SentTo, Snapshot};
 use crate::retry::DoorError;
-use crate::stores::Stores;
+use crate::stores::{Claim, Stores};
 use crate::trace;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Kind, Reserve, Step};
@@ -94,6 +94,7 @@ pub struct Run {
     repeats: u32,
     /// The units that the work has named in any try, and whether it may write them.
     units: BTreeMap<Bytes, bool>,
+    keys_claim: Option<Claim>,
     why: Failure,
     /// The first unit of those that are being reserved.
     waits_for: Bytes,
@@ -204,6 +205,7 @@ impl Run {
             conflicts: 0,
             repeats: 0,
             units: BTreeMap::new(),
+            keys_claim: None,
             why: Failure::Door(DoorError::Unavailable(why.into())),
             waits_for: Bytes::new(),
             id: None,

@@ -66,6 +66,11 @@ pub trait Work: Send {
     /// commands of the commit or step.
     fn refused(&mut self, votes: Vec<Vote>) -> Next;
 
+    /// Whether it is known that the transaction writes nothing.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     /// Whether [`refused`](Self::refused) needs the votes of all ranges.
     fn wants_all_votes(&self) -> bool {
         false

@@ -257,12 +257,13 @@ pub fn create(name: &str, partition: &str, sort: Option<&str>) -> Json {
 }
 
 impl Backend for Cluster {
-    async fn command(
+    async fn encoded_command(
         &self,
         place: Destination,
         _: bool,
-        command: &Command,
+        command: Bytes,
     ) -> Result<Reply, DynamoError> {
+        let command = &Command::decode(&command).expect("a command");
         self.travel().await;
         let (range, start, end) = match &place {
             Destination::At(key) => self.range_at(key),

@@ -52,7 +52,7 @@ impl Catalog {
                 _ => {}
             }
         }
-        match self.refresh(calls).await {
+        match Box::pin(self.refresh(calls)).await {
             Ok(tables) => Ok(tables.get(name).cloned()),
             Err(error) => match known {
                 Some((at, tables)) if at.elapsed() < STALE_MAX && tables.contains_key(name) => {

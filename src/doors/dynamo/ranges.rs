@@ -10,7 +10,7 @@ use crate::node::running::Running;
 use crate::node::transactions;
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_model::dynamo::command::{Command, Reply};
+use rangekv_model::dynamo::command::Reply;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
@@ -47,17 +47,17 @@ impl Ranges {
 }
 
 impl Backend for Ranges {
-    async fn command(
+    async fn encoded_command(
         &self,
         place: Destination,
         read_only: bool,
-        command: &Command,
+        command: Bytes,
     ) -> Result<Reply, DynamoError> {
         let target = match &place {
             Destination::At(key) => Target::Key(key),
             Destination::Before(key) => Target::Before(key),
         };
-        let (evaluator, command) = (EvaluatorId::DYNAMO, command.encode());
+        let evaluator = EvaluatorId::DYNAMO;
         let call =
             self.node
                 .calls
@@ -75,12 +75,18 @@ impl Backend for Ranges {
     }
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
+        let read_only = work.is_read_only();
         let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
         if decoded.is_some_and(|decoded| !room::claim_items(&decoded, reply.len())) {
             let why = request::NO_MEMORY.into();
-            return Err(Failure::Door(DoorError::OutcomeUnknown(why)));
+            let error = if read_only {
+                DoorError::Busy
+            } else {
+                DoorError::OutcomeUnknown
+            };
+            return Err(Failure::Door(error(why)));
         }
         Ok(reply)
     }
@@ -127,13 +133,13 @@ impl Backend for Ranges {
 pub fn uuid() -> String {
     let bits: u128 = rand::rng().random();
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | 0x4 << 76 | 0x2 << 62;
-    let hex = format!("{bits:032x}");
-    [
-        &hex[..8],
-        &hex[8..12],
-        &hex[12..16],
-        &hex[16..20],
-        &hex[20..],
-    ]
-    .join("-")
+    let part = |from: u32, digits: u32| (bits >> (4 * from)) as u64 & ((1 << (4 * digits)) - 1);
+    let (a, b, c, d, e) = (
+        part(24, 8),
+        part(20, 4),
+        part(16, 4),
+        part(12, 4),
+        part(0, 12),
+    );
+    format!("{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
 }

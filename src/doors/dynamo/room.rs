@@ -79,7 +79,7 @@ pub fn claim_items(reply: &Reply, bytes: usize) -> bool {
         | Reply::Cancelled(all)
         | Reply::Looked(_, all)
         | Reply::Spread(all, _) => all.iter().map(of_ended).sum(),
-        Reply::Page(page) => page.items.iter().map(item_values).sum(),
+        Reply::Page(page) => page.items.values(),
         Reply::Changes(all, _) => {
             let changes = all.iter().filter_map(|(_, record)| Change::decode(record));
             changes.map(of_change).sum()

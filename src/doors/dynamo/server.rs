@@ -8,6 +8,7 @@ use super::room::{self, Room};
 use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters, Guest};
+use crate::doors::http::guard::end_if_stranger;
 use crate::node::identity::seat::Seat;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
@@ -15,6 +16,7 @@ use crate::pages::Pages;
 use crate::trace::Tracer;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request, State};
+use axum::handler::Handler;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::audit::Outcome;
@@ -23,6 +25,7 @@ use rangekv_router::dynamo::error::{DynamoError, Exception};
 use rangekv_router::dynamo::{answer, Caller, OPERATIONS};
 use rangekv_router::metrics::DoorMetrics;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -32,15 +35,14 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// What requests need.
-#[derive(Clone)]
 struct Door {
     seat: Arc<Seat>,
     node: Arc<OnceLock<Arc<Running>>>,
-    ranges: Arc<OnceLock<Ranges>>,
+    ranges: OnceLock<Ranges>,
     counters: Arc<DoorCounters>,
-    pages: Arc<Pages>,
-    verifier: Arc<Verifier>,
-    room: Arc<Room>,
+    pages: Pages,
+    verifier: Verifier,
+    room: Room,
 }
 
 impl Door {
@@ -85,23 +87,37 @@ pub async fn run(
 ) -> std::io::Result<()> {
     let room = u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
     let door = Door {
-        room: Arc::new(Room::new(room)),
+        room: Room::new(room),
         seat,
         node,
-        ranges: Arc::default(),
+        ranges: OnceLock::new(),
         counters: counters.clone(),
-        pages: Arc::new(pages),
-        verifier: Arc::new(verifier),
+        pages,
+        verifier,
     };
-    let app = axum::Router::new().fallback(serve).with_state(door);
-    Counted::new(gate, counters).serve(app, closing).await
+    // All paths are alike. A router and its layers would take a tenth of a GetItem's time.
+    let service = serve.with_state(Arc::new(door));
+    let service = service.into_make_service_with_connect_info::<Guest>();
+    let serving = axum::serve(Counted::new(gate, counters), service);
+    serving.with_graceful_shutdown(closing).await
 }
 
 async fn serve(
-    State(door): State<Door>,
+    State(door): State<Arc<Door>>,
     ConnectInfo(Guest(visitor)): ConnectInfo<Guest>,
     request: Request,
 ) -> Response<Body> {
+    let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+    let mut response = respond(door, visitor.clone(), request).await;
+    if is_head {
+        // hyper sends a body over HTTP/2 even then.
+        *response.body_mut() = Body::empty();
+    }
+    end_if_stranger(&visitor, version, &mut response);
+    response
+}
+
+async fn respond(door: Arc<Door>, visitor: Arc<Visitor>, request: Request) -> Response<Body> {
     if let Err(why) = visitor.check() {
         visitor.audit(None, "connect", "", Outcome::Refused(&why));
         return denied(&why);
@@ -151,7 +167,7 @@ async fn serve(
         }
     };
     let headers = response.headers_mut();
-    if let Ok(id) = HeaderValue::from_str(&uuid()) {
+    if let Ok(id) = HeaderValue::try_from(uuid()) {
         headers.insert(REQUEST_ID, id);
     }
     if let Some(origin) = origin {
@@ -203,7 +219,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     let (parts, body) = request.into_parts();
     let mut caller = Caller {
         access: None,
-        region: region(&text(&parts.headers, &header::AUTHORIZATION)),
+        region: region(text(&parts.headers, &header::AUTHORIZATION)),
         host: signature::header(&parts, "host")
             .unwrap_or_default()
             .to_owned(),
@@ -225,14 +241,15 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
             visitor.trust();
             let _room = door.room.take(&admitted).await?;
             json = admitted;
-            room::answering(operation, answer(ranges, &caller, &target, &json)).await
+            room::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };
-        request::run(&ranges.node.stores.memory, work).await
+        // Pinned here, so that the futures around it don't each hold a copy.
+        request::run(&ranges.node.stores.memory, pin!(work)).await
     };
     let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
     let name = index.map_or("unknown", |index| OPERATIONS[index]);
     let word = |error: &DynamoError| error.kind.short_name();
-    let answered = Tracer::sampled(tracer, "dynamodb", name, word, work).await;
+    let answered = Tracer::sampled(tracer, "dynamodb", name, word, pin!(work)).await;
     audit::record(
         visitor.address,
         name,
@@ -266,6 +283,7 @@ fn response(status: StatusCode, body: String) -> Response<Body> {
     let checksum = HeaderValue::from(crc32fast::hash(body.as_bytes()));
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
+    response.headers_mut().reserve(6);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, CONTENT_TYPE);
@@ -273,9 +291,9 @@ fn response(status: StatusCode, body: String) -> Response<Body> {
     response
 }
 
-fn text(headers: &HeaderMap, name: &HeaderName) -> String {
+fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
     let value = headers.get(name).and_then(|value| value.to_str().ok());
-    value.unwrap_or_default().to_owned()
+    value.unwrap_or_default()
 }
 
 /// The region in the credential scope of a signature, version 4.

@@ -7,6 +7,7 @@
 pub mod distribution;
 pub mod port;
 pub mod raft_admin;
+mod room;
 pub mod stores;
 
 mod group;

@@ -4,6 +4,7 @@
 use crate::doors::grpc::distribution;
 use crate::doors::grpc::guard::guarded;
 use crate::doors::grpc::raft_admin::Groups;
+use crate::doors::grpc::room::{bounded, Connections};
 use crate::doors::grpc::stores::Service;
 use crate::doors::http::wrong_port::tell_http_clients;
 use crate::node::running::Here;
@@ -83,7 +84,11 @@ pub async fn serve(
         .add_service(health.max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection().build_v1().context("gRPC reflection")?)
         .add_service(reflection().build_v1alpha().context("gRPC reflection")?);
-    let routes = tell_http_clients(guarded(routes, access.clone()), access.scheme(), http);
+    let routes = tell_http_clients(
+        bounded(guarded(routes, access.clone())),
+        access.scheme(),
+        http,
+    );
     let server = Server::builder()
         .max_concurrent_streams(CALLS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
@@ -104,14 +109,14 @@ pub async fn serve(
 
 /// Deals out connections: gRPC's to `grpc`, links to the service itself.
 async fn accept(mut gate: Gate, service: Service, grpc: mpsc::Sender<Accepted>) {
-    let mut connections = JoinSet::new();
+    let (mut connections, open) = (JoinSet::new(), Arc::<Connections>::default());
     loop {
         tokio::select! {
             (stream, visitor) = gate.next() => {
                 if visitor.is_at_open_port() {
                     visitor.trust();
                 }
-                connections.spawn(serve_one(stream, visitor, service.clone(), grpc.clone()));
+                connections.spawn(serve_one(stream, visitor, service.clone(), grpc.clone(), open.clone()));
             }
             Some(_) = connections.join_next() => {}
         }
@@ -123,9 +128,13 @@ async fn serve_one(
     visitor: Arc<Visitor>,
     service: Service,
     grpc: mpsc::Sender<Accepted>,
+    open: Arc<Connections>,
 ) {
     match tokio::time::timeout(CONNECT_TIME_MAX, stream.is_link()).await {
         Ok(Ok(true)) => service.link(stream, &visitor).await,
+        Ok(Ok(false)) | Err(_) if !open.admit(&visitor) => {
+            tracing::debug!("no memory for another gRPC connection");
+        }
         // A gRPC client may say nothing until its first call.
         Ok(Ok(false)) | Err(_) => {
             if grpc.send(Ok(stream)).await.is_err() {

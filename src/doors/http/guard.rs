@@ -8,6 +8,7 @@ use axum::http::header::{HeaderValue, AUTHORIZATION, CONNECTION};
 use axum::http::{Method, Version};
 use axum::middleware::Next;
 use axum::response::Response;
+use rangekv_net::gate::Visitor;
 use rangekv_net::tls::Role;
 use std::sync::Arc;
 
@@ -75,10 +76,14 @@ pub async fn see_off(
 ) -> Response {
     let version = request.version();
     let mut response = next.run(request).await;
-    if !visitor.is_trusted() && version < Version::HTTP_2 {
-        response
-            .headers_mut()
-            .insert(CONNECTION, HeaderValue::from_static("close"));
-    }
+    end_if_stranger(&visitor, version, &mut response);
     response
+}
+
+/// What [`see_off`] does to the response.
+pub fn end_if_stranger(visitor: &Visitor, version: Version, response: &mut Response) {
+    if !visitor.is_trusted() && version < Version::HTTP_2 {
+        let headers = response.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
 }

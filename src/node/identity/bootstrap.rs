@@ -18,7 +18,7 @@ use crate::node::calls::identify;
 use crate::node::options::Member;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
-use rangekv_pd::bootstrap::{default_data_ranges, Bootstrap, BootstrapError, Member as Planned};
+use rangekv_pd::bootstrap::{Bootstrap, BootstrapError, Member as Planned, DATA_RANGES_DEFAULT};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::version::unsupported;
 use rangekv_proto::internal as pb;
@@ -101,7 +101,7 @@ pub async fn found(
     members: &[Member],
     data_ranges: Option<usize>,
 ) -> Result<(), FoundError> {
-    let ranges = data_ranges.unwrap_or_else(|| default_data_ranges(members.len()));
+    let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
     let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
     found_by(seat, members, plan).await
 }

@@ -17,9 +17,11 @@ use crate::trace::{Tracer, Work};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use rangekv_model::dynamo::DynamoModel;
 use rangekv_model::redis::RedisModel;
 use rangekv_pd::client::{Behind, HeartbeatState, News, Vitals};
 use rangekv_pd::operator::{Order, Step};
+use rangekv_pd::schedule::split_ranges::is_burden;
 use rangekv_pd::state::StoreState;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
@@ -112,6 +114,12 @@ struct RangeFigures {
     counted_ms: u64,
     reads_per_second: u64,
     writes_per_second: u64,
+}
+
+impl RangeFigures {
+    fn qps(&self) -> u64 {
+        self.reads_per_second + self.writes_per_second
+    }
 }
 
 impl Heartbeats {
@@ -330,9 +338,16 @@ impl Heartbeats {
             }
         }
         figures.retain(|id, _| led.iter().any(|(d, _)| d.id == *id));
+        for (d, _) in &led {
+            self.measure(d, figures.entry(d.id).or_default());
+        }
+        let led_qps = figures.values().map(RangeFigures::qps).sum();
+        let busy_percent = self.stores.mailbox.busy_percent.load(Ordering::Relaxed);
+        let split_qps = self.state.lock().config().range_split_qps;
         let report = |(d, term): (RangeDescriptor, u64)| {
-            let figures = figures.entry(d.id).or_default();
-            self.measure(&d, figures);
+            let figures = &figures[&d.id];
+            let is_burden = is_burden(figures.qps(), led_qps, busy_percent);
+            let is_hot = is_burden || figures.qps() >= split_qps;
             RangeReport {
                 range: Some((&d).into()),
                 leader_store: me.0,
@@ -342,7 +357,11 @@ impl Heartbeats {
                 reads: figures.reads_per_second,
                 writes: figures.writes_per_second,
                 lagging: self.lagging(&d),
-                load_key: self.load_key(&d, figures),
+                load_key: is_hot
+                    .then(|| self.load_key(&d))
+                    .flatten()
+                    .unwrap_or_default(),
+                is_burden,
             }
         };
         Vitals {
@@ -385,13 +404,11 @@ impl Heartbeats {
         troubles.into_iter().flatten().collect()
     }
 
-    /// A key that divides the load, if there is enough of it to ask.
-    fn load_key(&self, d: &RangeDescriptor, figures: &RangeFigures) -> Bytes {
-        let qps = figures.reads_per_second + figures.writes_per_second;
-        let cell = self.stores.shared.cell(d.id);
-        let cell = cell.filter(|_| qps >= self.state.lock().config().range_split_qps);
-        let key = cell.and_then(|cell| cell.samples.dividing_key(d, &RedisModel));
-        key.unwrap_or_default()
+    /// A key that divides the load.
+    fn load_key(&self, d: &RangeDescriptor) -> Option<Bytes> {
+        let samples = &self.stores.shared.cell(d.id)?.samples;
+        let key = samples.dividing_key(d, &RedisModel);
+        key.or_else(|| samples.dividing_key(d, &DynamoModel))
     }
 
     /// Members of which the leader, which is here, doesn't know that they keep up.

@@ -1,69 +1,54 @@
-//! The worker's thread: read links, drain the mailbox, handle, write, send, sync, send, reply.
+//! The worker's thread: reads links, drains the mailbox, and runs [rounds](super::round).
 //!
-//! One loop is one group commit. While `sync` waits for the disk, the mailbox fills, and the next loop takes
-//! all of it. On a slow disk other threads wait for the sync ([`super::syncers`]), and the worker goes on. A
-//! leader's appends may leave before its own sync, and do, so that followers write at the same time.
-//!
-//! A loop takes requests for [`REQUESTS_MAX`] at most. Others wait in the mailbox: a leader that answered thousands of
-//! large reads in one loop would meanwhile say nothing to its followers, and hold all the replies.
+//! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
+//! Requests may first wait for their records ([`super::warming`]), and may go on to a helper ([`super::crew`]).
 
 use super::company::Company;
+use super::crew::Crew;
 use super::mailbox::{Inbox, Taken};
-use super::syncers::Syncers;
+use super::round::Rounds;
+use super::warming::Warming;
 use super::watchdog::{Doing, Pulse};
 use crate::clock;
-use crate::node::memory::{give_back, is_refusable, MemoryWatch};
 use rangekv_net::poll::ports::Ports;
-use rangekv_proto::StoreId;
-use rangekv_store::event::{Aside, Event, Outbox, SnapshotToSend};
-use rangekv_store::replica::txn::Orphan;
-use rangekv_store::trace::{Election, Traced};
-use rangekv_store::wire::Envelope;
+use rangekv_store::event::{Event, Outbox};
 use rangekv_store::worker::Worker;
-use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
-use std::vec::Drain;
 
 /// An idle worker wakes at least this often, whatever its next tick.
 const PARK_MAX: Duration = Duration::from_secs(1);
 
-/// How long a loop takes requests. It is long beside a sync, and short beside an election timeout.
-const REQUESTS_MAX: Duration = Duration::from_millis(20);
+/// How long a loop looks whether the records of requests are in memory, ns.
+const LOOKS_MAX_NS: u64 = 5_000_000;
 
-/// Where a worker's messages go. Never blocks.
-pub trait Post: Send {
-    /// Sends `envelopes` to `store`, in order, or drops them.
-    fn envelopes(&self, store: StoreId, envelopes: Vec<Envelope>);
-    /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended.
-    fn snapshot(&self, snapshot: SnapshotToSend);
-    /// Does the work on another thread, and posts the event that it returns.
-    fn aside(&self, work: Aside);
-    /// Lets this process end a transaction across ranges.
-    fn orphan(&self, orphan: Orphan);
-    /// Tells who traces of what was done for requests that are traced, and of elections won.
-    fn figures(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
+/// Where the worker's events come from.
+pub struct Sources {
+    pub inbox: Inbox,
+    /// What comes on these links goes through the mailbox as everything else does.
+    pub ports: Ports,
+    pub warming: Warming,
 }
 
-/// Runs a worker until its mailbox is closed, then returns it. What comes on the links of
-/// `ports` goes through the mailbox as everything else does. Requests that have waited while `memory` became short are
-/// refused.
+/// Runs a worker until its mailbox is closed, and all syncs have ended. It has all its replicas then.
 pub fn run(
-    mut worker: Worker,
-    inbox: Inbox,
-    mut ports: Ports,
-    post: impl Post,
-    pulse: &Arc<Pulse>,
-    syncers: &Syncers,
-    memory: &MemoryWatch,
-) -> Worker {
+    worker: &mut Worker,
+    sources: Sources,
+    rounds: &Rounds<'_>,
+    mut crew: Crew,
+    pulse: &Pulse,
+) {
+    let Sources {
+        inbox,
+        mut ports,
+        mut warming,
+    } = sources;
+    let syncers = rounds.syncers;
     let mut events: Vec<Event> = Vec::new();
     let mut outbox = Outbox::default();
     let mut company = Company::default();
-    let mut handled = 0;
+    let (mut arrived, mut late) = (0, 0);
     loop {
-        let events_before = std::mem::take(&mut handled);
-        if let Some(pause) = company.wait(clock::mono_ns(), events_before, syncers.mean_ns()) {
+        if let Some(pause) = company.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
             std::thread::sleep(pause);
         }
         // One look at the links for each round. A wait returns at once if they have something.
@@ -79,181 +64,39 @@ pub fn run(
             wait(&mut ports, Duration::ZERO);
         }
         ports.turns(|_, _| {});
-        let taken = inbox.take(&mut events);
+        let is_closed = inbox.take(&mut events) == Taken::Closed;
+        pulse.begin(Doing::Working);
+        arrived = events.len();
+        let began_ns = clock::mono_ns();
+        let is_cold = rounds.disk_waits.is_cold(began_ns);
+        let looks = || is_cold && clock::mono_ns() < began_ns + LOOKS_MAX_NS;
+        warming.hold(&mut events, std::mem::take(&mut late), looks, began_ns);
         let now = clock::now();
+        if is_closed {
+            warming.release_all(&mut events);
+            worker.use_helpers(0);
+        } else {
+            crew.follow_load(worker, now.mono_ns);
+        }
+        let now = worker.sort(now, &mut events);
+        crew.wake(worker);
+        inbox.count_in(worker.passed_on());
         if events.is_empty() && !worker.has_work() && now.mono_ns < worker.next_tick() {
-            if taken == Taken::Closed && !syncers.are_busy() {
-                return worker;
+            if is_closed && !syncers.are_busy() {
+                return;
             }
             continue;
         }
-        pulse.begin(Doing::Working);
-        // Other threads have freed the replies that this one made.
-        if now.mono_ns >= worker.next_tick() && memory.is_short() {
-            give_back();
-        }
-        handled = events.len();
-        let until_ns = now.mono_ns + REQUESTS_MAX.as_nanos() as u64;
-        let latest_ns = Cell::new(now.mono_ns);
-        let late = handle_all(
-            events.drain(..),
-            || {
-                latest_ns.set(clock::mono_ns());
-                latest_ns.get() >= until_ns
-            },
-            |event| match event {
-                Event::Request {
-                    request,
-                    sink,
-                    token,
-                    ..
-                } if memory.is_short_at(latest_ns.get()) && is_refusable(&request) => {
-                    memory.refuse(&worker.shared().metrics, &*sink, token);
-                }
-                event => worker.handle(now, event),
-            },
-        );
-        inbox.put_back(late);
-        let sync = worker.begin_round(now, &mut outbox);
-        send(&post, &mut outbox);
-        let later = if sync && syncers.are_worth_it() {
-            worker.sync_later()
-        } else {
-            None
-        };
-        match later {
-            Some(job) => syncers.submit(job),
-            None if sync => {
-                pulse.begin(Doing::Syncing);
-                let began = clock::now();
-                worker.sync(began);
-                syncers.observe(clock::mono_ns() - began.mono_ns);
-                pulse.begin(Doing::Working);
-            }
-            None => {}
-        }
-        worker.finish_round(clock::now(), &mut outbox);
-        send(&post, &mut outbox);
+        let left = rounds.handle(worker, &mut events, now);
+        late = left.len();
+        inbox.put_back(left);
+        rounds.run(worker, now, &mut outbox, pulse);
+        worker.lend();
+        crew.wake(worker);
     }
-}
-
-/// Handles events in order. Once the time is up, returns the requests that are left, and handles the rest.
-fn handle_all(
-    events: impl Iterator<Item = Event>,
-    is_time_up: impl Fn() -> bool,
-    mut handle: impl FnMut(Event),
-) -> Vec<Event> {
-    let mut late = Vec::new();
-    for event in events {
-        let is_request = matches!(event, Event::Request { .. });
-        if is_request && (!late.is_empty() || is_time_up()) {
-            late.push(event);
-        } else {
-            handle(event);
-        }
-    }
-    late
 }
 
 fn wait(ports: &mut Ports, timeout: Duration) {
     let waited = ports.wait(Some(timeout));
     waited.expect("waiting on an epoll of our own");
-}
-
-/// Hands the outbox over, coalesced per store; the order per store is kept.
-fn send(post: &impl Post, outbox: &mut Outbox) {
-    for (store, envelopes) in by_store(outbox.envelopes.drain(..)) {
-        post.envelopes(store, envelopes);
-    }
-    for snapshot in outbox.snapshots.drain(..) {
-        post.snapshot(snapshot);
-    }
-    for work in outbox.asides.drain(..) {
-        post.aside(work);
-    }
-    for orphan in outbox.orphans.drain(..) {
-        post.orphan(orphan);
-    }
-    if !outbox.traced.is_empty() || !outbox.elections.is_empty() {
-        post.figures(outbox.traced.drain(..), outbox.elections.drain(..));
-    }
-}
-
-/// Groups messages by store. A cluster has few stores: a vector beats a map.
-fn by_store<T>(messages: impl Iterator<Item = (StoreId, T)>) -> Vec<(StoreId, Vec<T>)> {
-    let mut groups: Vec<(StoreId, Vec<T>)> = Vec::new();
-    for (store, message) in messages {
-        match groups.iter_mut().find(|(s, _)| *s == store) {
-            Some((_, group)) => group.push(message),
-            None => groups.push((store, vec![message])),
-        }
-    }
-    groups
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use rangekv_proto::{Body, Mark, RangeId, ReplySink, Request, Response};
-
-    struct Nobody;
-    impl ReplySink for Nobody {
-        fn complete(&self, _: u64, _: Response) {}
-    }
-
-    /// Multiples of 10 are no requests.
-    fn event(number: u64) -> Event {
-        if number.is_multiple_of(10) {
-            return Event::Unreachable(StoreId(number));
-        }
-        let request = Request {
-            range: RangeId(1),
-            version: 1,
-            term: 0,
-            mark: Mark::NONE,
-            body: Body::Admin(Bytes::new()),
-        };
-        Event::Request {
-            request,
-            sink: Arc::new(Nobody),
-            token: number,
-            arrived_ns: 0,
-        }
-    }
-
-    fn number(event: &Event) -> u64 {
-        match event {
-            Event::Request { token, .. } => *token,
-            Event::Unreachable(store) => store.0,
-            _ => unreachable!("the test has no others"),
-        }
-    }
-
-    #[test]
-    fn requests_wait_for_the_next_round_when_the_time_is_up_and_nothing_else_does() {
-        let mut handled = Vec::new();
-        // Up at the third request only: those behind it must not overtake it.
-        let asked = Cell::new(0);
-        let is_time_up = || {
-            asked.set(asked.get() + 1);
-            asked.get() == 3
-        };
-        let events = [1, 10, 2, 3, 20, 4, 30].into_iter().map(event);
-        let late = handle_all(events, is_time_up, |event| handled.push(number(&event)));
-        assert_eq!(handled, [1, 10, 2, 20, 30]);
-        assert_eq!(late.iter().map(number).collect::<Vec<_>>(), [3, 4]);
-    }
-
-    #[test]
-    fn groups_by_store_and_keeps_the_order() {
-        let messages = [(1, 'a'), (2, 'b'), (1, 'c'), (3, 'd'), (2, 'e')];
-        let groups = by_store(messages.into_iter().map(|(s, m)| (StoreId(s), m)));
-        let want = vec![
-            (StoreId(1), vec!['a', 'c']),
-            (StoreId(2), vec!['b', 'e']),
-            (StoreId(3), vec!['d']),
-        ];
-        assert_eq!(groups, want);
-    }
 }

@@ -4,14 +4,16 @@
 //! They yield to all other threads: a long command takes a little longer, and no other command does. A few threads are
 //! enough as long as jobs end. If none ends for a while, as beside scripts that run for seconds, another thread starts.
 
+use crate::node::memory::MemoryWatch;
 use crossbeam::channel::{
     bounded, unbounded, Receiver, RecvTimeoutError, SendTimeoutError, Sender,
 };
 use rangekv_model::redis::script;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use std::io;
+use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Threads that are always there.
 const THREADS_MIN: usize = 4;
@@ -22,8 +24,10 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// How much nicer than others the threads are, as nice(1) takes it. Clients wait for them, so they come before all
 /// background work.
 const NICENESS: i32 = 5;
-/// After this time an idle thread frees what it keeps of ended scripts, or ends if it is not always there.
+/// After this time an idle thread ends, if it is not always there.
 const TIDY_AFTER: Duration = Duration::from_secs(10);
+/// An idle thread frees this often what it keeps of ended scripts, and looks whether memory is short.
+const LOOK: Duration = Duration::from_secs(1);
 
 /// What one of the threads does.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -33,14 +37,14 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub struct Evaluations(Sender<Job>);
 
 impl Evaluations {
-    /// Starts the threads. `has_room` says whether the process has memory for so many jobs on added threads.
-    pub fn start(has_room: impl Fn(usize) -> bool + Send + 'static) -> io::Result<Self> {
+    /// Starts the threads. Further ones start only if `memory` has `job_bytes` for each.
+    pub fn start(memory: Arc<MemoryWatch>, job_bytes: u64) -> io::Result<Self> {
         let (sender, jobs) = unbounded();
         let (hand, taker) = bounded(0);
         for _ in 0..THREADS_MIN {
-            start(&taker, true)?;
+            start(&taker, &memory, true)?;
         }
-        let deal = move || deal(&jobs, &hand, &taker, &has_room);
+        let deal = move || deal(&jobs, &hand, &taker, &memory, job_bytes);
         Builder::new().name("evaluations".into()).spawn(deal)?;
         Ok(Evaluations(sender))
     }
@@ -57,8 +61,10 @@ fn deal(
     jobs: &Receiver<Job>,
     hand: &Sender<Job>,
     taker: &Receiver<Job>,
-    has_room: &dyn Fn(usize) -> bool,
+    memory: &Arc<MemoryWatch>,
+    job_bytes: u64,
 ) {
+    let has_room = |jobs: usize| memory.has_room_for(jobs as u64 * job_bytes);
     let mut added: Vec<JoinHandle<()>> = Vec::new();
     for mut job in jobs {
         while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, PATIENCE) {
@@ -67,27 +73,36 @@ fn deal(
             if THREADS_MIN + added.len() < THREADS_MAX && has_room(added.len() + 1) {
                 let warn =
                     |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
-                added.extend(start(taker, false).inspect_err(warn));
+                added.extend(start(taker, memory, false).inspect_err(warn));
             }
         }
     }
 }
 
-fn start(jobs: &Receiver<Job>, stays: bool) -> io::Result<JoinHandle<()>> {
-    let jobs = jobs.clone();
+fn start(
+    jobs: &Receiver<Job>,
+    memory: &Arc<MemoryWatch>,
+    stays: bool,
+) -> io::Result<JoinHandle<()>> {
+    let (jobs, memory) = (jobs.clone(), memory.clone());
     let thread = Builder::new().name("evaluation".into());
-    thread.spawn(move || run(&jobs, stays))
+    thread.spawn(move || run(&jobs, &memory, stays))
 }
 
-fn run(jobs: &Receiver<Job>, stays: bool) {
+fn run(jobs: &Receiver<Job>, memory: &MemoryWatch, stays: bool) {
     lower_priority(NICENESS);
+    let mut idle_since = Instant::now();
     loop {
-        match jobs.recv_timeout(TIDY_AFTER) {
-            Ok(job) => job(),
-            Err(RecvTimeoutError::Timeout) if stays => {}
+        match jobs.recv_timeout(LOOK) {
+            Ok(job) => {
+                job();
+                idle_since = Instant::now();
+            }
+            Err(RecvTimeoutError::Timeout) if stays || idle_since.elapsed() < TIDY_AFTER => {}
             Err(_) => return,
         }
         script::forget_ended();
+        memory.give_back_if_scarce();
     }
 }
 
@@ -97,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_job_does_not_wait_for_jobs_that_never_end() {
-        let evaluations = Evaluations::start(|_| true).unwrap();
+        let evaluations = Evaluations::start(MemoryWatch::new(), 0).unwrap();
         let (_never, endless) = unbounded::<()>();
         for _ in 0..2 * THREADS_MIN {
             let endless = endless.clone();

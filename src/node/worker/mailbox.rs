@@ -20,6 +20,7 @@ use rangekv_pd::pace::{Pacer, STALL_US};
 use rangekv_proto::{ReplySink, Request, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Metrics, Refusal};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::Arc;
 
 /// What may wait in a mailbox.
@@ -47,9 +48,13 @@ pub struct Mailbox {
     queue: Mutex<Mail>,
     waker: Arc<Waker>,
     limits: Limits,
+    /// Requests that wait for the consumer's helpers, and their bytes.
+    passed_on: [AtomicUsize; 2],
     metrics: Arc<Metrics>,
     /// How quick the consumer is, and its disk.
     pub pacer: Mutex<Pacer>,
+    /// What part of a core the consumer takes, or its busiest helper.
+    pub busy_percent: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
@@ -68,6 +73,8 @@ struct Mail {
     synced: Vec<Event>,
     /// Since when the consumer is called, monotonic ns.
     called_ns: Option<u64>,
+    /// The consumer has something to look at elsewhere.
+    is_nudged: bool,
 }
 
 /// The consumer's end.
@@ -91,7 +98,9 @@ pub fn mailbox(limits: Limits, metrics: Arc<Metrics>, waker: Arc<Waker>) -> (Arc
         waker,
         limits,
         metrics,
+        passed_on: Default::default(),
         pacer: Mutex::default(),
+        busy_percent: Arc::default(),
     });
     (mailbox.clone(), Inbox { mailbox })
 }
@@ -121,6 +130,13 @@ impl Mailbox {
         self.wake(queue);
     }
 
+    /// Lets the consumer look once more, although there may be no event.
+    pub fn nudge(&self) {
+        let mut queue = self.queue.lock();
+        queue.is_nudged = true;
+        self.wake(queue);
+    }
+
     /// A sync of the consumer's log took so long.
     pub fn synced_in(&self, took_ns: u64) {
         let now_us = clock::mono_ns() / 1_000;
@@ -142,12 +158,16 @@ impl Mailbox {
         let mut refused: Vec<(Arc<dyn ReplySink>, u64)> = Vec::new();
         let mut queue = self.queue.lock();
         let closed = queue.closed;
+        let [passed, passed_bytes] = self.passed_on.each_ref().map(|n| n.load(Ordering::Relaxed));
         for (request, sink, token) in calls {
             let bytes = request_bytes(&request);
             // An empty queue takes one request of any size: a limit is no size check.
-            let full = queue.requests >= self.limits.requests_max
-                || (queue.requests > 0
-                    && queue.request_bytes + bytes > self.limits.request_bytes_max);
+            let (waiting, all_bytes) = (
+                queue.requests + passed,
+                queue.request_bytes + passed_bytes + bytes,
+            );
+            let full = waiting >= self.limits.requests_max
+                || (waiting > 0 && all_bytes > self.limits.request_bytes_max);
             // Once one is refused, so are those behind it: their order survives a retry.
             if closed || full || !refused.is_empty() {
                 refused.push((sink, token));
@@ -223,6 +243,7 @@ impl Inbox {
         let (since_ns, closed) = (queue.requests_since_ns, queue.closed);
         queue.taken_since_ns = since_ns;
         queue.request_bytes = 0;
+        queue.is_nudged = false;
         let called_ns = queue.called_ns.take();
         drop(queue);
         if let Some(called_ns) = called_ns {
@@ -262,13 +283,20 @@ impl Inbox {
         queue.events.splice(..0, requests);
     }
 
+    /// So many requests that were taken, and so many bytes, wait for helpers. They count towards the limits.
+    pub fn count_in(&self, (requests, bytes): (usize, usize)) {
+        for (count, now) in self.mailbox.passed_on.iter().zip([requests, bytes]) {
+            count.store(now, Ordering::Relaxed);
+        }
+    }
+
     /// Whether the consumer may sleep: from now on a push wakes it. `false`: something is there, or
     /// the mailbox was closed and it does not wait for a sync.
     pub fn fall_asleep(&self, waits_for_sync: bool) -> bool {
         let mut queue = self.mailbox.queue.lock();
         let nothing =
             queue.events.is_empty() && queue.synced.is_empty() && queue.called_ns.is_none();
-        queue.asleep = nothing && (waits_for_sync || !queue.closed);
+        queue.asleep = nothing && !queue.is_nudged && (waits_for_sync || !queue.closed);
         queue.asleep
     }
 

@@ -1,6 +1,7 @@
 //! Threads that sync the raft log, so that the worker need not wait for a slow disk.
 //!
-//! If a sync takes microseconds, the worker does it itself, because handing it over would cost more. If it
+//! If a sync takes microseconds, the worker does it itself, because handing it over would cost more, unless
+//! several workers share the log. Then one such sync follows the other. If a sync
 //! takes milliseconds, several syncs may be under way at a time. A write that has just missed one does not
 //! wait for that sync to end: the next sync begins at once. If all threads are busy, the newest job waits. It
 //! includes the jobs before it, and stands for them.
@@ -83,13 +84,13 @@ impl Syncers {
     /// Hands a job over.
     pub fn submit(&self, job: SyncJob) {
         let mut queue = self.0.queue.lock();
-        debug_assert!(queue
-            .waiting
-            .as_ref()
-            .is_none_or(|w| w.sequence <= job.sequence));
-        queue.waiting = Some(job);
-        drop(queue);
-        self.0.submitted.notify_one();
+        // Several workers may submit, each in its own order.
+        queue.waiting.take_if(|other| other.sequence < job.sequence);
+        queue.waiting.get_or_insert(job);
+        if self.0.has_room(&queue) {
+            drop(queue);
+            self.0.submitted.notify_one();
+        }
     }
 
     /// Somebody has synced, and it took so long.
@@ -106,6 +107,11 @@ impl Drop for Syncers {
 }
 
 impl Shared {
+    /// Whether another sync may begin. Quick ones take turns, and so each carries more.
+    fn has_room(&self, queue: &SyncQueue) -> bool {
+        queue.running == 0 || self.mean_ns.load(Ordering::Relaxed) > WORTH_NS
+    }
+
     fn observe(&self, took_ns: u64) {
         // Two at a time may lose one: it is an average.
         let mean = self.mean_ns.load(Ordering::Relaxed);
@@ -117,7 +123,8 @@ impl Shared {
     fn run(&self, pulse: &Pulse) {
         let mut queue = self.queue.lock();
         loop {
-            let Some(SyncJob { sequence, work }) = queue.waiting.take() else {
+            let has_room = self.has_room(&queue);
+            let Some(SyncJob { sequence, work }) = queue.waiting.take_if(|_| has_room) else {
                 if queue.closed {
                     return;
                 }
@@ -164,6 +171,7 @@ mod tests {
         let (mailbox, inbox) = mailbox(Limits::default(), Arc::default(), waker);
         let (syncers, _) = Syncers::start(mailbox).unwrap();
         assert!(!syncers.are_worth_it() && !syncers.are_busy());
+        syncers.observe(1_000 * WORTH_NS);
         let mut ends = Vec::new();
         for sequence in 1..=THREADS as u64 + 3 {
             let (end, until) = channel();

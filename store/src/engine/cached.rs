@@ -358,6 +358,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         }
     }
 
+    fn is_in_memory(&self, key: &[u8]) -> bool {
+        self.known(key).is_some() || self.engine.is_in_memory(key)
+    }
+
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.engine.get_durable(key)
     }

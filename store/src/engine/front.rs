@@ -14,7 +14,7 @@
 //!   when the engine shows all of it.
 //! - Records are copies: they pin no raft log entry and no frame.
 //!
-//! One thread writes. Any thread may read and settle.
+//! One thread at a time writes a key. Any thread may read and settle.
 
 use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::bugs::{self, Bug};
@@ -210,6 +210,11 @@ impl<E: StateEngine> StateEngine for Fronted<E> {
         } else if after > before {
             (self.on_full)();
         }
+    }
+
+    fn is_in_memory(&self, key: &[u8]) -> bool {
+        let is_here = self.parts.lock().get(key).is_some();
+        is_here || self.engine.is_in_memory(key)
     }
 
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {

@@ -88,6 +88,11 @@ pub trait StateEngine: View + Send + Sync {
     /// Applies a batch atomically. It is not durable until the next flush.
     fn write(&self, batch: &WriteBatch);
 
+    /// Whether `key` can be read now without a look at a file.
+    fn is_in_memory(&self, _key: &[u8]) -> bool {
+        true
+    }
+
     /// The value of `key` that would survive a crash now.
     fn get_durable(&self, key: &[u8]) -> Option<Bytes>;
 

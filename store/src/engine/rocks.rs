@@ -74,6 +74,7 @@ pub struct RocksEngine {
     write_options: WriteOptions,
     read_options: ReadOptions,
     durable_options: ReadOptions,
+    memory_options: ReadOptions,
 }
 
 impl RocksEngine {
@@ -87,6 +88,8 @@ impl RocksEngine {
         write_options.disable_wal(true);
         let mut durable_options = ReadOptions::default();
         durable_options.set_read_tier(ReadTier::Persisted);
+        let mut memory_options = ReadOptions::default();
+        memory_options.set_read_tier(ReadTier::BlockCache);
         Ok(RocksEngine {
             db: Arc::new(db),
             compactions,
@@ -101,6 +104,7 @@ impl RocksEngine {
             write_options,
             read_options: ReadOptions::default(),
             durable_options,
+            memory_options,
         })
     }
 
@@ -232,6 +236,11 @@ impl StateEngine for RocksEngine {
             let last = self.db.latest_sequence_number();
             self.cleared.add(&batch.delete_ranges, last);
         }
+    }
+
+    /// RocksDB calls the read incomplete otherwise. After any other error, the real read ends the process.
+    fn is_in_memory(&self, key: &[u8]) -> bool {
+        self.db.get_pinned_opt(key, &self.memory_options).is_ok()
     }
 
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
@@ -393,6 +402,19 @@ mod tests {
         }
         let old = engine.old_versions.load(Ordering::Relaxed);
         assert!(old < 20, "tombstones are no old versions: {old}");
+    }
+
+    #[test]
+    fn a_flushed_record_is_in_memory_once_it_has_been_read() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
+        let mut batch = WriteBatch::default();
+        batch.put("key", "value");
+        engine.write(&batch);
+        assert!(engine.is_in_memory(b"key"));
+        engine.flush();
+        assert!(!engine.is_in_memory(b"key") && engine.is_in_memory(b"other"));
+        assert!(engine.get(b"key").is_some() && engine.is_in_memory(b"key"));
     }
 
     /// Why `durable_generation` reads the property that it reads.

@@ -116,3 +116,6 @@ pub trait RaftLog: Send {
 pub fn entry_bytes(entry: &Entry) -> u64 {
     u64::from(entry.compute_size()) + 16
 }
+
+/// The log of a store with several workers. Each holds the lock for one operation.
+pub type SharedLog = parking_lot::Mutex<Box<dyn RaftLog>>;

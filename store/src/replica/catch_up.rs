@@ -8,7 +8,7 @@
 use super::{Ctx, Replica};
 use crate::backlog::Wanted;
 use crate::event::{Aside, Now};
-use crate::log::{RaftLog, ReadWork};
+use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
 use raft::eraftpb::Entry;
 use raft::{GetEntriesContext, ProgressState};
@@ -77,13 +77,14 @@ enum ReadProgress {
 
 impl Replica {
     /// Has other threads read the entries that raft has wanted in this round.
-    pub fn read_backlog(&mut self, ctx: &mut Ctx<'_>, log: &mut dyn RaftLog) {
+    pub fn read_backlog(&mut self, ctx: &mut Ctx<'_>, log: &SharedLog) {
         for wanted in self.raw.store().backlog.take_wanted() {
             if !self.is_time_to_read(ctx.now, wanted.index) {
                 continue;
             }
             let index = wanted.index;
-            match self.start_reading(ctx, log, index) {
+            let started = self.start_reading(ctx, &mut **log.lock(), index);
+            match started {
                 Ok(work) => {
                     ctx.metrics.backlog_reads.increment();
                     ctx.asides.push(Aside::Read(LogRead {

@@ -187,7 +187,7 @@ impl Replica {
         self.clock_ms = applied.clock_ms;
         self.durable_applied = index;
         let hs = ready.hs().unwrap_or(self.raw.store().hard_state()).clone();
-        round.log.reset(self.range, index, term, &hs);
+        round.log.lock().reset(self.range, index, term, &hs);
         let store = self.raw.mut_store();
         store.applied = applied;
         store.reset(index, term);

@@ -16,7 +16,7 @@
 //! - The writes of a long evaluation take effect only if no unit that it touched, whether named or found on the way, was
 //!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
 //!   well. A write that travels in parts counts twice: when it was evaluated, and when it is written.
-//! - A long evaluation that only reads begins again if a unit that it touched was locked by a transaction when it began.
+//! - A long command begins again if a unit that it touched or walked past was locked by a transaction when it began.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
 //! - Long commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
@@ -302,7 +302,7 @@ struct Running {
     reads: bool,
     /// The held units; none if the command only reads.
     units: Vec<Bytes>,
-    /// The locks that transactions had when it began, if it only reads.
+    /// The locks that transactions had when it began.
     locks: Vec<(Bytes, u64)>,
     /// [`Long::writes`] when the evaluation began.
     since: u64,
@@ -314,6 +314,11 @@ impl Long {
     /// Whether no evaluation runs, no request waits, and no write travels in parts.
     pub fn is_idle(&self) -> bool {
         self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
+    }
+
+    /// Whether requests to change the range wait.
+    pub fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
     }
 
     /// Memory of the writes that travel in parts, bytes, approximately.
@@ -504,11 +509,7 @@ impl Replica {
             number,
             reads,
             units,
-            locks: if reads {
-                lead.table.locks()
-            } else {
-                Vec::new()
-            },
+            locks: lead.table.locks(),
             waiter,
             since: lead.long.writes,
             seen: self.raw.raft.raft_log.last_index(),
@@ -662,7 +663,10 @@ impl Replica {
         let (waiter, touched) = (running.waiter, done.touched);
         let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
         let units = touched.units.keys();
-        if obstacle.is_some() || lead.long.written_since(units, running.since).is_some() {
+        // A walk does not see the keys that a transaction is about to create, and that may have been committed before.
+        let has_missed = touched.meets(&running.locks, waiter.place);
+        let is_stale = has_missed || lead.long.written_since(units, running.since).is_some();
+        if obstacle.is_some() || is_stale {
             return self.wait_behind(ctx, waiter, touched, true);
         }
         lead.memory.begin();

@@ -416,6 +416,25 @@ impl Replica {
         self.applied.index < self.raw.raft.raft_log.committed
     }
 
+    /// Whether a helper can do all that this replica has yet to do (loans-are-plain).
+    pub(crate) fn may_be_lent(&self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        let stored = self.raw.store().entries_after(self.applied.index);
+        let leads_plainly = |lead: &Lead| {
+            let mut held = lead.rounds.iter().flat_map(|r| &r.reads).chain(&lead.reads);
+            !self.blocked() && !lead.long.has_changes() && held.all(|held| held.answer.is_some())
+        };
+        self.descriptor.is_some()
+            && self.raw.raft.leader_id != raft::INVALID_ID
+            && self.lead.as_ref().is_none_or(leads_plainly)
+            && self.waiting.is_empty()
+            && self.syncing.held.is_empty()
+            && !(self.syncing.first || self.is_quiesced() || self.is_pinned())
+            && stored
+                .chain(log.unstable_entries())
+                .all(crate::payload::is_plain)
+    }
+
     /// Raises the range's clock to at least `clock_ms`.
     pub(crate) fn raise_clock(&mut self, clock_ms: u64) {
         self.applied.clock_ms = self.applied.clock_ms.max(clock_ms);

@@ -36,7 +36,7 @@ use super::{Completions, Ctx, Replica, Sent};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{Now, Outbox, SnapshotToSend};
-use crate::log::{RaftLog, Tombstone};
+use crate::log::{SharedLog, Tombstone};
 use crate::metrics::MessageDrop;
 use crate::notices::Named;
 use crate::storage::SnapshotData;
@@ -94,7 +94,7 @@ pub struct Round<'a> {
     /// Replies to send after the batch is written.
     pub completions: Completions,
     /// The store's raft log.
-    pub log: &'a mut dyn RaftLog,
+    pub log: &'a SharedLog,
     /// Messages for other stores.
     pub out: &'a mut Outbox,
     /// Whether the log must be synced.
@@ -307,14 +307,14 @@ impl Replica {
         let entries = ready.take_entries();
         if !entries.is_empty() {
             ctx.metrics.log_entries.add(entries.len() as u64);
-            round.log.append(self.range, &entries);
+            round.log.lock().append(self.range, &entries);
             self.raw.mut_store().append(&entries);
         }
         if let Some(hs) = ready.hs().cloned() {
             let stored = self.raw.store().hard_state();
             let vote_changed = hs.vote != stored.vote || hs.term != stored.term;
             if !(bugs::active(Bug::VoteNotSynced) && vote_changed) {
-                round.log.set_hard_state(self.range, &hs);
+                round.log.lock().set_hard_state(self.range, &hs);
             }
             self.raw.mut_store().set_hard_state(hs);
         }
@@ -353,7 +353,7 @@ impl Replica {
         if let Some(commit) = light.commit_index() {
             self.raw.mut_store().set_commit(commit);
             let hs = self.raw.store().hard_state().clone();
-            round.log.set_hard_state(self.range, &hs);
+            round.log.lock().set_hard_state(self.range, &hs);
         }
         let committed = light.take_committed_entries();
         let hold = self.apply(ctx, committed, round);

@@ -12,7 +12,7 @@ impl Worker {
     pub(super) fn collect_log(&mut self) {
         let generation = self.engine.durable_generation();
         let new_durable = self.durable_generation.replace(generation) != Some(generation);
-        let total = self.log.total_bytes();
+        let total = self.log.lock().total_bytes();
         let crowded = total > self.config.log_total_bytes_max;
         let mut wants_flush = crowded && !self.unburied.is_empty() || self.engine.is_flush_due();
         let may_flush = crowded || self.ticks.is_multiple_of(self.config.flush_ticks);
@@ -23,7 +23,7 @@ impl Worker {
             if r.descriptor.is_none() {
                 continue;
             }
-            let readable_after = self.log.readable_after(*range);
+            let readable_after = self.log.lock().readable_after(*range);
             r.raw.mut_store().forget_collected(readable_after);
             if new_durable {
                 let durable = self.engine.get_durable(&meta::applied_key(*range));
@@ -46,7 +46,7 @@ impl Worker {
             if target > truncated {
                 r.raw.mut_store().compact(target);
                 let (index, term) = r.raw.store().truncated();
-                self.log.compact(*range, index, term);
+                self.log.lock().compact(*range, index, term);
             }
             wants_flush |= may_flush
                 && r.raw.store().entries_bytes() > self.config.log_keep_bytes
@@ -55,12 +55,16 @@ impl Worker {
         if wants_flush {
             self.engine.flush_in_background();
         }
-        for range in self.log.pinning_groups() {
+        let pinning = self.log.lock().pinning_groups();
+        for range in pinning {
             match self.replicas.get(&range) {
-                Some(r) => self.log.rewrite(range, &r.raw.store().to_group_log()),
+                Some(r) => self
+                    .log
+                    .lock()
+                    .rewrite(range, &r.raw.store().to_group_log()),
                 None => {
                     if let Some(log) = self.dormant.get(&range) {
-                        self.log.rewrite(range, log);
+                        self.log.lock().rewrite(range, log);
                     }
                 }
             }

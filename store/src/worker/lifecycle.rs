@@ -279,6 +279,7 @@ impl Worker {
             log.hard_state.term = log.hard_state.term.max(INITIAL_TERM);
             log.hard_state.commit = INITIAL_INDEX;
             self.log
+                .lock()
                 .reset(range, INITIAL_INDEX, INITIAL_TERM, &log.hard_state);
         }
         self.insert(now, range, id, log, applied, Some(descriptor));
@@ -531,7 +532,7 @@ impl Worker {
 
     /// Stages a tombstone, which is kept for ever (ids-never-reused). The caller syncs it.
     pub(super) fn bury(&mut self, range: RangeId, tombstone: Tombstone) {
-        self.log.destroy(range, tombstone);
+        self.log.lock().destroy(range, tombstone);
         self.tombstones.insert(range, tombstone);
     }
 

@@ -31,17 +31,17 @@ impl Worker {
 
     /// Writes staged log operations. A failure ends the process (failed-sync-is-fatal, I10).
     pub(super) fn write_log(&mut self) {
-        let bytes = self.log.staged_bytes() as u64;
-        self.shared.metrics.log_bytes.add(bytes);
-        self.log
-            .write()
-            .unwrap_or_else(|e| crate::fatal("writing the raft log", &e));
+        let mut log = self.log.lock();
+        self.shared.metrics.log_bytes.add(log.staged_bytes() as u64);
+        let written = log.write();
+        written.unwrap_or_else(|e| crate::fatal("writing the raft log", &e));
     }
 
     /// Syncs the log. A failure ends the process (failed-sync-is-fatal).
     pub(super) fn sync_log(&mut self) {
         let began_ns = lap(&mut self.stopwatch);
         self.log
+            .lock()
             .sync()
             .unwrap_or_else(|e| crate::fatal("syncing the raft log", &e));
         let ended_ns = lap(&mut self.stopwatch);
@@ -53,11 +53,16 @@ impl Worker {
     }
 
     /// Records a sync that another thread has done.
-    pub(super) fn measure_job(&mut self, now: Now, sequence: u64, took_ns: u64) {
+    pub(super) fn measure_job(&self, took_ns: u64) {
         let metrics = &self.shared.metrics;
         metrics.syncs.increment();
         metrics.syncs_beside.increment();
         metrics.fsync.observe(took_ns);
+    }
+
+    /// Records how long the entries have waited that the sync job `sequence` has made durable.
+    pub(super) fn measure_durable(&mut self, now: Now, sequence: u64) {
+        let metrics = &self.shared.metrics;
         while let Some(&(_, staged_ns)) = self
             .staged_before
             .front()

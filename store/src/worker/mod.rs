@@ -8,7 +8,8 @@
 //! on. [`crate::replica::ready`] lists the steps of a round.
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
-//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores).
+//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `loans` (helpers on
+//! other threads).
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
 //! Initialised ranges are disjoint (ranges-never-overlap, I2). A range runs only if its descriptor
@@ -16,13 +17,16 @@
 
 mod collect;
 mod lifecycle;
+mod loans;
 mod measure;
 mod merge;
 mod quiesce;
 mod recovery;
 
+pub use loans::{Helper, Turn};
 pub use recovery::StartError;
 
+use self::loans::Loans;
 use self::measure::{lap, observe};
 use self::quiesce::Neighbours;
 use crate::bugs::{self, Bug};
@@ -30,7 +34,7 @@ use crate::clocks::Clocks;
 use crate::config::{Config, DrawElectionTicks};
 use crate::engine::{StateEngine, WriteBatch};
 use crate::event::{Aside, Event, Now, Outbox};
-use crate::log::{GroupLog, RaftLog, SyncJob, Tombstone};
+use crate::log::{GroupLog, SharedLog, SyncJob, Tombstone};
 use crate::meta::{MergedInto, Merging};
 use crate::metrics::{MessageDrop, Refusal, SnapshotEvent, Wake};
 use crate::notices::{self, Named};
@@ -40,6 +44,7 @@ use crate::replica::{Completions, Ctx, Replica, Waiter, NEW};
 use crate::shared::StoreShared;
 use crate::trace::Traces;
 use crate::wire::Envelope;
+use parking_lot::Mutex;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplySink,
@@ -124,7 +129,14 @@ pub struct Worker {
     config: Config,
     draw: DrawElectionTicks,
     engine: Arc<dyn StateEngine>,
-    log: Box<dyn RaftLog>,
+    log: Arc<SharedLog>,
+    /// Held while a round's batch is written: marks and the front have one writer at a time.
+    applying: Arc<Mutex<()>>,
+    loans: Loans,
+    /// When the last round ended, or that of a worker from which replicas have come.
+    latest: Now,
+    /// It has only borrowed its replicas.
+    is_helper: bool,
     shared: Arc<StoreShared>,
     evaluators: Evaluators,
     replicas: BTreeMap<RangeId, Replica>,
@@ -197,6 +209,8 @@ enum Durable {
     Yes,
     /// A sync is needed: [`Worker::sync`] or [`Worker::sync_later`] comes next.
     Wanted,
+    /// Another worker's sync has made it durable, and [`Worker::sync`] has yet to say so.
+    Already,
     /// Durable when the job of this sequence has succeeded.
     Later(u64),
 }
@@ -278,6 +292,7 @@ impl Worker {
                     }
                 }
             }
+            Event::Message { from, envelope } => self.envelope(now, from, envelope, None),
             Event::SnapshotReceived { envelope, staged } => {
                 self.count_snapshot(SnapshotEvent::Received);
                 let from = StoreId(0);
@@ -306,6 +321,7 @@ impl Worker {
             Event::DiskFull(true) => drop(self.full_stores.insert(self.config.store)),
             Event::DiskFull(false) => drop(self.full_stores.remove(&self.config.store)),
             Event::Synced { sequence, took_ns } => self.synced(now, sequence, took_ns),
+            Event::Durable(sequence) => self.is_durable(now, sequence),
             Event::Evaluated(evaluated) => {
                 let range = evaluated.range;
                 let mut ctx = ctx!(self, now);
@@ -329,7 +345,7 @@ impl Worker {
                     .expect("it stays while it is installed")
                     .installed(installed);
             }
-            Event::KeepLog(bytes) => self.log.keep_collected(bytes),
+            Event::KeepLog(bytes) => self.log.lock().keep_collected(bytes),
             Event::Drain => self.leave(now),
         }
     }
@@ -406,7 +422,7 @@ impl Worker {
             marks: Vec::new(),
             written: Named::default(),
             completions: Vec::new(),
-            log: &mut *self.log,
+            log: &self.log,
             out,
             must_sync: !self.after_sync.is_empty(),
             born: Vec::new(),
@@ -437,7 +453,7 @@ impl Worker {
                 taking_part.push(range);
             }
         }
-        let wrote = write_batch(&mut ctx, &mut round);
+        let wrote = write_batch(&mut ctx, &mut round, &self.applying);
         self.staged_ns = lap(&mut self.stopwatch);
         ctx.traces.visible(began_ns, self.staged_ns);
         ctx.traces.staged(self.staged_ns);
@@ -469,7 +485,7 @@ impl Worker {
         }
         // The second half looks at these ranges again: it is cheap, and finds work that is left over.
         self.dirty.extend(taking_part);
-        if self.log.has_staged() {
+        if self.log.lock().has_staged() {
             self.write_log();
         }
         must_sync
@@ -480,7 +496,7 @@ impl Worker {
     /// would report success (failed-sync-is-fatal).
     pub fn sync(&mut self, now: Now) {
         assert!(self.in_round, "sync outside a round");
-        if !bugs::active(Bug::ReplyBeforeSync) {
+        if self.durable != Durable::Already && !bugs::active(Bug::ReplyBeforeSync) {
             self.sync_log();
         }
         self.durable = Durable::Yes;
@@ -504,8 +520,11 @@ impl Worker {
         if !self.after_sync.is_empty() || !self.is_plain(&self.dirty) {
             return None;
         }
-        let job = self.log.sync_job();
-        let job = job.unwrap_or_else(|e| crate::fatal("syncing the raft log", &e))?;
+        let job = self.log.lock().sync_job();
+        let Some(job) = job.unwrap_or_else(|e| crate::fatal("syncing the raft log", &e)) else {
+            self.durable = Durable::Already;
+            return None;
+        };
         self.durable = Durable::Later(job.sequence);
         let staged_ns = self.staged_ns.take();
         self.staged_before.push_back((job.sequence, staged_ns));
@@ -522,10 +541,15 @@ impl Worker {
 
     /// A job of [`sync_later`](Self::sync_later) has succeeded.
     fn synced(&mut self, now: Now, sequence: u64, took_ns: u64) {
-        self.log
-            .synced(sequence)
-            .unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
-        self.measure_job(now, sequence, took_ns);
+        let collected = self.log.lock().synced(sequence);
+        collected.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
+        self.measure_job(took_ns);
+        self.is_durable(now, sequence);
+    }
+
+    /// The log is durable up to `sequence`.
+    fn is_durable(&mut self, now: Now, sequence: u64) {
+        self.measure_durable(now, sequence);
         let replicas = &mut self.replicas;
         let dirty = &mut self.dirty;
         self.unsynced.retain(|range| {
@@ -542,7 +566,10 @@ impl Worker {
     pub fn finish_round(&mut self, now: Now, out: &mut Outbox) {
         assert!(self.in_round, "finish_round without begin_round");
         let durable = std::mem::replace(&mut self.durable, Durable::Yes);
-        assert_ne!(durable, Durable::Wanted, "finish_round without sync");
+        assert!(
+            !matches!(durable, Durable::Wanted | Durable::Already),
+            "finish_round without sync"
+        );
         let later = match durable {
             Durable::Later(sequence) => Some(sequence),
             _ => None,
@@ -553,7 +580,7 @@ impl Worker {
             marks: Vec::new(),
             written: Named::default(),
             completions: Vec::new(),
-            log: &mut *self.log,
+            log: &self.log,
             out,
             must_sync: false,
             born: std::mem::take(&mut self.born),
@@ -571,7 +598,7 @@ impl Worker {
                 }
             }
         }
-        if write_batch(&mut ctx, &mut round) {
+        if write_batch(&mut ctx, &mut round, &self.applying) {
             let now_ns = lap(&mut self.stopwatch);
             observe(&ctx.metrics.write.apply, began_ns, now_ns);
             ctx.traces.visible(began_ns, now_ns);
@@ -599,6 +626,7 @@ impl Worker {
         let replicas = &self.replicas;
         self.dirty
             .retain(|r| replicas.get(r).is_some_and(|r| r.has_work()));
+        self.latest = now;
     }
 
     /// Whether a round has work now, besides ticking.
@@ -631,6 +659,7 @@ impl Worker {
         if now.mono_ns < self.next_tick_ns {
             return false;
         }
+        assert!(self.loans.is_empty(), "a tick without all replicas");
         self.next_tick_ns = now.mono_ns + self.config.tick_ms * 1_000_000;
         self.ticks += 1;
         self.traces.tick(now.mono_ns);
@@ -685,8 +714,15 @@ impl Worker {
         &self.shared
     }
 
-    /// All replicas, by range id.
+    /// All replicas, lent ones included, by range id.
     pub fn groups(&self, now: Now) -> Vec<GroupView> {
+        let mut all = self.own_groups(now);
+        all.extend(self.loans.workers().flat_map(|w| w.own_groups(now)));
+        all.sort_by_key(|group| group.range);
+        all
+    }
+
+    fn own_groups(&self, now: Now) -> Vec<GroupView> {
         self.replicas
             .values()
             .map(|r| GroupView {
@@ -717,7 +753,9 @@ impl Worker {
     /// A hash over a range's bounds, applied index and records. Replicas that have applied the same
     /// entries have the same hash. `None` if this store has no initialised replica.
     pub fn state_hash(&self, range: RangeId) -> Option<u64> {
-        let r = self.replicas.get(&range)?;
+        let Some(r) = self.replicas.get(&range) else {
+            return self.loans.workers().find_map(|w| w.state_hash(range));
+        };
         let d = r.descriptor.as_ref()?;
         let mut hash = crc32fast::Hasher::new();
         hash.update(&d.encode());
@@ -780,11 +818,13 @@ impl Worker {
 
 /// Step 5: makes applied state visible, then releases the replies that waited for it
 /// (applied-before-acknowledged, E7). Returns whether there was anything to write.
-fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>) -> bool {
+fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -> bool {
     let wrote = !round.batch.is_empty();
     if wrote {
+        let alone = applying.lock();
         let write = || ctx.engine.write(&round.batch);
         ctx.marks.during(&mut round.marks, write);
+        drop(alone);
         round.batch = WriteBatch::default();
     }
     if let Some(notices) = ctx.notices.filter(|_| !round.written.is_empty()) {

@@ -200,8 +200,11 @@ impl Worker {
         }
     }
 
-    /// Computes the time by a majority's clocks, and publishes it.
+    /// Computes the time by a majority's clocks, and publishes it. A helper hears no clocks.
     pub(super) fn reckon_time(&mut self, now: Now) {
+        if self.is_helper {
+            return;
+        }
         self.reckoned_ns = now.mono_ns;
         if self.clocks.reckon(now) {
             let (ahead_ms, node) = (self.clocks.own_ahead_ms(), self.config.store.0);

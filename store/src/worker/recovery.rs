@@ -15,12 +15,12 @@
 //! - The log has a tombstone of this replica: its destruction is finished.
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
-use super::{Durable, Evaluators, Taken, Worker};
+use super::{Durable, Evaluators, Loans, Taken, Worker};
 use crate::clocks::Clocks;
 use crate::config::{Config, DrawElectionTicks};
 use crate::engine::{StateEngine, WriteBatch};
 use crate::event::Now;
-use crate::log::{GroupLog, RaftLog, Recovered};
+use crate::log::{GroupLog, RaftLog, Recovered, SharedLog};
 use crate::meta::{self, Applied};
 use crate::payload;
 use crate::shared::StoreShared;
@@ -60,32 +60,29 @@ pub enum StartError {
 }
 
 impl Worker {
-    /// Creates a worker over recovered state. Starts no round.
-    #[allow(clippy::too_many_arguments)]
-    pub fn recover(
+    /// A worker without replicas.
+    pub(super) fn new(
         config: Config,
         draw: DrawElectionTicks,
         engine: Arc<dyn StateEngine>,
-        log: Box<dyn RaftLog>,
-        mut recovered: Recovered,
+        log: Arc<SharedLog>,
         shared: Arc<StoreShared>,
         evaluators: Evaluators,
-        now: Now,
-    ) -> Result<Worker, StartError> {
-        let next_tick_ns = now.mono_ns + config.tick_ms * 1_000_000;
-        let is_empty = recovered.groups.is_empty() && recovered.tombstones.is_empty();
-        let number = recovered.groups.remove(&NUMBER);
-        let number = number.map(|group| group.hard_state.vote);
-        let mut worker = Worker {
+    ) -> Worker {
+        Worker {
             config,
             draw,
             engine,
             log,
+            applying: Arc::default(),
+            loans: Loans::default(),
+            latest: Now::default(),
+            is_helper: false,
             shared,
             evaluators,
             replicas: BTreeMap::new(),
-            tombstones: recovered.tombstones,
-            dormant: recovered.groups,
+            tombstones: BTreeMap::new(),
+            dormant: BTreeMap::new(),
             parked: BTreeMap::new(),
             dirty: BTreeSet::new(),
             awake: BTreeSet::new(),
@@ -104,7 +101,7 @@ impl Worker {
             in_round: false,
             durable: Durable::Yes,
             unsynced: BTreeSet::new(),
-            next_tick_ns,
+            next_tick_ns: 0,
             ticks: 0,
             vote_ban_until_ns: 0,
             full_stores: BTreeSet::new(),
@@ -120,7 +117,33 @@ impl Worker {
             staged_before: VecDeque::new(),
             answers: Vec::new(),
             traces: Traces::default(),
+        }
+    }
+
+    /// Creates a worker over recovered state. Starts no round.
+    #[allow(clippy::too_many_arguments)]
+    pub fn recover(
+        config: Config,
+        draw: DrawElectionTicks,
+        engine: Arc<dyn StateEngine>,
+        log: Box<dyn RaftLog>,
+        mut recovered: Recovered,
+        shared: Arc<StoreShared>,
+        evaluators: Evaluators,
+        now: Now,
+    ) -> Result<Worker, StartError> {
+        let next_tick_ns = now.mono_ns + config.tick_ms * 1_000_000;
+        let is_empty = recovered.groups.is_empty() && recovered.tombstones.is_empty();
+        let number = recovered.groups.remove(&NUMBER);
+        let number = number.map(|group| group.hard_state.vote);
+        let log = Arc::new(SharedLog::new(log));
+        let mut worker = Worker {
+            tombstones: recovered.tombstones,
+            dormant: recovered.groups,
+            next_tick_ns,
+            ..Worker::new(config, draw, engine, log, shared, evaluators)
         };
+        worker.use_helpers(0);
         let ranges = meta::all_ranges(&*worker.engine).map_err(StartError::State)?;
         match worker.engine.get(&meta::log_key()) {
             Some(expected) if number.is_none_or(|n| n.to_be_bytes() != expected[..]) => {
@@ -197,7 +220,7 @@ impl Worker {
                 vote: self.config.boot_id,
                 ..HardState::default()
             };
-            self.log.set_hard_state(NUMBER, &hard_state);
+            self.log.lock().set_hard_state(NUMBER, &hard_state);
             self.write_and_sync();
             self.config.boot_id
         });
@@ -234,6 +257,7 @@ impl Worker {
             log.hard_state.term = log.hard_state.term.max(applied.term).max(INITIAL_TERM);
             log.hard_state.commit = applied.index;
             self.log
+                .lock()
                 .reset(range, applied.index, applied.term, &log.hard_state);
         }
         let last = log.truncated_index + log.entries.len() as u64;

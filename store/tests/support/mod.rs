@@ -66,6 +66,10 @@ pub struct Cluster {
     /// The log on disk keeps what is collected.
     keeps_log: bool,
     small_parts: bool,
+    /// How long a message takes, ns.
+    delay_ns: u64,
+    /// Messages that take so long: when they arrive, their sender, and their receiver.
+    under_way: Vec<(u64, StoreId, StoreId, Bytes)>,
     /// Snapshots in transfer, with their senders; `None` = a snapshot arrives at once.
     held: Option<Vec<(StoreId, SnapshotToSend)>>,
     out: String,
@@ -108,6 +112,8 @@ impl Cluster {
             small_log: false,
             keeps_log: false,
             small_parts: false,
+            delay_ns: 0,
+            under_way: Vec::new(),
             held: None,
             out: String::new(),
         }
@@ -158,6 +164,13 @@ impl Cluster {
             }
             ["cut-one-way", a, b] => {
                 self.cut.insert((store(a), store(b)));
+            }
+            ["delay", ms] => self.delay_ns = number(ms) * 1_000_000,
+            ["keeping-up", s, r] => {
+                let cell = self.nodes[&store(s)].shared.cell(RangeId(number(r)));
+                let replicas = cell.expect("a replica").keeping_up();
+                let replicas: Vec<String> = replicas.iter().map(|id| format!("p{id}")).collect();
+                writeln!(self.out, "{}", replicas.join(" ")).expect("a string takes all");
             }
             ["heal"] => self.cut.clear(),
             ["clock", s, ahead] => {
@@ -482,6 +495,11 @@ impl Cluster {
     fn tick(&mut self) {
         self.now.mono_ns += 50_000_000;
         self.now.wall_ms += 50;
+        let now_ns = self.now.mono_ns;
+        for (_, from, to, bytes) in self.under_way.extract_if(.., |(at, ..)| *at <= now_ns) {
+            let node = self.nodes.get_mut(&to).expect("a store of the cluster");
+            node.inbox.push((from, bytes));
+        }
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.round(id);
         }
@@ -532,9 +550,16 @@ impl Cluster {
             !cut.contains(&(from, *to)) && nodes.get(to).is_some_and(|n| n.worker.is_some())
         };
         for (to, envelope) in outbox.envelopes {
-            if up(&to, &self.nodes, &self.cut) {
+            if !up(&to, &self.nodes, &self.cut) {
+                continue;
+            }
+            let bytes = wire::encode([&envelope]);
+            if self.delay_ns > 0 {
+                let at_ns = self.now.mono_ns + self.delay_ns;
+                self.under_way.push((at_ns, from, to, bytes));
+            } else {
                 let node = self.nodes.get_mut(&to).expect("just seen");
-                node.inbox.push((from, wire::encode([&envelope])));
+                node.inbox.push((from, bytes));
             }
         }
         for snapshot in outbox.snapshots {

@@ -65,6 +65,12 @@ impl Caller {
 pub(crate) enum Event {
     /// A node's worker runs a round.
     Round { node: usize, incarnation: u64 },
+    /// A helper of a node's worker runs a round.
+    Help {
+        node: usize,
+        incarnation: u64,
+        helper: usize,
+    },
     /// A node's sync is complete.
     Synced { node: usize, incarnation: u64 },
     /// A sync completes for which no round waits.
@@ -144,6 +150,8 @@ pub struct Counts {
     pub events: u64,
     /// Rounds of workers.
     pub rounds: u64,
+    /// Rounds of their helpers.
+    pub helped: u64,
     /// Syncs for which no round waited.
     pub syncs_later: u64,
     /// Evaluations outside the worker.
@@ -323,6 +331,7 @@ impl Cluster {
             evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
             segment_bytes: if small { 8 << 10 } else { 256 << 10 },
             collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
+            helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
         };
         let clients = (0..workload.clients)
             .map(|n| Client::new(n as u32, stream_of(seed, "client", n as u64)))
@@ -496,6 +505,11 @@ impl Cluster {
         }
         match event {
             Event::Round { node, incarnation } => self.round(node, incarnation)?,
+            Event::Help {
+                node,
+                incarnation,
+                helper,
+            } => self.help(node, incarnation, helper)?,
             Event::Synced { node, incarnation } => self.synced(node, incarnation)?,
             Event::SyncedLater {
                 node,
@@ -659,6 +673,7 @@ impl Cluster {
 fn event_node(event: &Event) -> Option<usize> {
     match event {
         Event::Round { node, .. }
+        | Event::Help { node, .. }
         | Event::Synced { node, .. }
         | Event::SyncedLater { node, .. }
         | Event::AsideDone { node, .. }

@@ -28,8 +28,8 @@ use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
 use rangekv_store::reader::{LocalReader, PendingRead};
 use rangekv_store::shared::StoreShared;
-use rangekv_store::worker::{Evaluators, GroupView, Worker};
-use std::collections::BTreeMap;
+use rangekv_store::worker::{Evaluators, GroupView, Helper, Worker};
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Mutex};
 
@@ -61,6 +61,8 @@ pub struct Tuning {
     pub part_records_max: usize,
     /// Steps after which an evaluation continues outside the worker.
     pub evaluation_steps_max: u64,
+    /// Helpers to which each worker lends replicas.
+    pub helpers: usize,
 }
 
 /// Responses of the store that the simulation has not taken yet.
@@ -76,6 +78,7 @@ impl ReplySink for Responses {
 /// The process of a store.
 pub struct Process {
     worker: Worker,
+    helpers: Vec<Arc<Helper>>,
     /// The state engine with the writes that have not reached it yet.
     state: Arc<Fronted<MemEngine>>,
     reader: LocalReader,
@@ -253,7 +256,7 @@ impl Node {
         let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
         let least = self.tuning.election_ticks;
         let draw = Box::new(move |_: RangeId| draws.random_range(least..2 * least));
-        let worker = Worker::recover(
+        let mut worker = Worker::recover(
             self.config(),
             draw,
             engine.clone(),
@@ -264,11 +267,15 @@ impl Node {
             self.clock.read(now),
         )
         .map_err(|e| format!("store {} can't start: {e}", self.store))?;
+        let helpers = (0..self.tuning.helpers).map(|_| worker.add_helper(|_| {}));
+        let helpers = helpers.collect();
+        worker.use_helpers(self.tuning.helpers);
         let reader = LocalReader::new(shared.clone(), engine, evaluators);
         let boot = self.config().boot_id;
         let front = Front::new(self.store, boot, reader.clone(), shared.clone(), self.door);
         self.process = Some(Process {
             worker,
+            helpers,
             state,
             reader,
             shared,
@@ -409,8 +416,9 @@ impl Process {
 
     /// Processes the mailbox, and runs the first half of a round.
     pub fn begin(&mut self, now: Now, out: &mut Outbox) -> Ran<bool> {
-        let inbox = std::mem::take(&mut self.inbox);
+        let mut inbox = std::mem::take(&mut self.inbox);
         guarded(|| {
+            let now = self.worker.sort(now, &mut inbox);
             for event in inbox {
                 self.worker.handle(now, event);
                 self.worker.check_invariants();
@@ -418,6 +426,44 @@ impl Process {
             let must_sync = self.worker.begin_round(now, out);
             self.syncing = true;
             must_sync
+        })
+    }
+
+    /// The helpers that have got work since the last call.
+    pub fn take_called(&mut self) -> BTreeSet<usize> {
+        self.worker.take_called()
+    }
+
+    /// Runs a whole round of a helper with at most `events_max` events. Returns `None` if it had nothing to do, and
+    /// otherwise the sequence of the sync that it has started, if any.
+    pub fn help(
+        &mut self,
+        helper: usize,
+        (now, time): (Now, Time),
+        events_max: usize,
+        out: &mut Outbox,
+    ) -> Ran<Option<Option<u64>>> {
+        guarded(|| {
+            let helper = &self.helpers[helper];
+            let mut turn = helper.turn(|| now)?;
+            let late = turn.events.split_off(events_max.min(turn.events.len()));
+            helper.put_back(&turn, late);
+            let worker = &mut *turn.worker;
+            for event in turn.events.drain(..) {
+                worker.handle(now, event);
+            }
+            let mut job = None;
+            if worker.begin_round(now, out) {
+                job = worker.sync_later();
+                if job.is_none() {
+                    worker.sync(now);
+                }
+            }
+            worker.finish_round(now, out);
+            worker.check_invariants();
+            let sequence = job.as_ref().map(|job| job.sequence);
+            self.jobs.extend(job.map(|job| (job.sequence, (job, time))));
+            Some(sequence)
         })
     }
 
@@ -460,6 +506,7 @@ impl Process {
         self.syncing = false;
         guarded(|| {
             self.worker.finish_round(now, out);
+            self.worker.lend();
             self.worker.check_invariants();
         })
     }

@@ -120,6 +120,58 @@ impl Cluster {
         Ok(())
     }
 
+    /// Schedules the next round of a helper. Now and then it gets no core for a while.
+    fn call_helper(&mut self, node: usize, helper: usize) {
+        let mean = if self.rng.random_bool(0.02) {
+            5 * MS
+        } else {
+            MS / 20
+        };
+        let delay = exponential(&mut self.rng, mean + self.nodes[node].core_wait);
+        let help = Event::Help {
+            node,
+            incarnation: self.nodes[node].incarnation,
+            helper,
+        };
+        self.schedule.after(delay, help);
+    }
+
+    pub(crate) fn help(
+        &mut self,
+        node: usize,
+        incarnation: u64,
+        helper: usize,
+    ) -> Result<(), String> {
+        let now = self.schedule.now();
+        let clock = self.nodes[node].now(now);
+        let events_max = if self.rng.random_bool(0.2) {
+            1
+        } else {
+            usize::MAX
+        };
+        let Some(process) = self.running(node, incarnation) else {
+            return Ok(());
+        };
+        let mut out = Outbox::default();
+        let job = match process.help(helper, (clock, now), events_max, &mut out) {
+            Ran::Done(None) => return Ok(()),
+            Ran::Done(Some(job)) => job,
+            Ran::Died(why) => return self.died(node, &why),
+        };
+        self.counts.helped += 1;
+        if let Some(sequence) = job {
+            let latency = 20_000 + exponential(&mut self.rng, self.nodes[node].sync_mean);
+            let synced = Event::SyncedLater {
+                node,
+                incarnation,
+                sequence,
+            };
+            self.schedule.after(latency, synced);
+        }
+        self.call_helper(node, helper);
+        self.after(node, out)
+    }
+
     pub(crate) fn synced_later(
         &mut self,
         node: usize,
@@ -236,6 +288,9 @@ impl Cluster {
             };
             let takes = exponential(&mut self.rng, usual);
             self.schedule.after(takes, done);
+        }
+        for helper in self.nodes[node].process().take_called() {
+            self.call_helper(node, helper);
         }
         for orphan in out.orphans {
             self.adopt(node, orphan);

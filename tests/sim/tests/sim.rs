@@ -123,6 +123,7 @@ fn three_hundred_seeds() {
             sum(|r| r.counts.syncs_later),
             100_000,
         ),
+        ("rounds of helpers", sum(|r| r.counts.helped), 10_000),
         ("partitions", sum(|r| r.counts.partitions), 200),
         ("pauses", sum(|r| r.counts.pauses), 400),
         ("splits", sum(|r| r.counts.splits), 100),

@@ -35,6 +35,7 @@ impl Elements<'_> {
 
     fn take_room(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
+        crate::intake::make(bytes);
         self.room = self.room.checked_sub(bytes).ok_or(CommandError::TooMuch)?;
         Ok(())
     }

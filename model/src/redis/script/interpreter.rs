@@ -393,8 +393,12 @@ impl Interpreter {
                 Ok(u8::from(flags.raw_get::<bool>(*flag)?) << at)
             };
             let flags = FLAGS.iter().enumerate().map(has);
+            // Any number of functions may share one text in Lua.
+            let name: LuaString = function.raw_get("name")?;
+            let texts = description.iter().chain([&name]);
+            crate::intake::make(texts.map(|text| text.as_bytes().len()).sum());
             let registered = Registered {
-                name: function.raw_get("name")?,
+                name: name.to_str()?.to_owned(),
                 description: description.map(|text| Bytes::copy_from_slice(&text.as_bytes())),
                 flags: flags.sum::<mlua::Result<u8>>()?,
             };

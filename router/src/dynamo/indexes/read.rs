@@ -6,14 +6,14 @@
 use crate::dynamo::backend::{not_understood, Backend};
 use crate::dynamo::error::{DynamoError, Exception};
 use crate::dynamo::items;
-use crate::dynamo::pages::{after, walk, PAGE_BYTES_MAX};
+use crate::dynamo::pages::{after, damaged, walk, PAGE_BYTES_MAX};
 use crate::dynamo::tables::{current, INVALID};
 use rangekv_model::dynamo::command::{Ended, Page, PageFound, Reply, Verb};
 use rangekv_model::dynamo::expr::ast::Condition;
 use rangekv_model::dynamo::expr::path::{project, Path};
 use rangekv_model::dynamo::index::Index;
 use rangekv_model::dynamo::schema::KeySchema;
-use rangekv_model::dynamo::value::item_size;
+use rangekv_model::dynamo::value::{item_size, Item};
 use rangekv_proto::internal::{IndexRecord, TableRecord};
 use std::collections::BTreeSet;
 
@@ -104,19 +104,16 @@ pub async fn fetch<B: Backend>(
     let (mut all, mut sizes, mut fetched) = (PageFound::default(), Vec::new(), 0);
     loop {
         left.items_max = FETCHED_MAX.min(limit - all.scanned);
-        let found = fetch_some(backend, index, &left).await?;
+        let (found, items) = fetch_some(backend, index, &left).await?;
         all.scanned += found.scanned;
         all.bytes += found.bytes;
-        for item in found.items {
+        for item in items {
             let bytes = item_size(&item) as u32;
             sizes.push(bytes);
             fetched += bytes;
             all.count += 1;
-            all.items.push(
-                projection
-                    .map(|paths| project(&item, paths))
-                    .unwrap_or(item),
-            );
+            let shown = projection.map(|paths| project(&item, paths));
+            all.items.push(&shown.unwrap_or(item));
         }
         if found.stopped_at.is_none()
             || all.scanned == limit
@@ -132,11 +129,15 @@ pub async fn fetch<B: Backend>(
 
 /// Reads entries and then their items, until both agree. If an item changes every time, the request is throttled, and the
 /// client tries again.
-async fn fetch_some<B: Backend>(backend: &B, index: &Index, page: &Page) -> Result<PageFound> {
+async fn fetch_some<B: Backend>(
+    backend: &B,
+    index: &Index,
+    page: &Page,
+) -> Result<(PageFound, Vec<Item>)> {
     let (table, schema) = (&page.table, &page.table.schema);
     for _ in 0..FETCH_TRIES_MAX {
-        let mut found = walk(backend, page.clone()).await?;
-        let entries = std::mem::take(&mut found.items);
+        let found = walk(backend, page.clone()).await?;
+        let (entries, mut agreed) = (found.items.decode().ok_or_else(damaged)?, Vec::new());
         let gets = entries
             .iter()
             .map(|entry| items::about(Verb::Get, table, entry));
@@ -146,15 +147,13 @@ async fn fetch_some<B: Backend>(backend: &B, index: &Index, page: &Page) -> Resu
                 return Err(not_understood(&Reply::Ended(vec![ended])));
             };
             // Without a filter, only its place decides whether an item belongs on the page.
-            found
-                .items
-                .extend(done.old.filter(|item| match page.expressions.condition {
-                    None => index.key_of(schema, item) == index.key_of(schema, entry),
-                    Some(_) => index.project(schema, item) == *entry,
-                }));
+            agreed.extend(done.old.filter(|item| match page.expressions.condition {
+                None => index.key_of(schema, item) == index.key_of(schema, entry),
+                Some(_) => index.project(schema, item) == *entry,
+            }));
         }
-        if found.items.len() == entries.len() {
-            return Ok(found);
+        if agreed.len() == entries.len() {
+            return Ok((found, agreed));
         }
     }
     let why = format!(

@@ -1,8 +1,8 @@
-//! Claims memory for what the door makes of the replies of a try.
+//! Claims memory for the keys of a transaction, and for what the door makes of the replies of a try.
 //!
 //! Each range checks that its own reply fits into its store. Only the door sees the sum.
 
-use super::{DoorError, Failure};
+use super::{DoorError, Failure, Run};
 use crate::stores::{Claim, Stores};
 use rangekv_model::intake::Guard;
 use rangekv_model::redis::reply::BYTES_MAX;
@@ -11,6 +11,20 @@ use rangekv_model::redis::reply::BYTES_MAX;
 const FREE_BYTES: usize = 1 << 20;
 /// How often replies are copied: into the reply to the client, or into the commands for other ranges.
 const COPIES: usize = 3;
+/// Memory of a key at the door and in the lock table of its range.
+const KEY_BYTES: usize = 1_200;
+
+impl Run {
+    /// Claims memory for these keys until the run ends. Few keys need no claim.
+    pub fn claim_keys(&mut self, keys: usize, stores: &dyn Stores) -> Result<(), Failure> {
+        if KEY_BYTES * keys > FREE_BYTES {
+            let why = format!("this node has too little memory for a transaction of {keys} keys");
+            let claim = stores.claim_memory(KEY_BYTES * keys);
+            self.keys_claim = Some(claim.ok_or(Failure::Door(DoorError::Busy(why)))?);
+        }
+        Ok(())
+    }
+}
 
 /// How a transaction ends that has no memory before its commit.
 pub(super) fn no_memory() -> Failure {

@@ -153,24 +153,24 @@ fn door_error(error: RequestError) -> DoorError {
 }
 
 impl Backend for Door {
-    async fn command(
+    async fn encoded_command(
         &self,
         place: Destination,
         read_only: bool,
-        command: &Command,
+        command: Bytes,
     ) -> Result<Reply, DynamoError> {
         self.stumble().await;
         let body = Body::Command {
             evaluator: EvaluatorId::DYNAMO,
             read_only,
-            command: command.encode(),
+            command: command.clone(),
         };
         let reply = self
             .call(Call::Command(place, body))
             .await
             .map_err(door_error)?;
         match Reply::decode(&reply).expect("a reply of this version") {
-            Reply::Failed(why) => panic!("{command:?} has failed: {why}"),
+            Reply::Failed(why) => panic!("{:?} has failed: {why}", Command::decode(&command)),
             reply => Ok(reply),
         }
     }

@@ -1,0 +1,163 @@
+//! The threads of the worker's [helpers](rangekv_store::worker::Helper), and how many of them get work.
+//!
+//! A round costs much, whatever is in it, and each worker has rounds of its own. So a store uses as few workers as its
+//! load needs. It adds one when the busiest needs most of a core. It gives one up when the others could do all the work
+//! in less than half of their time. A helper without work sleeps.
+
+use super::company::Company;
+use super::round::Rounds;
+use super::watchdog::Pulse;
+use crate::clock;
+use crossbeam::channel::{bounded, Receiver, Sender};
+use rangekv_store::event::Outbox;
+use rangekv_store::worker::{Helper, Worker};
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::thread::{Builder, Scope};
+
+/// The load is measured over this time, ns.
+const MEASURE_NS: u64 = 1_000_000_000;
+/// A worker that takes this part of a core needs help, percent.
+const BUSY_PERCENT: u64 = 70;
+/// Fewer workers are enough if each would take less than this part of a core, percent.
+const IDLE_PERCENT: u64 = 45;
+
+/// See the module's documentation. The threads end when this is dropped.
+pub struct Crew {
+    workers: RangeInclusive<usize>,
+    /// Workers that get work, the first one included.
+    count: usize,
+    /// For each helper: what wakes it, and the processor time of its rounds since the last measurement, ns.
+    helpers: Vec<(Sender<()>, Arc<AtomicU64>)>,
+    /// When the load was last measured, monotonic ns, and the first worker's processor time then.
+    measured_ns: (u64, u64),
+    busiest_percent: Arc<AtomicU64>,
+}
+
+impl Crew {
+    /// Starts the helpers for at most `workers.end()` workers. To be called on the thread of `worker`. The crew publishes
+    /// in `busiest_percent` what part of a core the busiest one takes.
+    pub fn start<'scope>(
+        scope: &'scope Scope<'scope, '_>,
+        worker: &mut Worker,
+        workers: RangeInclusive<usize>,
+        rounds: &'scope Rounds<'_>,
+        busiest_percent: Arc<AtomicU64>,
+    ) -> io::Result<Self> {
+        let mut helpers = Vec::new();
+        for number in 2..=*workers.end() {
+            let helper = worker.add_helper(|it| it.measure_with(Box::new(clock::mono_ns)));
+            let ((wake, calls), used_ns) = (bounded(1), Arc::<AtomicU64>::default());
+            helpers.push((wake, used_ns.clone()));
+            let thread = Builder::new().name(format!("worker-{number}"));
+            thread.spawn_scoped(scope, move || help(&helper, &calls, rounds, &used_ns))?;
+        }
+        let count = *workers.start();
+        worker.use_helpers(count - 1);
+        Ok(Crew {
+            workers,
+            count,
+            helpers,
+            measured_ns: (clock::mono_ns(), clock::thread_ns()),
+            busiest_percent,
+        })
+    }
+
+    /// Wakes the helpers that have got work.
+    pub fn wake(&self, worker: &mut Worker) {
+        for number in worker.take_called() {
+            // If the channel is full, the helper has been called already.
+            _ = self.helpers[number].0.try_send(());
+        }
+    }
+
+    /// Measures the load if that is due, and adds a worker or gives one up.
+    pub fn follow_load(&mut self, worker: &mut Worker, now_ns: u64) {
+        let (began_ns, own_before_ns) = self.measured_ns;
+        if now_ns < began_ns + MEASURE_NS {
+            return;
+        }
+        self.measured_ns = (now_ns, clock::thread_ns());
+        let of_helpers = self
+            .helpers
+            .iter()
+            .map(|(_, ns)| ns.swap(0, Ordering::Relaxed));
+        let used_ns = of_helpers.chain([self.measured_ns.1 - own_before_ns]);
+        let percents: Vec<u64> = used_ns.map(|ns| ns * 100 / (now_ns - began_ns)).collect();
+        let busiest = percents.iter().copied().max().unwrap_or(0);
+        self.busiest_percent.store(busiest, Ordering::Relaxed);
+        let count = needed(self.count, &percents).clamp(*self.workers.start(), *self.workers.end());
+        if count != self.count {
+            tracing::info!(
+                workers = count,
+                busiest_percent = busiest,
+                "the load has changed"
+            );
+            self.count = count;
+            worker.use_helpers(count - 1);
+        }
+    }
+}
+
+/// How many workers should follow `count` of them that have taken these parts of a core.
+fn needed(count: usize, percents: &[u64]) -> usize {
+    let (sum, count_now) = (percents.iter().sum::<u64>(), count as u64);
+    // Otherwise one range has most of the load, and another worker would get none of it.
+    let is_shared = sum >= IDLE_PERCENT * count_now;
+    if is_shared && percents.iter().any(|percent| *percent >= BUSY_PERCENT) {
+        count + 1
+    } else if sum < IDLE_PERCENT * (count_now - 1) {
+        count - 1
+    } else {
+        count
+    }
+}
+
+fn help(helper: &Helper, calls: &Receiver<()>, rounds: &Rounds<'_>, used_ns: &AtomicU64) {
+    // Nobody watches this pulse: the first worker waits for a helper that hangs.
+    let (mut outbox, pulse) = (Outbox::default(), Pulse::default());
+    let (mut company, mut before_ns) = (Company::default(), clock::thread_ns());
+    for () in calls {
+        while let Some(mut turn) = helper.turn(clock::now) {
+            let arrived = turn.events.len();
+            let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
+            helper.put_back(&turn, late);
+            rounds.run(&mut turn.worker, turn.now, &mut outbox, &pulse);
+            drop(turn);
+            if let Some(pause) = company.wait(clock::mono_ns(), arrived, rounds.syncers.mean_ns()) {
+                std::thread::sleep(pause);
+            }
+            let now_ns = clock::thread_ns();
+            used_ns.fetch_add(now_ns - before_ns, Ordering::Relaxed);
+            before_ns = now_ns;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::needed;
+
+    #[test]
+    fn workers_come_with_the_load_and_go_with_it() {
+        for (count, percents, expected) in [
+            (1, &[0, 0, 50][..], 1),
+            (1, &[0, 0, 90], 2),
+            (2, &[55, 0, 50], 2),
+            (2, &[85, 0, 80], 3),
+            (2, &[30, 0, 20], 2),
+            (2, &[20, 0, 20], 1),
+            // One hot range.
+            (3, &[100, 1, 30], 3),
+            (4, &[100, 1, 1, 30], 3),
+        ] {
+            assert_eq!(
+                needed(count, percents),
+                expected,
+                "{count} with {percents:?}"
+            );
+        }
+    }
+}

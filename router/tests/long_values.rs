@@ -361,7 +361,14 @@ fn a_pipeline_of_long_strings_may_be_written_before_it_is_read() {
 
 #[test]
 fn a_write_behind_a_get_is_never_seen_by_it() {
-    for alone in [false, true] {
+    let set: &[&[u8]] = &[b"SET", b"k", b"short"];
+    let script: &[&[u8]] = &[
+        b"EVAL",
+        b"return redis.call('SET', 'k', 'short')",
+        b"1",
+        b"{k}other",
+    ];
+    for (alone, write) in [(false, set), (true, set), (false, script), (true, script)] {
         let config = Config {
             whole_reply_bytes_max: if alone { 1 << 30 } else { 1_000 },
             ..config(1_000, PIECE_BYTES)
@@ -376,11 +383,11 @@ fn a_write_behind_a_get_is_never_seen_by_it() {
         if !alone {
             // Both commands arrive at once.
             let first = client.typed.pop_back().unwrap();
-            client.send(&[b"SET", b"k", b"short"]);
+            client.send(write);
             let both = [first, client.typed.pop_back().unwrap()].concat();
             client.typed.push_back(both.into());
         } else {
-            client.send(&[b"SET", b"k", b"short"]);
+            client.send(write);
         }
         client.send(&[b"GET", b"k"]);
         let replies = client.replies();

@@ -13,6 +13,7 @@
 //! - If nothing had been received behind a `GET`, writes to its key wait until it is answered ([`Session::reading`]).
 //! - The bytes of such strings are bounded for all connections together ([`Config::downloads_bytes_max`]).
 
+use super::together::runs_scripts;
 use super::unanswered::{Did, Stage, Unanswered};
 use super::{door_error, Config, Session};
 use crate::dispatch::{Call, CallId};
@@ -22,6 +23,7 @@ use crate::stores::Stores;
 use bytes::{Bytes, BytesMut};
 use rangekv_model::redis::codec::{encode_slices, Protocol};
 use rangekv_model::redis::download::{self, Answer};
+use rangekv_model::redis::spec::Spec;
 use rangekv_model::redis::text::PIECE_BYTES;
 use rangekv_model::redis::{keys, reply};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
@@ -262,8 +264,8 @@ impl Session {
         self.is_last_received && self.reading.is_none()
     }
 
-    /// Whether a command that writes may name the key of the `GET` that holds back writes.
-    pub(super) fn is_being_read(&self, args: &[Bytes], record_keys: &[Bytes]) -> bool {
+    /// Whether a command that writes may use the key of the `GET` that holds back writes.
+    pub(super) fn is_being_read(&self, spec: &Spec, args: &[Bytes], record_keys: &[Bytes]) -> bool {
         let index = self
             .reading
             .and_then(|number| number.checked_sub(self.first));
@@ -274,6 +276,7 @@ impl Session {
             return false;
         };
         match record_keys {
+            _ if runs_scripts(spec, args) => true,
             // In any database.
             [] => args[1..].contains(&read[1]),
             keys => keys.contains(&keys::record_key(db, &read[1])),

@@ -121,7 +121,7 @@ impl Session {
             return Begun::Blocked;
         }
         if !spec.is_readonly() {
-            if self.reading.is_some() && self.is_being_read(args, &record_keys) {
+            if self.reading.is_some() && self.is_being_read(spec, args, &record_keys) {
                 return Begun::Blocked;
             }
             self.last_write = Some(first_key.clone());

@@ -4,7 +4,7 @@ use super::download::{Download, Streamed};
 use super::gather::Gather;
 use super::pubsub::Asking;
 use super::start::Begun;
-use super::together::Together;
+use super::together::{runs_scripts, Together};
 use super::transaction::{self, Executed};
 use super::walk::Walk;
 use crate::retry::DoorError;
@@ -126,7 +126,8 @@ impl Stage {
     pub fn names(&self, db: u8, key: &Bytes) -> Option<bool> {
         match self {
             Stage::Single { spec, args } | Stage::Answered { spec, args, .. } => {
-                Some(spec::record_keys(spec, db, args).contains(key))
+                let names = || spec::record_keys(spec, db, args).contains(key);
+                (!runs_scripts(spec, args)).then(names)
             }
             Stage::Gather(gather) => Some(gather.keys().contains(key)),
             _ => None,

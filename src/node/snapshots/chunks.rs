@@ -88,6 +88,7 @@ impl Encoder {
             },
             chunks: if last { self.chunks } else { 0 },
             last,
+            may_wait: false,
         }
     }
 }

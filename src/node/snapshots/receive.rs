@@ -27,6 +27,10 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 /// all of it again.
 const TURN_MAX: Duration = Duration::from_secs(10);
 
+/// The rate of a snapshot that may wait while compactions have a backlog, bytes per second. Its files often go to level 0.
+/// If they came sooner than they are compacted, compactions would get the priority of clients, and no brake.
+const RATE_WITH_BACKLOG: f64 = (1 << 20) as f64;
+
 /// Name of the threads. A panic there ends the snapshot, not the process.
 pub const THREADS: &str = "snapshot-in";
 
@@ -137,6 +141,10 @@ fn stage(
         received.add(chunk.records.len() as u64);
         // The sender knows what the range needs, and has set the pace. This store's clients count as well.
         allowance.wait(chunk.records.len() as u64, RATE_AT_RISK);
+        if chunk.may_wait && engine.has_backlog() {
+            let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
+            std::thread::sleep(Duration::from_secs_f64(seconds));
+        }
         for (key, value) in decoder.records(&chunk).map_err(|e| e.to_string())? {
             stager.add(key, value).map_err(|e| e.to_string())?;
         }

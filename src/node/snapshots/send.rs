@@ -167,7 +167,8 @@ impl Shared {
         };
         let mut encoder = Encoder::new(wire::encode([&snapshot.envelope]));
         let mut bytes = 0;
-        let mut push = |chunk: SnapshotChunk| {
+        let mut push = |mut chunk: SnapshotChunk| {
+            chunk.may_wait = !snapshot.is_urgent;
             bytes += chunk.records.len() as u64;
             let sent = self.metrics.snapshot_bytes.of(Direction::Sent);
             sent.add(chunk.records.len() as u64);

@@ -434,6 +434,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.engine.keep_pace();
     }
 
+    fn has_backlog(&self) -> bool {
+        self.engine.has_backlog()
+    }
+
     fn throttle_compactions(&self, throttle: Throttle) {
         self.engine.throttle_compactions(throttle);
     }

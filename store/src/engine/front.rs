@@ -261,6 +261,10 @@ impl<E: StateEngine> StateEngine for Fronted<E> {
         self.engine.keep_pace();
     }
 
+    fn has_backlog(&self) -> bool {
+        self.engine.has_backlog()
+    }
+
     fn throttle_compactions(&self, throttle: Throttle) {
         self.engine.throttle_compactions(throttle);
     }

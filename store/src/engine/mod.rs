@@ -136,6 +136,11 @@ pub trait StateEngine: View + Send + Sync {
     /// normal priority.
     fn keep_pace(&self) {}
 
+    /// Whether compactions have a backlog, to which an [installation](Self::install) would add.
+    fn has_backlog(&self) -> bool {
+        false
+    }
+
     /// Has compactions wait for `throttle` while they are in time. To be called once.
     fn throttle_compactions(&self, _throttle: Throttle) {}
 

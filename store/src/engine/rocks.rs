@@ -57,6 +57,9 @@ const OLD_VERSIONS_MAX: u64 = 250_000;
 /// A scan that steps over more tombstones than this, and more than half as many as records, leaves a mirror.
 const TOMBSTONES_MIN: u64 = 24;
 
+/// RocksDB compacts level 0 when it has so many files.
+const COMPACTED_FILES: u64 = 4;
+
 /// A state engine on RocksDB.
 pub struct RocksEngine {
     db: Arc<DB>,
@@ -308,6 +311,10 @@ impl StateEngine for RocksEngine {
         self.brake
             .level0_files
             .store(level0_files, Ordering::Relaxed);
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.property(&properties::num_files_at_level(0)) > COMPACTED_FILES
     }
 
     fn throttle_compactions(&self, throttle: Throttle) {

@@ -259,6 +259,34 @@ mod tests {
     use crate::engine::StateEngine;
 
     #[test]
+    fn installations_over_old_records_are_a_backlog_until_they_are_compacted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
+        let compacts = |yes: bool| {
+            let option = [(
+                "disable_auto_compactions",
+                if yes { "false" } else { "true" },
+            )];
+            engine.db.set_options(&option).expect("a known option");
+        };
+        compacts(false);
+        assert!(!engine.has_backlog());
+        for _ in 0..10 {
+            let mut stager = engine.stage().expect("a stager");
+            stager.add(b"m", b"value").expect("there is room");
+            let (clear, staged) = (
+                [("m".into(), "z".into())],
+                stager.finish().expect("it ends"),
+            );
+            engine.install(&clear, staged, &WriteBatch::default());
+        }
+        assert!(engine.has_backlog());
+        compacts(true);
+        engine.compact_range(b"", b"");
+        assert!(!engine.has_backlog());
+    }
+
+    #[test]
     fn a_new_replica_goes_to_a_deep_level_between_the_keys_of_others() {
         let dir = tempfile::tempdir().expect("a directory");
         let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");

@@ -150,10 +150,10 @@ class Drill:
         return collections.Counter({key: n for store in self.running() for key, n in store.sent().items()})
 
     def load(self, over):
-        """Sends requests until `over` is set. Returns the reports of the windows."""
+        """Sends requests until `over` is set, or for `--load-for`. Returns the reports of the windows."""
         flags = ["--command", "mixed", "--reads", str(self.args.reads), "--rate", str(self.args.rate)]
-        windows = []
-        while not over.is_set():
+        windows, until = [], time.monotonic() + self.args.load_for
+        while not over.is_set() and time.monotonic() < until:
             if report := self.bench(*flags, "--duration", f"{self.args.window}s"):
                 windows.append(report)
             else:
@@ -318,6 +318,7 @@ def main():
     parser.add_argument("--away", default="10,60,600", metavar="SECONDS,...")
     parser.add_argument("--window", type=int, default=5, metavar="SECONDS")
     parser.add_argument("--rest", type=float, default=14, metavar="SECONDS", help="the time after each step")
+    parser.add_argument("--load-for", type=int, default=3600, metavar="SECONDS", help="a longer step ends without requests")
     parser.add_argument("--patience", type=int, default=3600, metavar="SECONDS", help="how long a step may take")
     args = parser.parse_args()
     for step in set(args.steps) - set(STEPS):

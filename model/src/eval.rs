@@ -207,6 +207,8 @@ pub struct Clearing<'a> {
     pub records_min: usize,
     /// The first unit at or after a key that others hold or wait for. No span may reach it.
     pub held: &'a dyn Fn(&[u8]) -> Option<Bytes>,
+    /// Whether others may write between the evaluation and the clearing. Their records in a span go with it.
+    pub is_later: bool,
 }
 
 /// The effects of a part of an evaluation.
@@ -368,6 +370,11 @@ impl<'a> Txn<'a> {
     /// From how many records on a span should be [cleared](Self::clear_span). `None`: that is not possible now.
     pub fn clears_from(&self) -> Option<usize> {
         self.clearing.map(|clearing| clearing.records_min)
+    }
+
+    /// See [`Clearing::is_later`]. A span must then not rely on a stretch being empty.
+    pub fn clears_later(&self) -> bool {
+        self.clearing.is_some_and(|clearing| clearing.is_later)
     }
 
     /// Removes all records of `[start, end)` at once, whatever lies there, up to the first unit that others hold. Returns

@@ -355,6 +355,7 @@ impl HeartbeatState {
 /// number of keys.
 fn differs(known: &RangeReport, now: &RangeReport) -> bool {
     let moved = |a: u64, b: u64, least: u64| a.abs_diff(b) > least.max(a / 8);
+    let missed = |report: &RangeReport| report.missed.iter().map(|missed| missed.entries).sum();
     known.range != now.range
         || known.leader_store != now.leader_store
         || known.term != now.term
@@ -363,6 +364,7 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         // Any key that divides the load will do. A different one need not be reported.
         || known.load_key.is_empty() != now.load_key.is_empty()
         || moved(known.size_bytes, now.size_bytes, 1 << 20)
+        || moved(missed(known), missed(now), 16)
         || moved(known.keys, now.keys, 1_000)
         || moved(known.reads, now.reads, 10)
         || moved(known.writes, now.writes, 10)

@@ -31,6 +31,7 @@ mod stopping;
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
+use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
@@ -102,6 +103,8 @@ pub struct RangeStatus {
     pub writes: u64,
     /// Replicas that lag or are down.
     pub lagging: BTreeSet<ReplicaId>,
+    /// Log entries that they miss, as far as that is known.
+    pub missed: BTreeMap<ReplicaId, u64>,
     /// A key that divides the load; empty = none is known.
     pub load_key: Bytes,
     /// When the range's bounds last changed, as far as this leader knows.
@@ -133,6 +136,7 @@ pub struct Leader {
     /// Largest number of replicas seen on each draining store since it began to drain.
     drains: BTreeMap<StoreId, u64>,
     moves: Moves,
+    catching_up: CatchingUp,
     rounds: BTreeMap<Scheduler, status::Round>,
     reasons: Vec<Reason>,
     round_ms: Option<u64>,
@@ -224,6 +228,11 @@ impl Leader {
     /// How far the copying of replicas is; `None` if no replica moves.
     pub fn moves(&self) -> Option<MoveProgress> {
         self.moves.progress()
+    }
+
+    /// How far `store` has caught up; `None` if it is down, or if its voters miss nothing that is known.
+    pub fn catching_up(&self, store: StoreId) -> Option<CatchUpProgress> {
+        self.catching_up.progress(store)
     }
 
     /// The running operators, by range.
@@ -473,6 +482,11 @@ impl Leader {
                 reads: report.reads,
                 writes: report.writes,
                 lagging: report.lagging.iter().copied().map(ReplicaId).collect(),
+                missed: report
+                    .missed
+                    .iter()
+                    .map(|m| (ReplicaId(m.replica), m.entries))
+                    .collect(),
                 load_key: report.load_key.clone(),
                 reshaped_ms,
                 hot_since_ms: busy.then_some(hot_since_ms),
@@ -512,6 +526,9 @@ impl Leader {
             }
         }
         self.moves.observe(now_ms, &view);
+        let mut missed = self.entries_behind();
+        missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
+        self.catching_up.observe(now_ms, missed);
     }
 
     /// Leaders that are on their way to the slow store stay where they are, unless a person has sent them.

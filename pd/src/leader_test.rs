@@ -589,3 +589,27 @@ fn a_range_that_is_a_burden_for_a_while_is_split() {
         assert_eq!((0..30).find(is_split), is_burden.then_some(HOT_MS / 1_000));
     }
 }
+
+#[test]
+fn what_a_store_misses_is_known_until_it_has_caught_up() {
+    let (mut leader, state) = (Leader::default(), state(3));
+    let mut after = |second: u64, lagging: &[u64], entries| {
+        let mut heartbeat = with_laggards(lagging);
+        let replica = 23;
+        heartbeat.ranges[0].missed = vec![rangekv_proto::internal::Missed { replica, entries }];
+        for heartbeat in [full(2, 6, &[]), full(3, 6, &[]), heartbeat] {
+            leader.heartbeat(second * 1_000, 7, &heartbeat, &state);
+        }
+        assert_eq!(leader.catching_up(StoreId(2)), None);
+        let progress = leader.catching_up(StoreId(3));
+        progress.map(|progress| (progress.left_entries, progress.left_ms.is_some()))
+    };
+    let seen = (0..8).map(|second| after(second, &[3], 1_000 - 100 * second));
+    let seen: Vec<_> = seen.flatten().collect();
+    assert!(
+        matches!(seen[..], [(_, false), .., (..=400, true)]),
+        "{seen:?}"
+    );
+    after(8, &[], 0);
+    assert_eq!(after(9, &[], 0), None);
+}

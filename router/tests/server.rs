@@ -289,15 +289,14 @@ async fn short_memory_closes_the_connections_that_hold_much() {
     let mut idle = connect().await.unwrap();
     let queue = format!("MULTI\r\n{set}");
     exchange(&mut idle, queue.as_bytes(), b"+OK\r\n+QUEUED\r\n").await;
-    // After this reply the turn in which the connection has grown is over.
-    let nested = b"-ERR MULTI calls can not be nested\r\n";
-    exchange(&mut idle, b"MULTI\r\n", nested).await;
     // Only its own turns can close this one.
     let mut sending = connect().await.unwrap();
     exchange(&mut sending, b"CLIENT NO-EVICT ON\r\n", b"+OK\r\n").await;
 
     node.0.store(true, Ordering::Relaxed);
-    assert_eq!(rest(&mut idle).await, "");
+    // It is told why only if its last turn is still under way.
+    let said = rest(&mut idle).await;
+    assert!(said.is_empty() || said.starts_with("-OOM "), "{said}");
     sending.write_all(set.as_bytes()).await.unwrap();
     let said = rest(&mut sending).await;
     assert!(said.starts_with("-OOM "), "{said}");

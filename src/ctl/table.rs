@@ -121,7 +121,7 @@ fn status(status: &Status, names: &Names) -> String {
         [] => String::new(),
         stores => format!(", held back by {}", stores.join(", ")),
     };
-    let notes = moves(status.moves) + &wrong_clocks(&status.stores) + &troubles_of(&status.stores);
+    let notes = notes(status.moves, &status.stores);
     format!(
         "cluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {} ({health}), catalog version {}\n{notes}\n{}",
         status.cluster,
@@ -132,16 +132,36 @@ fn status(status: &Status, names: &Names) -> String {
     )
 }
 
+/// Lines about all that is unusual.
+fn notes(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
+    moves(moving) + &catching_up(stores) + &wrong_clocks(stores) + &troubles_of(stores)
+}
+
+fn at_this_pace(left_ms: Option<u64>) -> String {
+    left_ms.map_or(String::new(), |ms| {
+        format!(", {} at this pace", duration(ms))
+    })
+}
+
+/// A line for each store that misses log entries.
+fn catching_up(stores: &[StoreInfo]) -> String {
+    let line = |store: &StoreInfo| {
+        let (name, left) = (&store.name, store.catching_up?);
+        let (entries, time) = (left.left_entries, at_this_pace(left.left_ms));
+        Some(format!(
+            "catching up       {name} misses {entries} log entries{time}\n"
+        ))
+    };
+    stores.iter().filter_map(line).collect()
+}
+
 /// A line about the replicas that are being copied; nothing if there are none.
 fn moves(moves: Option<MovesInfo>) -> String {
     let Some(moves) = moves else {
         return String::new();
     };
     let (copied, left) = (bytes(moves.copied_bytes), bytes(moves.left_bytes));
-    let time = moves
-        .left_ms
-        .map(|ms| format!(", {} at this pace", duration(ms)));
-    let time = time.unwrap_or_default();
+    let time = at_this_pace(moves.left_ms);
     format!("moves             {copied} copied, about {left} left{time}\n")
 }
 
@@ -209,8 +229,7 @@ fn stores(stores: &[StoreInfo]) -> String {
 
 fn store(detail: &StoreDetail, names: &Names) -> String {
     let store = std::slice::from_ref(&detail.store);
-    let mut text =
-        moves(detail.moves) + &wrong_clocks(store) + &troubles_of(store) + &stores(store);
+    let mut text = notes(detail.moves, store) + &stores(store);
     if let Some(progress) = &detail.drain {
         text += &format!("\n\n{}", drain(progress));
     }
@@ -596,9 +615,17 @@ mod tests {
                 troubles: vec!["its disk is nearly full".into()],
                 ..store(2, "n2")
             },
-            store(4, "n4"),
+            StoreInfo {
+                catching_up: Some(crate::operator::wire::CatchUpInfo {
+                    left_entries: 700,
+                    left_ms: Some(90_000),
+                }),
+                ..store(4, "n4")
+            },
         ];
         let text = render_json(&CtlCommand::Status, &status);
+        let behind = "catching up       n4 misses 700 log entries, 90.0 s at this pace\n";
+        assert!(text.contains(behind), "{text}");
         let clocks = "clocks            n1 is 60 min ahead, n2 is 90.0 s behind\n";
         assert!(text.contains(clocks), "{text}");
         let trouble = "trouble           n2: its disk is nearly full\n";

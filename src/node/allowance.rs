@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The least rate, bytes per second.
-pub const RATE_MIN: u64 = 8 << 20;
+const RATE_MIN: u64 = 4 << 20;
 /// The least rate for ranges that one more loss could take the majority from, bytes per second.
 pub const RATE_AT_RISK: u64 = 32 << 20;
 /// The greatest rate of reads from the log, and of compactions that are in time, bytes per second.
@@ -21,6 +21,15 @@ pub const RATE_MAX: u64 = 256 << 20;
 const PAUSE: Duration = Duration::from_secs(2);
 /// The time between two changes of the rate.
 const STEP: Duration = Duration::from_millis(200);
+
+/// The least rate of a snapshot, bytes per second. It may wait unless its range is at risk.
+pub fn least_rate(may_wait: bool) -> u64 {
+    if may_wait {
+        RATE_MIN
+    } else {
+        RATE_AT_RISK
+    }
+}
 
 /// See the module's documentation.
 pub struct Allowance {
@@ -134,8 +143,8 @@ mod tests {
             pace.rate / MB
         };
         assert!(after(5, true) < 10, "clients wait");
-        assert_eq!(after(50, true), 8);
-        assert!(after(10, false) > 12);
+        assert_eq!(after(50, true), 4);
+        assert!(after(10, false) > 5);
         assert_eq!(after(100, false), 256);
         pace.follow(false, now + 2 * PAUSE);
         assert!(pace.rate < 40 * MB, "after a pause");

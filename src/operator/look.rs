@@ -11,8 +11,8 @@ use super::ranges::no_range;
 use super::settings::settings;
 use super::stores::{role_name, role_named};
 use super::wire::{
-    CtlCommand, HeldBack, MovesInfo, Overview, RaftState, RangeDetail, RangeInfo, ReplicaDetail,
-    ReplicaInfo, ReplicaState, Status, StoreInfo,
+    CatchUpInfo, CtlCommand, HeldBack, MovesInfo, Overview, RaftState, RangeDetail, RangeInfo,
+    ReplicaDetail, ReplicaInfo, ReplicaState, Status, StoreInfo,
 };
 use super::Cluster;
 use crate::clock::{now_ms, wall_ms};
@@ -51,6 +51,7 @@ struct Seen {
     status: Option<StoreStatus>,
     /// Voters on it that lag.
     behind: u64,
+    catching_up: Option<CatchUpInfo>,
 }
 
 impl Cluster<'_> {
@@ -163,6 +164,10 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
         }
         Seen {
             behind: behind.get(&store).copied().unwrap_or(0),
+            catching_up: leader.catching_up(store).map(|progress| CatchUpInfo {
+                left_entries: progress.left_entries,
+                left_ms: progress.left_ms,
+            }),
             record: record.clone(),
             live: leader.is_live(now, store, &config),
             status,
@@ -215,6 +220,7 @@ fn of_node(node: &Running) -> Overview {
             live: store == me || node.stores.transport.is_connected(store),
             status: None,
             behind: 0,
+            catching_up: None,
         }
     });
     let stores = stores.collect();
@@ -274,6 +280,7 @@ fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
         live,
         status,
         behind,
+        catching_up,
     } = seen;
     let id = StoreId(record.store);
     let state = match (StoreState::of(record), live) {
@@ -301,6 +308,7 @@ fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
         clock_ahead_ms: figures.clock_ahead_ms,
         troubles: figures.troubles,
         replicas_behind: *behind,
+        catching_up: *catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
             .then(|| wall_ms().saturating_sub(record.removed_ms)),
         heartbeat_age_ms: status.as_ref().map(|s| now_ms().saturating_sub(s.heard_ms)),
@@ -415,6 +423,7 @@ mod tests {
             live: false,
             status: None,
             behind: 0,
+            catching_up: None,
         };
         let stores = vec![
             store(1, StoreState::Up, 0),

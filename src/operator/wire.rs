@@ -286,6 +286,15 @@ pub struct MovesInfo {
     pub left_ms: Option<u64>,
 }
 
+/// How far a store has caught up.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CatchUpInfo {
+    /// Log entries that its voters miss.
+    pub left_entries: u64,
+    /// At the pace so far; `None` until the entries have become fewer.
+    pub left_ms: Option<u64>,
+}
+
 /// A store that holds the cluster's version back.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct HeldBack {
@@ -401,6 +410,9 @@ pub struct StoreInfo {
     /// Voters on it that lag behind their leaders. While there are any, the store is catching up.
     #[serde(default)]
     pub replicas_behind: u64,
+    /// What they miss; `None` = nothing, or that is not known.
+    #[serde(default)]
+    pub catching_up: Option<CatchUpInfo>,
     /// Time since the store was removed; `None` = it is a member.
     #[serde(default)]
     pub removed_ms_ago: Option<u64>,

@@ -86,8 +86,6 @@ pub enum Bug {
     ClearedTooEarly,
     /// Watched keys do not count as written when their span is cleared.
     ClearUnnoticed,
-    /// Events that come back from a helper are handled after later ones.
-    LoanOvertaken,
     /// A replica says that a write is absent although an earlier leader's entries may still arrive.
     AbsentTooEarly,
     /// A leader says that a write is absent, and carries it out later.
@@ -100,7 +98,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 44] = [
+    pub const ALL: [Bug; 43] = [
         Bug::ReplyBeforeCommit,
         Bug::ReplyBeforeSync,
         Bug::VoteNotSynced,
@@ -140,7 +138,6 @@ impl Bug {
         Bug::GapsOpen,
         Bug::ClearedTooEarly,
         Bug::ClearUnnoticed,
-        Bug::LoanOvertaken,
         Bug::AbsentTooEarly,
         Bug::AbsentWithoutRefusal,
         Bug::ForgottenIsAbsent,
@@ -205,7 +202,6 @@ impl Bug {
             Bug::GapsOpen => "gaps_open",
             Bug::ClearedTooEarly => "cleared_too_early",
             Bug::ClearUnnoticed => "clear_unnoticed",
-            Bug::LoanOvertaken => "loan_overtaken",
             Bug::AbsentTooEarly => "absent_too_early",
             Bug::AbsentWithoutRefusal => "absent_without_refusal",
             Bug::ForgottenIsAbsent => "forgotten_is_absent",

@@ -35,6 +35,8 @@ pub struct RangeCell {
     changes: Arc<AtomicU64>,
     /// Other replicas that keep up, as the leader last saw. Valid only while this store leads.
     keeping_up: RwLock<Vec<ReplicaId>>,
+    /// The entries that the other replicas miss, if that is known. Valid only while this store leads.
+    missed: RwLock<Vec<(ReplicaId, u64)>>,
     /// Keys of sampled requests.
     pub samples: Samples,
     /// Reads served on the callers' own threads since the start.
@@ -159,6 +161,16 @@ impl RangeCell {
     /// Other replicas that keep up, as the leader last saw.
     pub fn keeping_up(&self) -> Vec<ReplicaId> {
         self.keeping_up.read().clone()
+    }
+
+    /// Publishes how many entries the replicas miss that don't keep up.
+    pub fn set_missed(&self, missed: Vec<(ReplicaId, u64)>) {
+        *self.missed.write() = missed;
+    }
+
+    /// How many entries the replicas miss that don't keep up, as the leader last saw.
+    pub fn missed(&self) -> Vec<(ReplicaId, u64)> {
+        self.missed.read().clone()
     }
 
     /// Bounds and leader, as this store knows them; `None` while uninitialised.

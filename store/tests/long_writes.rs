@@ -248,11 +248,9 @@ fn a_command_that_finds_keys_on_its_way_waits_for_large_writes_to_them() {
     }
 }
 
-#[test]
-fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
-    let mut store = Store::new(|config| config.evaluation_steps_max = 75);
-    store.ask(&mset(0..60, "old")).unwrap();
-    let set = command("SET new v");
+/// Prepares the only transaction. Returns the message that commits it.
+fn prepared(store: &mut Store, line: &str) -> txn::Kind {
+    let set = command(line);
     let anchor = RedisModel.named(&set).remove(0);
     let address = PartAddress {
         anchor: anchor.clone(),
@@ -271,9 +269,76 @@ fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
         steps: 0,
         anchor: anchor.clone(),
     }));
-    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
     let units = Vec::new();
-    store.tell(txn::Kind::Commit(txn::Commit { anchor, units }));
+    txn::Kind::Commit(txn::Commit { anchor, units })
+}
+
+/// A store with 60 keys, in which the look at the first 20 takes long.
+fn slow_to_clear() -> Store {
+    let mut store = Store::new(|config| {
+        config.evaluation_steps_max = 15;
+        config.clear_records_min = 20;
+    });
+    store.ask(&mset(0..60, "old")).unwrap();
+    store
+}
+
+#[test]
+fn a_flush_that_takes_long_clears_spans_too() {
+    let mut store = slow_to_clear();
+    store.ask("\0FLUSH  5 ALL").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0, "it went key by key");
+}
+
+#[test]
+fn a_long_flush_spares_what_other_databases_get_meanwhile() {
+    let mut store = Store::new(|config| {
+        config.evaluation_steps_max = 15;
+        config.clear_records_min = 20;
+    });
+    let keys = (0..2_000).map(|n| format!(" key{n} v"));
+    let mset = format!("MSET{}", keys.collect::<String>());
+    store.ask(&mset).unwrap();
+    let in_other = |args: &[&'static str]| Body::Command {
+        evaluator: EvaluatorId::REDIS,
+        read_only: false,
+        command: encode_command(
+            Protocol::Resp2,
+            1,
+            &Vec::from_iter(args.iter().copied().map(Bytes::from)),
+        ),
+    };
+    store.send(RangeId(2), "\0FLUSH  5");
+    // In slot 229, among the keys of the page.
+    store.request(RangeId(2), in_other(&["SET", "key127", "v"]));
+    store.settle();
+    assert!(counted(store.ask("\0COUNT  9000")) < 1_980, "key by key");
+    let get = store.request(RangeId(2), in_other(&["EXISTS", "key127"]));
+    store.settle();
+    assert_eq!(store.take_reply(get).unwrap().unwrap(), ":1\r\n");
+}
+
+#[test]
+fn a_long_flush_clears_nothing_that_was_locked_meanwhile() {
+    let mut store = slow_to_clear();
+    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+    // The last key, which the flush has not looked at.
+    let commit = prepared(&mut store, "APPEND {t}9 er");
+    store.settle();
+    assert!(store.take_reply(flush).is_none(), "it has broken a lock");
+    store.tell(commit);
+    store.settle();
+    store.take_reply(flush).expect("an answer").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0);
+}
+
+#[test]
+fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 75);
+    store.ask(&mset(0..60, "old")).unwrap();
+    let commit = prepared(&mut store, "SET new v");
+    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+    store.tell(commit);
     assert_eq!(store.evaluations.len(), 1, "the flush takes long");
     store.settle();
     store.take_reply(flush).expect("an answer").unwrap();

@@ -1,8 +1,8 @@
 //! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`.
 //!
 //! Where much lies ahead, a page [clears](crate::eval::Txn::clear_span) spans: the rest of the range for `FLUSHALL`, and
-//! for `FLUSHDB` the stretches without keys of other databases. Otherwise it removes key by key, as `DEL` does. It also
-//! does so in scripts and transactions, and where others hold keys: it then waits for them.
+//! for `FLUSHDB` the stretches without keys of other databases, or the database's part of each slot. Otherwise it removes key by
+//! key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
 //!
 //! Invariants:
 //! - A page ends at a key that it has not removed, or at the end of the range. So pages make progress, and remove what
@@ -100,6 +100,8 @@ fn clear(
     let (first, seen) = look_ahead(call, all, cursor, end, least)?;
     let (spans, next) = if all {
         (vec![(first, end.clone())], Bytes::new())
+    } else if call.txn.clears_later() {
+        spans_of_slots(call.db, first, end)?
     } else {
         spans_of_database(call, first, end)
     };
@@ -181,6 +183,20 @@ fn spans_of_database(
         at = behind;
     }
     (spans, at)
+}
+
+/// As [`spans_of_database`], without a look at the records: a span for each slot. `at` lies in the database.
+fn spans_of_slots(db: u8, mut at: Bytes, end: &Bytes) -> Option<(Vec<(Bytes, Bytes)>, Bytes)> {
+    let (first, _) = keys::slot_and_database(&at)?;
+    let mut spans = Vec::new();
+    for slot in (first..keys::SLOTS).take(SLOTS_MAX) {
+        spans.push((at, keys::database_start(slot, db + 1).min(end.clone())));
+        at = keys::database_start(slot + 1, db);
+        if at >= *end {
+            return Some((spans, Bytes::new()));
+        }
+    }
+    Some((spans, at))
 }
 
 #[cfg(test)]
@@ -272,8 +288,9 @@ mod tests {
 
     #[test]
     fn other_databases_stay() {
-        for least in [1, 20, 1_000] {
+        for (least, later) in [(1, false), (20, false), (1_000, false), (1, true)] {
             let mut keyspace = filled(&[0, 3, 9]);
+            keyspace.clears_later = later;
             keyspace.clears_from = Some(least);
             keyspace.db = 3;
             let others = of_others(&keyspace.records, 3);

@@ -29,6 +29,8 @@ pub(crate) struct Keyspace {
     pub notes: Vec<u8>,
     /// From how many records on spans are cleared, see [`Txn::with_clearing`].
     pub clears_from: Option<usize>,
+    /// See [`Clearing::is_later`].
+    pub clears_later: bool,
     /// Units that others hold, in order.
     pub held: Vec<Bytes>,
     /// How many spans were cleared so far.
@@ -54,6 +56,7 @@ impl Keyspace {
             wishes: 0,
             notes: Vec::new(),
             clears_from: None,
+            clears_later: false,
             held: Vec::new(),
             cleared: 0,
             reads: 0,
@@ -76,6 +79,7 @@ impl Keyspace {
         let clearing = self.clears_from.map(|records_min| Clearing {
             records_min,
             held: &held,
+            is_later: self.clears_later,
         });
         let mut txn = Txn::new(&view)
             .with_clearing(clearing)

@@ -292,6 +292,7 @@ pub mod tests {
             clock_ahead_ms: 0,
             troubles: Vec::new(),
             replicas_behind: 0,
+            catching_up: None,
             heartbeat_age_ms: Some(200),
         };
         let range = |id: u64, start: &str, end: &str, leader: Option<u64>| RangeInfo {

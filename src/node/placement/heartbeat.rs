@@ -25,7 +25,7 @@ use rangekv_pd::schedule::split_ranges::is_burden;
 use rangekv_pd::state::StoreState;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
-    Heartbeat, HeartbeatReply, Pace, RangeReport, ReplicaReport, StoreRecord,
+    Heartbeat, HeartbeatReply, Missed, Pace, RangeReport, ReplicaReport, StoreRecord,
 };
 use rangekv_proto::{
     ClusterVersion, Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
@@ -357,6 +357,7 @@ impl Heartbeats {
                 reads: figures.reads_per_second,
                 writes: figures.writes_per_second,
                 lagging: self.lagging(&d),
+                missed: self.missed(&d),
                 load_key: is_hot
                     .then(|| self.load_key(&d))
                     .flatten()
@@ -418,6 +419,13 @@ impl Heartbeats {
         let others = d.replicas.iter().filter(|r| r.store != self.stores.me);
         let lagging = others.filter(|r| !current.contains(&r.id));
         lagging.map(|r| r.id.0).collect()
+    }
+
+    fn missed(&self, d: &RangeDescriptor) -> Vec<Missed> {
+        let cell = self.stores.shared.cell(d.id);
+        let missed = cell.map_or(Vec::new(), |cell| cell.missed()).into_iter();
+        let report = |(ReplicaId(replica), entries)| Missed { replica, entries };
+        missed.map(report).collect()
     }
 
     fn measure(&self, d: &RangeDescriptor, figures: &mut RangeFigures) {

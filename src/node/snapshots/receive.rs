@@ -4,7 +4,7 @@
 //! low priority. It can't be one of the runtime's, which serve clients afterwards.
 
 use super::chunks::Decoder;
-use crate::node::allowance::{Allowance, RATE_AT_RISK};
+use crate::node::allowance::{least_rate, Allowance};
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
@@ -139,8 +139,8 @@ fn stage(
     let mut stager = engine.stage().map_err(|e| e.to_string())?;
     loop {
         received.add(chunk.records.len() as u64);
-        // The sender knows what the range needs, and has set the pace. This store's clients count as well.
-        allowance.wait(chunk.records.len() as u64, RATE_AT_RISK);
+        // Several senders may each keep their own pace. This store's clients count as well.
+        allowance.wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
         if chunk.may_wait && engine.has_backlog() {
             let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
             std::thread::sleep(Duration::from_secs_f64(seconds));

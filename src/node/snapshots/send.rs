@@ -7,7 +7,7 @@
 
 use super::chunks::Encoder;
 use super::queue::Queue;
-use crate::node::allowance::{Allowance, RATE_AT_RISK, RATE_MIN};
+use crate::node::allowance::{least_rate, Allowance};
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::Identity;
 use crate::node::worker::mailbox::Mailbox;
@@ -160,11 +160,7 @@ impl Shared {
                 .map(tonic::Response::into_inner)
         });
 
-        let rate_min = if snapshot.is_urgent {
-            RATE_AT_RISK
-        } else {
-            RATE_MIN
-        };
+        let rate_min = least_rate(!snapshot.is_urgent);
         let mut encoder = Encoder::new(wire::encode([&snapshot.envelope]));
         let mut bytes = 0;
         let mut push = |mut chunk: SnapshotChunk| {

@@ -39,6 +39,13 @@ impl Replica {
             && self.lead.as_ref().is_some_and(|lead| !lead.table.has_closed())
     }
 
+    /// Whether spans that were chosen earlier can be cleared now.
+    pub(super) fn may_clear_all(&self, ctx: &Ctx<'_>, spans: &[Span]) -> bool {
+        let held = |start| self.lead.as_ref()?.table.first_from(start);
+        let mut spans = spans.iter();
+        self.may_clear(ctx) && spans.all(|(start, end)| held(start).is_none_or(|held| held >= end))
+    }
+
     /// Proposes to clear `spans`. The reply leaves when they are cleared.
     pub(super) fn propose_clear(
         &mut self,

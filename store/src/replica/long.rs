@@ -17,6 +17,8 @@
 //!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
 //!   well. A write that travels in parts counts twice: when it was evaluated, and when it is written.
 //! - A long command begins again if a unit that it touched or walked past was locked by a transaction when it began.
+//! - A long command may [clear](super::clear) spans, since a slow disk makes each look at them long. The spans count only if
+//!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
 //! - Long commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
@@ -38,7 +40,7 @@ use crate::overlay::Overlay;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
-use rangekv_model::eval::{Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
 use rangekv_model::intake::{guarded, is_safe, Counted, Guard};
 use rangekv_proto::{ClusterVersion, RangeId, RequestError, WriteId};
 use std::cell::RefCell;
@@ -81,6 +83,8 @@ pub struct LongEvaluation {
     overlay: Overlay,
     memory: Memory,
     limits: Limits,
+    /// See [`Txn::clears_from`].
+    clears_from: Option<usize>,
 }
 
 /// The result of a [`LongEvaluation`].
@@ -102,6 +106,7 @@ enum Done {
 struct CommandDone {
     reply: Bytes,
     written: Written,
+    cleared: Vec<(Bytes, Bytes)>,
     lookups: Lookups,
     watched: Vec<Bytes>,
     touched: Touched,
@@ -147,14 +152,22 @@ impl LongEvaluation {
             }
             Work::Command(command) => {
                 let touching = Touching::over(&view, model);
+                let clearing = self.clears_from.map(|records_min| Clearing {
+                    records_min,
+                    held: &|_| None,
+                    is_later: true,
+                });
                 let txn = Txn::new(&touching).with_watches(&remembered);
+                let txn = txn.with_clearing(clearing);
                 let mut txn = txn.with_room(self.has_room).with_wishes(self.wishes);
                 let reply = model.evaluate(&context, &command, &mut txn);
                 let (watched, lookups) = (txn.take_watched(), txn.lookups());
                 let (notes, author) = (txn.take_notes(), txn.author());
+                let cleared = txn.take_cleared();
                 let writes = txn.into_writes();
                 Done::Command(Box::new(CommandDone {
                     reply,
+                    cleared,
                     watched,
                     touched: touching.into_touched(&writes),
                     written: Written::new(writes, model, limits),
@@ -466,6 +479,7 @@ impl Replica {
         units: Vec<Bytes>,
     ) {
         let has_room = !self.is_short_of_room(ctx.full_stores);
+        let may_clear = !reads && waiter.place == NEW && self.may_clear(ctx);
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -503,6 +517,7 @@ impl Replica {
             } else {
                 Limits::of(ctx.config, ctx.cluster)
             },
+            clears_from: may_clear.then_some(ctx.config.clear_records_min),
         })));
         ctx.metrics.long_evaluations.increment();
         lead.long.running.push(Running {
@@ -603,6 +618,7 @@ impl Replica {
             touched,
             notes,
             author,
+            ..
         } = done;
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
@@ -659,6 +675,7 @@ impl Replica {
     }
 
     fn take_write(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+        let may_take = done.cleared.is_empty() || self.may_clear_all(ctx, &done.cleared);
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let (waiter, touched) = (running.waiter, done.touched);
         let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
@@ -666,15 +683,19 @@ impl Replica {
         // A walk does not see the keys that a transaction is about to create, and that may have been committed before.
         let has_missed = touched.meets(&running.locks, waiter.place);
         let is_stale = has_missed || lead.long.written_since(units, running.since).is_some();
-        if obstacle.is_some() || is_stale {
+        if obstacle.is_some() || is_stale || !may_take {
             return self.wait_behind(ctx, waiter, touched, true);
         }
         lead.memory.begin();
+        let latest_ms = ctx.time_ms.max(self.clock_ms);
+        if !done.cleared.is_empty() {
+            return self.propose_clear(ctx, waiter, done.reply, &done.cleared, latest_ms);
+        }
         let evaluation = Evaluation {
             reply: done.reply,
             written: done.written,
             watched: done.watched,
-            latest_ms: ctx.time_ms.max(self.clock_ms),
+            latest_ms,
             lookups: done.lookups,
             notes: done.notes,
             author: done.author,

@@ -58,8 +58,18 @@ impl Replica {
         well.count() <= voters.len() / 2 + 1
     }
 
-    /// Publishes [`keeping_up`](Self::keeping_up).
+    /// Publishes [`keeping_up`](Self::keeping_up), and how many entries the others miss.
     pub fn publish_progress(&self, config: &Config, is_live: &dyn Fn(StoreId) -> bool) {
-        self.cell().set_keeping_up(self.keeping_up(config, is_live));
+        let keeping_up = self.keeping_up(config, is_live);
+        let last = self.raw.raft.raft_log.last_index();
+        // A leader knows nothing of a replica that has not answered it yet.
+        let all = self.raw.raft.prs().iter();
+        let behind = all.filter(|(_, p)| (1..last).contains(&p.matched));
+        let missed = behind.map(|(id, p)| (ReplicaId(*id), last - p.matched));
+        let missed = missed.filter(|(id, _)| *id != self.id && !keeping_up.contains(id));
+        let mut missed: Vec<_> = missed.collect();
+        missed.sort_unstable();
+        self.cell().set_missed(missed);
+        self.cell().set_keeping_up(keeping_up);
     }
 }

@@ -18,7 +18,6 @@
 //!   a helper that hangs silences the store.
 
 use super::{Worker, STALL_NS};
-use crate::bugs::{self, Bug};
 use crate::event::{Event, Now};
 use crate::payload;
 use crate::replica::Replica;
@@ -228,13 +227,8 @@ impl Worker {
             self.pass_on(events);
             return now;
         }
-        let earlier = self.take_back();
-        if bugs::active(Bug::LoanOvertaken) {
-            events.extend(earlier);
-        } else {
-            // loans-keep-order
-            events.splice(..0, earlier);
-        }
+        // loans-keep-order
+        events.splice(..0, self.take_back());
         now.max(self.latest)
     }
 

@@ -42,9 +42,13 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
     let (mut cluster, mut rng) = calm(seed)?;
     let leader_of_1 = cluster.leader_of_range_1()?;
     let leaders = cluster.leaders();
-    let others = leaders.keys().filter(|s| **s != leader_of_1);
+    // A store that writes nothing does not notice a slow disk, and neither does anybody else.
+    let led = cluster.led();
+    let data = || led.iter().filter(|(d, _)| d.id != PLACEMENT_RANGE);
+    let writes = |store: StoreId| data().any(|(d, _)| d.replica_on(store).is_some());
+    let others = leaders.keys().filter(|s| **s != leader_of_1 && writes(**s));
     let busiest = *others.max_by_key(|s| leaders[s]).expect("several stores");
-    let victim = if rng.random_bool(0.33) {
+    let victim = if rng.random_bool(0.33) && writes(leader_of_1) {
         leader_of_1
     } else {
         busiest
@@ -70,8 +74,9 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
         cluster.run_until(cluster.schedule.now() + STEP)?;
         if cluster.schedule.now() > began + patience {
             return Err(format!(
-                "store {victim} limps for {} s, and still leads or doesn't count as slow{}{}",
+                "store {victim} limps for {} s, and still leads or doesn't count as slow{}{}{}",
                 patience / SEC,
+                cluster.paces(),
                 cluster.placement_history(),
                 cluster.placement_reasons()
             ));
@@ -88,8 +93,8 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
             return Err(format!("store {victim} limps, and keeps range 1{why}"));
         }
     }
-    // A moment for the last transfers.
-    cluster.run_until(relieved + SEC)?;
+    // A leader may have been on its way to the store when that was found slow. It arrives slowly, and leaves again.
+    cluster.run_until(relieved + AFTER / 2)?;
     while cluster.schedule.now() < relieved + AFTER {
         cluster.run_until(cluster.schedule.now() + STEP)?;
         let leaders = cluster.leaders();
@@ -172,6 +177,16 @@ impl Cluster {
             process.is_some_and(|p| p.placement.is_slow())
         };
         self.nodes.iter().filter(is_slow).map(|n| n.store).collect()
+    }
+
+    /// What the stores have measured.
+    fn paces(&self) -> String {
+        let pace = |node: &Node| {
+            let now_us = self.schedule.now() / 1_000;
+            let pace = node.process.as_ref()?.pacer.pace(now_us);
+            Some(format!("\n  store {}: {pace:?}", node.store))
+        };
+        self.nodes.iter().filter_map(pace).collect()
     }
 
     /// The operators that ended in the present term of range 1, and those that run.

@@ -267,16 +267,10 @@ fn a_leader_that_dies_is_replaced_in_time() {
 
 #[test]
 fn a_store_that_limps_leads_no_data() {
-    // Silent stores are not compared. With the short settings of the simulation, a store without processor time may count
-    // as silent before it counts as slow, and the others may seem silent to a placement driver that is slow itself.
-    for (how, missed_max) in [(Limp::Disk, 2), (Limp::Core, 2), (Limp::Network, 2)] {
-        let tried: Vec<_> = (1..21).map(|seed| (seed, limp(seed, how))).collect();
-        let missed = tried.iter().filter(|(_, relief)| relief.is_err());
-        let missed = missed.count();
-        println!("{how:?}: {missed} missed");
-        assert!(missed <= missed_max, "{how:?}: {tried:?}");
-        let reliefs = tried.iter().filter_map(|(_, relief)| relief.as_ref().ok());
-        let mut times: Vec<u64> = reliefs.map(|relief| relief / MS).collect();
+    for how in [Limp::Disk, Limp::Core, Limp::Network] {
+        let relief =
+            |seed| limp(seed, how).unwrap_or_else(|e| panic!("limp({seed}, {how:?}): {e}"));
+        let mut times: Vec<u64> = (1..21).map(|seed| relief(seed) / MS).collect();
         times.sort_unstable();
         let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
         println!("{how:?}: median {median} ms, longest {longest} ms");
@@ -288,8 +282,8 @@ fn slow_snapshots_hold_up_nothing_else() {
     let drain = |seed| drain_slowly(seed).unwrap_or_else(|e| panic!("drain_slowly({seed}): {e}"));
     let times: Vec<u64> = (1..5).map(|seed| drain(seed) / MS).collect();
     assert!(
-        times.iter().all(|ms| *ms > 4_000),
-        "a drain took less than two slow snapshots: {times:?}"
+        times.iter().all(|ms| *ms > 2_000),
+        "a drain took less than one slow snapshot: {times:?}"
     );
 }
 

@@ -6,6 +6,7 @@ use crate::node::running::Running;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::moves::MoveProgress;
 use rangekv_proto::internal::PlacementState;
+use rangekv_proto::StoreId;
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub(super) struct Facts {
     pub(super) proposed: Vec<(&'static str, u64)>,
     pub(super) under_replicated: u64,
     pub(super) moves: MoveProgress,
+    /// The log entries that all live stores miss, and the longest time that one of them needs for its own, ms.
+    pub(super) catching_up: (u64, u64),
 }
 
 /// The metrics, if this store leads the placement driver.
@@ -40,7 +43,12 @@ impl Facts {
             (name, of_it.count() as u64)
         };
         let names = status.iter().map(|s| s.scheduler.name());
+        let stores = state.stores.iter().map(|record| StoreId(record.store));
+        let lags = stores.filter_map(|store| leader.catching_up(store));
         Facts {
+            catching_up: lags.fold((0, 0), |(entries, ms), lag| {
+                (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))
+            }),
             running: names.chain(["manual"]).map(running).collect(),
             proposed: status
                 .iter()
@@ -95,7 +103,22 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         "How long the copying goes on at its pace so far; 0 until the first replica has arrived.",
     );
     let left_ms = facts.moves.left_ms.unwrap_or(0);
+    let missed_entries = Family::new(
+        "rangekv_placement_catching_up_entries",
+        Kind::Gauge,
+        Unit::Count,
+        "Log entries that the voters on live stores miss while they lag.",
+    );
+    let missed_seconds = Family::new(
+        "rangekv_placement_catching_up_seconds",
+        Kind::Gauge,
+        Unit::Seconds,
+        "How long the stores need for these entries at their pace so far; 0 until they gain ground.",
+    );
+    let (entries, missed_ms) = facts.catching_up;
     vec![
+        missed_entries.with(Value::Whole(entries)),
+        missed_seconds.with(Value::Whole(missed_ms.div_ceil(1_000))),
         left_bytes.with(Value::Whole(facts.moves.left_bytes)),
         left_seconds.with(Value::Whole(left_ms.div_ceil(1_000))),
         running,

@@ -92,7 +92,10 @@ function drawVerdict() {
   const clocks = off.map((store) => `${store.name}'s is ${age(Math.abs(store.clock_ahead_ms))} ${store.clock_ahead_ms > 0 ? "ahead" : "behind"}`);
   if (clocks.length > 0) more.push(`Clocks differ: ${clocks.join(", ")}; the majority's time counts.`);
   for (const store of cluster.stores) for (const why of store.troubles ?? []) more.push(`${store.name}: ${why}.`);
-  for (const store of cluster.stores) if (store.replicas_behind > 0) more.push(`${store.name} is catching up: ${count(store.replicas_behind, "replica")} behind.`);
+  for (const store of cluster.stores.filter((store) => store.replicas_behind > 0)) {
+    const time = store.catching_up?.left_ms ?? null;
+    more.push(`${store.name} is catching up: ${count(store.replicas_behind, "replica")} behind${time === null ? "" : `, ${age(time)} left at this pace`}.`);
+  }
   const running = cluster.operators.filter((operator) => operator.state === "running").length;
   if (running > 0) more.push(`${count(running, "operator")} under way.`);
   if (cluster.moves) {

@@ -149,7 +149,7 @@ fn catching_up(stores: &[StoreInfo]) -> String {
         let (name, left) = (&store.name, store.catching_up?);
         let (entries, time) = (left.left_entries, at_this_pace(left.left_ms));
         Some(format!(
-            "catching up       {name} misses {entries} log entries{time}\n"
+            "catching up       {name} misses at least {entries} log entries{time}\n"
         ))
     };
     stores.iter().filter_map(line).collect()
@@ -624,7 +624,7 @@ mod tests {
             },
         ];
         let text = render_json(&CtlCommand::Status, &status);
-        let behind = "catching up       n4 misses 700 log entries, 90.0 s at this pace\n";
+        let behind = "catching up       n4 misses at least 700 log entries, 90.0 s at this pace\n";
         assert!(text.contains(behind), "{text}");
         let clocks = "clocks            n1 is 60 min ahead, n2 is 90.0 s behind\n";
         assert!(text.contains(clocks), "{text}");

@@ -43,6 +43,8 @@ struct Pace {
     changed: Instant,
     /// When all that was let through has passed.
     free_at: Instant,
+    /// As `free_at`, for work that keeps [`RATE_AT_RISK`] or more. That waits for no other work.
+    urgent_free_at: Instant,
 }
 
 impl Allowance {
@@ -75,6 +77,7 @@ impl Pace {
             rate: (rate_max / 4).max(RATE_MIN),
             changed: now,
             free_at: now,
+            urgent_free_at: now,
         }
     }
 
@@ -98,9 +101,17 @@ impl Pace {
     /// How long these bytes have to wait.
     fn reserve(&mut self, bytes: u64, rate_min: u64, now: Instant) -> Duration {
         let rate = self.rate.max(rate_min).min(self.rate_max);
-        let begin = self.free_at.max(now);
-        self.free_at = begin + Duration::from_secs_f64(bytes as f64 / rate as f64);
-        begin - now
+        let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
+        let book = |free_at: &mut Instant| {
+            let begin = now.max(*free_at);
+            *free_at = begin + time;
+            begin - now
+        };
+        let pause = book(&mut self.free_at);
+        if rate_min < RATE_AT_RISK {
+            return pause;
+        }
+        book(&mut self.urgent_free_at)
     }
 }
 
@@ -116,8 +127,13 @@ mod tests {
         let mut pace = Pace::new(40 * MB, now);
         let mut wait_ms = |bytes, rate_min, at| pace.reserve(bytes, rate_min, at).as_millis();
         assert_eq!(wait_ms(5 * MB, RATE_MIN, now), 0);
-        assert_eq!(wait_ms(32 * MB, RATE_AT_RISK, now), 500);
+        assert_eq!(wait_ms(32 * MB, RATE_AT_RISK, now), 0);
         assert_eq!(wait_ms(MB, RATE_MIN, now), 1_500);
+        assert_eq!(
+            wait_ms(MB, RATE_AT_RISK, now),
+            1_000,
+            "behind urgent work alone"
+        );
         let later = now + Duration::from_secs(100);
         assert_eq!(wait_ms(10 * MB, RATE_MIN, later), 0);
         assert_eq!(wait_ms(1, RATE_MIN, later), 1_000);

@@ -289,9 +289,9 @@ pub struct MovesInfo {
 /// How far a store has caught up.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUpInfo {
-    /// Log entries that its voters miss.
+    /// Log entries that its voters miss, as far as their leaders know.
     pub left_entries: u64,
-    /// At the pace so far; `None` until the entries have become fewer.
+    /// At the pace so far; `None` = there is no estimate.
     pub left_ms: Option<u64>,
 }
 

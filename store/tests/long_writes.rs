@@ -319,6 +319,15 @@ fn a_long_flush_spares_what_other_databases_get_meanwhile() {
 }
 
 #[test]
+fn a_long_flush_clears_up_to_a_lock() {
+    let mut store = slow_to_clear();
+    let commit = prepared(&mut store, "APPEND {t}9 er");
+    store.ask("\0FLUSH  5 ALL").unwrap();
+    store.tell(commit);
+    assert_eq!(counted(store.ask(COUNT)), 1);
+}
+
+#[test]
 fn a_long_flush_clears_nothing_that_was_locked_meanwhile() {
     let mut store = slow_to_clear();
     let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");

@@ -23,6 +23,8 @@ use std::ops::ControlFlow;
 
 /// Slots that a page of `FLUSHDB` clears at most. Each takes a search for the next record.
 const SLOTS_MAX: usize = 500;
+/// If a database has keys in so many slots in a row, a page clears the next slots without a search. Each might read the disk.
+const DENSE_SLOTS: u16 = 16;
 /// A database is cleared in spans if they have so many records on average.
 const SPAN_RECORDS: usize = 8;
 
@@ -101,7 +103,8 @@ fn clear(
     let (spans, next) = if all {
         (vec![(first, end.clone())], Bytes::new())
     } else if call.txn.clears_later() {
-        spans_of_slots(call.db, first, end)?
+        let (slot, _) = keys::slot_and_database(&first)?;
+        spans_of_slots(call.db, slot, first, end)
     } else {
         spans_of_database(call, first, end)
     };
@@ -159,6 +162,8 @@ fn spans_of_database(
     end: &Bytes,
 ) -> (Vec<(Bytes, Bytes)>, Bytes) {
     let mut spans: Vec<(Bytes, Bytes)> = Vec::new();
+    // The last slots with keys, as far as they are in a row.
+    let mut row = 0..0;
     for _ in 0..SLOTS_MAX {
         let mut found = None;
         if at < *end {
@@ -174,6 +179,13 @@ fn spans_of_database(
             at = seek_database(slot, db, call.db);
             continue;
         }
+        row = if row.end == slot { row.start } else { slot }..slot + 1;
+        if row.len() > DENSE_SLOTS.into() {
+            let at = keys::database_start(slot, db);
+            let (more, next) = spans_of_slots(db, slot, at, end);
+            spans.extend(more);
+            return (spans, next);
+        }
         let behind = keys::database_start(slot, db + 1).min(end.clone());
         match spans.last_mut() {
             // Nothing lies in between.
@@ -185,18 +197,18 @@ fn spans_of_database(
     (spans, at)
 }
 
-/// As [`spans_of_database`], without a look at the records: a span for each slot. `at` lies in the database.
-fn spans_of_slots(db: u8, mut at: Bytes, end: &Bytes) -> Option<(Vec<(Bytes, Bytes)>, Bytes)> {
-    let (first, _) = keys::slot_and_database(&at)?;
+/// As [`spans_of_database`], without a look at the records: a span for each slot. `at` lies in the database's part of the
+/// slot `first`.
+fn spans_of_slots(db: u8, first: u16, mut at: Bytes, end: &Bytes) -> (Vec<(Bytes, Bytes)>, Bytes) {
     let mut spans = Vec::new();
     for slot in (first..keys::SLOTS).take(SLOTS_MAX) {
         spans.push((at, keys::database_start(slot, db + 1).min(end.clone())));
         at = keys::database_start(slot + 1, db);
         if at >= *end {
-            return Some((spans, Bytes::new()));
+            return (spans, Bytes::new());
         }
     }
-    Some((spans, at))
+    (spans, at)
 }
 
 #[cfg(test)]
@@ -300,6 +312,19 @@ mod tests {
             assert!(left.all(|key| keys::slot_and_database(key).unwrap().1 != 3));
             assert!(keyspace.cleared == 0 || least < 1_000);
         }
+    }
+
+    #[test]
+    fn a_large_database_is_cleared_without_a_search_in_each_slot() {
+        let mut keyspace = filled(&[0, 9]);
+        keyspace.db = 3;
+        let others = keyspace.records.clone();
+        let key = |n| keys::record_key(3, format!("key:{n}").as_bytes());
+        let records = (0..200_000).map(|n| (key(n), Bytes::from("value")));
+        keyspace.records.extend(records);
+        keyspace.steps = 200;
+        assert!(flush(&mut keyspace, false) < 40);
+        assert!(keyspace.records == others);
     }
 
     /// Those who hold keys end. The pages that meet them remove key by key, and would have to wait.

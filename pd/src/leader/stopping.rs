@@ -9,10 +9,10 @@
 //! The leaders' reports are a second or two old. So a store may be stopped only after the one before it has come back,
 //! and said so. Two stores that are stopped in the same moment are not held back.
 
-use super::{Leader, RangeStatus};
+use super::Leader;
 use crate::view::{ClusterView, RangeView};
 use rangekv_proto::internal::PlacementState;
-use rangekv_proto::{RangeId, ReplicaId, ReplicaRole, StoreId};
+use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
 
 /// Most ranges that an obstacle names.
@@ -27,16 +27,15 @@ const CONFIGURATIONS: [[ReplicaRole; 2]; 2] = [
 impl Leader {
     /// Voters by store that lag behind their leaders. Stores without any are left out.
     pub fn voters_behind(&self) -> BTreeMap<StoreId, u64> {
-        self.sum_behind(|_, _| 1)
+        let behind = self.entries_behind().into_iter();
+        behind
+            .map(|(store, voters)| (store, voters.len() as u64))
+            .collect()
     }
 
-    /// The log entries that those voters miss, by store.
-    pub(super) fn entries_behind(&self) -> BTreeMap<StoreId, u64> {
-        self.sum_behind(|status, voter| status.missed.get(&voter).copied().unwrap_or(0))
-    }
-
-    fn sum_behind(&self, of: fn(&RangeStatus, ReplicaId) -> u64) -> BTreeMap<StoreId, u64> {
-        let mut behind = BTreeMap::new();
+    /// The log entries that each of those voters misses, by store; `None` = its leader does not know.
+    pub(super) fn entries_behind(&self) -> BTreeMap<StoreId, Vec<Option<u64>>> {
+        let mut behind = BTreeMap::<_, Vec<_>>::new();
         let ranges = self.ranges.iter();
         for (id, status) in ranges.filter(|(_, s)| s.led && !s.lagging.is_empty()) {
             let Some(route) = self.routes.get(*id) else {
@@ -45,7 +44,8 @@ impl Leader {
             let voters = route.range.replicas.iter();
             let voters = voters.filter(|r| r.role != ReplicaRole::Learner);
             for replica in voters.filter(|r| status.lagging.contains(&r.id)) {
-                *behind.entry(replica.store).or_default() += of(status, replica.id);
+                let missed = status.missed.get(&replica.id).copied();
+                behind.entry(replica.store).or_default().push(missed);
             }
         }
         behind

@@ -28,6 +28,8 @@ use tokio_stream::wrappers::ReceiverStream;
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// After the last chunk: the receiver completes its file.
 const FINISH_MAX: Duration = Duration::from_secs(30);
+/// A snapshot that has taken so long keeps the rate of an urgent one. The placement driver gives a move up after three times as long.
+const SLOW_MAX: Duration = Duration::from_millis(rangekv_pd::operators::LONG_MS / 3);
 /// Snapshots that wait, per thread. Each holds a view of the whole state, which keeps old
 /// versions of records alive.
 const WAITING_PER_THREAD: usize = 2;
@@ -160,11 +162,12 @@ impl Shared {
                 .map(tonic::Response::into_inner)
         });
 
-        let rate_min = least_rate(!snapshot.is_urgent);
+        let began = Instant::now();
         let mut encoder = Encoder::new(wire::encode([&snapshot.envelope]));
         let mut bytes = 0;
         let mut push = |mut chunk: SnapshotChunk| {
-            chunk.may_wait = !snapshot.is_urgent;
+            chunk.may_wait = !snapshot.is_urgent && began.elapsed() < SLOW_MAX;
+            let rate_min = least_rate(chunk.may_wait);
             bytes += chunk.records.len() as u64;
             let sent = self.metrics.snapshot_bytes.of(Direction::Sent);
             sent.add(chunk.records.len() as u64);

@@ -85,6 +85,8 @@ pub struct LongEvaluation {
     limits: Limits,
     /// See [`Txn::clears_from`].
     clears_from: Option<usize>,
+    /// As [`Running::locks`]. Spans end before them.
+    locks: Arc<[(Bytes, u64)]>,
 }
 
 /// The result of a [`LongEvaluation`].
@@ -152,9 +154,13 @@ impl LongEvaluation {
             }
             Work::Command(command) => {
                 let touching = Touching::over(&view, model);
+                let held = |from: &[u8]| {
+                    let behind = self.locks.partition_point(|(unit, _)| unit < from);
+                    self.locks.get(behind).map(|(unit, _)| unit.clone())
+                };
                 let clearing = self.clears_from.map(|records_min| Clearing {
                     records_min,
-                    held: &|_| None,
+                    held: &held,
                     is_later: true,
                 });
                 let txn = Txn::new(&touching).with_watches(&remembered);
@@ -316,7 +322,7 @@ struct Running {
     /// The held units; none if the command only reads.
     units: Vec<Bytes>,
     /// The locks that transactions had when it began.
-    locks: Vec<(Bytes, u64)>,
+    locks: Arc<[(Bytes, u64)]>,
     /// [`Long::writes`] when the evaluation began.
     since: u64,
     /// The newest entry that the evaluation has seen.
@@ -494,6 +500,7 @@ impl Replica {
             lead.table.hold(unit.clone(), holder, Hold::Exclusive);
         }
         *ctx.counter += SEEDS;
+        let locks: Arc<[_]> = lead.table.locks().into();
         ctx.asides.push(Aside::Evaluate(Box::new(LongEvaluation {
             of: (self.range, lead.term, number),
             bounds_version: descriptor.epoch.version,
@@ -518,13 +525,14 @@ impl Replica {
                 Limits::of(ctx.config, ctx.cluster)
             },
             clears_from: may_clear.then_some(ctx.config.clear_records_min),
+            locks: locks.clone(),
         })));
         ctx.metrics.long_evaluations.increment();
         lead.long.running.push(Running {
             number,
             reads,
             units,
-            locks: lead.table.locks(),
+            locks,
             waiter,
             since: lead.long.writes,
             seen: self.raw.raft.raft_log.last_index(),

@@ -113,7 +113,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         "rangekv_placement_catching_up_seconds",
         Kind::Gauge,
         Unit::Seconds,
-        "How long the stores need for these entries at their pace so far; 0 until they gain ground.",
+        "How long the stores need for these entries at their pace so far; 0 if there is no estimate.",
     );
     let (entries, missed_ms) = facts.catching_up;
     vec![

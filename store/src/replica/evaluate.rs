@@ -297,10 +297,8 @@ impl Replica {
             Ok(model) => model,
             Err((reason, error)) => return self.refuse(waiter, reason, error),
         };
-        let descriptor = self
-            .descriptor
-            .as_ref()
-            .expect("only an initialised replica leads");
+        let descriptor = self.descriptor.as_ref();
+        let descriptor = descriptor.expect("only an initialised replica leads");
         let has_room = !self.is_short_of_room(ctx.full_stores);
         let wishes = ctx.wishes();
         let latest_ms = ctx.time_ms.max(self.clock_ms);

@@ -3,13 +3,13 @@
 
 Three stores on 127.0.0.1 hold three replicas of each range. The steps, by default all of them in this order:
 
-  away     a store is killed, and started again after each of the times in --away
+  away     a store is killed, and started again after each of the times in --away; "back" is the time until it has caught up
   limp     a store runs for a tenth of the time, until it leads no data; then it is well again
   rolling  all stores are restarted by the manual's own loop
   join     one more store starts, and gets its share
   drain    the newest store is emptied and removed; needs `join` before it
   replace  a store loses its disk, and an empty one takes its place
-  flush    FLUSHALL
+  flush    FLUSHALL, or the command in --flush
 
 Requests come at a fixed rate through n1 and n2, in windows of a few seconds. The line "before" is taken once the
 compactions of the bulk load are over. Each step has a line for the time until
@@ -160,7 +160,7 @@ class Drill:
                 time.sleep(0.2)
         return windows
 
-    def measure(self, name, change):
+    def measure(self, name, change, ends_well=True):
         """Makes a change under load, and prints what clients noticed of it, and what `change` returns."""
         over, before, began = threading.Event(), self.sent(), time.monotonic()
         with concurrent.futures.ThreadPoolExecutor() as pool:
@@ -168,7 +168,8 @@ class Drill:
             try:
                 time.sleep(0.5)
                 note = change()
-                self.wait("all replicas are well", self.is_well)
+                if ends_well:
+                    self.wait("all replicas are well", self.is_well)
                 took = time.monotonic() - began
             finally:
                 over.set()
@@ -209,9 +210,11 @@ class Drill:
 
     def away(self, seconds):
         store = self.running()[2]
-        store.stop(signal.SIGKILL)
-        time.sleep(seconds)
-        return f"it served {self.restart(store):.1f} s after its start"
+        def kill():
+            store.stop(signal.SIGKILL)
+            time.sleep(seconds)
+        self.measure(f"away for {seconds} s", kill, ends_well=False)
+        self.step("  back", lambda: f"it served {self.restart(store):.1f} s after its start")
 
     def limp(self):
         store, well = self.running()[2], threading.Event()
@@ -256,7 +259,7 @@ class Drill:
 
     def flush(self):
         began = time.monotonic()
-        return f"{self.stores[0].ask('FLUSHALL')} after {time.monotonic() - began:.2f} s"
+        return f"{self.stores[0].ask(self.args.flush)} after {time.monotonic() - began:.2f} s"
 
     def fill(self):
         members = ",".join(f"{store.name}={store.grpc}" for store in self.stores)
@@ -286,7 +289,7 @@ class Drill:
         for step in self.args.steps or STEPS:
             if step == "away":
                 for seconds in map(int, self.args.away.split(",")):
-                    self.step(f"away for {seconds} s", lambda: self.away(seconds))
+                    self.away(seconds)
             else:
                 self.step(step, getattr(self, step))
         most_kib = max(figure(f"/proc/{store.process.pid}/status", "VmHWM") for store in self.running())
@@ -316,6 +319,7 @@ def main():
     parser.add_argument("--rate", type=int, default=2000, metavar="PER_SECOND", help="0 = half of what the cluster can do")
     parser.add_argument("--reads", type=float, default=0.8, metavar="SHARE")
     parser.add_argument("--away", default="10,60,600", metavar="SECONDS,...")
+    parser.add_argument("--flush", choices=["FLUSHALL", "FLUSHDB"], default="FLUSHALL")
     parser.add_argument("--window", type=int, default=5, metavar="SECONDS")
     parser.add_argument("--rest", type=float, default=14, metavar="SECONDS", help="the time after each step")
     parser.add_argument("--load-for", type=int, default=3600, metavar="SECONDS", help="a longer step ends without requests")

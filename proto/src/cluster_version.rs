@@ -17,7 +17,7 @@ impl ClusterVersion {
     /// The version of nodes that don't report one.
     pub const FIRST: ClusterVersion = ClusterVersion(1);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(7);
+    pub const CURRENT: ClusterVersion = ClusterVersion(8);
 
     /// DynamoDB transactions that are recognised by their client token. The latest programs that report no version
     /// support them, earlier ones don't. So until the cluster has this version, the router tries a token first, and
@@ -57,6 +57,8 @@ impl ClusterVersion {
     pub const CREDENTIALS: ClusterVersion = ClusterVersion(7);
     /// DynamoDB tables have plans, which all leaders heed: secondary indexes and streams.
     pub const TABLE_PLANS: ClusterVersion = ClusterVersion(7);
+    /// A page of `FLUSHDB` or `FLUSHALL` may name where it ends. So doors clear many ranges at a time.
+    pub const BOUNDED_FLUSHES: ClusterVersion = ClusterVersion(8);
 }
 
 impl ClusterVersion {

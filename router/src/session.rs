@@ -22,6 +22,7 @@ mod unanswered;
 
 // Commands to several ranges, or to all.
 mod cursor;
+mod flush;
 pub(crate) mod gather;
 mod keyspace;
 mod scan;
@@ -718,13 +719,12 @@ impl Session {
                     None
                 }
             },
-            (Stage::Walk(walk), Err(error)) => Some(if walk.has_effect() {
-                door_error(&DoorError::OutcomeUnknown(format!(
-                    "some of the keys are deleted; {error}"
-                )))
-            } else {
-                walk.fail(door_error(&error))
-            }),
+            (Stage::Walk(walk), Err(error)) => Some(walk.fail(door_error(&error))),
+            (Stage::Flush(flush), page) => {
+                let reply = flush.on_page(id.part, page, &range_end);
+                self.page_due = reply.is_none();
+                reply
+            }
             (
                 Stage::Waiting { .. }
                 | Stage::Together(_)

@@ -8,11 +8,12 @@
 use crate::clock;
 use crate::node::worker::mailbox::Mailbox;
 use parking_lot::Mutex;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The least rate, bytes per second.
-const RATE_MIN: u64 = 4 << 20;
+/// The least rate of snapshots and compactions, bytes per second.
+pub const RATE_MIN: u64 = 4 << 20;
 /// The least rate for ranges that one more loss could take the majority from, bytes per second.
 pub const RATE_AT_RISK: u64 = 32 << 20;
 /// The greatest rate of reads from the log, and of compactions that are in time, bytes per second.
@@ -38,6 +39,7 @@ pub struct Allowance {
 }
 
 struct Pace {
+    rate_min: u64,
     rate_max: u64,
     rate: u64,
     changed: Instant,
@@ -48,11 +50,11 @@ struct Pace {
 }
 
 impl Allowance {
-    /// An allowance that starts with a quarter of `rate_max` bytes per second.
-    pub fn new(rate_max: u64, mailbox: Arc<Mailbox>) -> Arc<Self> {
+    /// An allowance within `rates`, bytes per second. It starts with a quarter of the greatest.
+    pub fn new(rates: RangeInclusive<u64>, mailbox: Arc<Mailbox>) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Allowance {
-            pace: Mutex::new(Pace::new(rate_max, now)),
+            pace: Mutex::new(Pace::new(rates, now)),
             mailbox,
         })
     }
@@ -71,10 +73,12 @@ impl Allowance {
 }
 
 impl Pace {
-    fn new(rate_max: u64, now: Instant) -> Self {
+    fn new(rates: RangeInclusive<u64>, now: Instant) -> Self {
+        let (rate_min, rate_max) = rates.into_inner();
         Pace {
+            rate_min,
             rate_max,
-            rate: (rate_max / 4).max(RATE_MIN),
+            rate: (rate_max / 4).max(rate_min),
             changed: now,
             free_at: now,
             urgent_free_at: now,
@@ -95,7 +99,7 @@ impl Pace {
         } else {
             self.rate / 20 * 21
         };
-        self.rate = self.rate.min(self.rate_max).max(RATE_MIN);
+        self.rate = self.rate.min(self.rate_max).max(self.rate_min);
     }
 
     /// How long these bytes have to wait.
@@ -124,7 +128,7 @@ mod tests {
     #[test]
     fn what_passes_is_spaced_out_and_idle_time_is_no_credit() {
         let now = Instant::now();
-        let mut pace = Pace::new(40 * MB, now);
+        let mut pace = Pace::new(RATE_MIN..=40 * MB, now);
         let mut wait_ms = |bytes, rate_min, at| pace.reserve(bytes, rate_min, at).as_millis();
         assert_eq!(wait_ms(5 * MB, RATE_MIN, now), 0);
         assert_eq!(wait_ms(32 * MB, RATE_AT_RISK, now), 0);
@@ -142,7 +146,7 @@ mod tests {
     #[test]
     fn not_even_a_range_at_risk_takes_more_than_the_setting() {
         let now = Instant::now();
-        let mut pace = Pace::new(2 * MB, now);
+        let mut pace = Pace::new(RATE_MIN..=2 * MB, now);
         pace.reserve(4 * MB, RATE_AT_RISK, now);
         assert_eq!(pace.reserve(1, RATE_MIN, now).as_secs(), 2);
     }
@@ -150,7 +154,7 @@ mod tests {
     #[test]
     fn the_rate_follows_the_clients() {
         let mut now = Instant::now();
-        let mut pace = Pace::new(256 * MB, now);
+        let mut pace = Pace::new(RATE_MIN..=256 * MB, now);
         let mut after = |steps: u32, is_strained| {
             for _ in 0..steps {
                 now += STEP;

@@ -1,7 +1,7 @@
 //! Builds a store that has its seat: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::allowance::{Allowance, RATE_MAX};
+use super::allowance::{Allowance, RATE_MAX, RATE_MIN};
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
@@ -266,9 +266,12 @@ fn bulk_work(
         tracer,
         ..
     } = parts;
-    let compactions = Allowance::new(RATE_MAX, stores.mailbox.clone());
+    let compactions = Allowance::new(RATE_MIN..=RATE_MAX, stores.mailbox.clone());
     engine.throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
-    let allowance = Allowance::new(options.snapshot_bytes_per_second, stores.mailbox.clone());
+    let allowance = Allowance::new(
+        RATE_MIN..=options.snapshot_bytes_per_second,
+        stores.mailbox.clone(),
+    );
     let receiver = SnapshotReceiver::new(
         engine.clone(),
         stores.mailbox.clone(),
@@ -519,7 +522,8 @@ impl StorePost {
             )
             .context("the snapshot threads")?,
             evaluations: stores.evaluations.clone(),
-            for_replicas: CatchUp::start(mailbox).context("the threads for replicas that lag")?,
+            for_replicas: CatchUp::start(mailbox, metrics.clone())
+                .context("the threads for replicas that lag")?,
             memory: stores.memory.clone(),
             mailbox: mailbox.clone(),
             orphanage,

@@ -15,6 +15,7 @@ use rangekv_proto::{
 use rangekv_router::stores::{SentCall, Stores};
 use rangekv_store::event::Now;
 use rangekv_store::reader::LocalReader;
+use rangekv_store::rehearsal::Ask;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -87,8 +88,13 @@ impl Stores for NodeStores {
         if self.memory.is_short_at(now.mono_ns) {
             return None;
         }
-        let is_cold = self.disk_waits.is_cold(now.mono_ns);
-        if is_cold && !self.reader.cold_records(evaluator, command).is_empty() {
+        let ask = || Ask {
+            range,
+            version,
+            evaluator,
+            command: command.clone(),
+        };
+        if self.disk_waits.is_cold(now.mono_ns) && self.reader.may_need_disk(&ask(), now) {
             return None;
         }
         let read = self.reader.begin(range, version, evaluator, command, now)?;

@@ -28,6 +28,7 @@ pub mod overlay;
 pub mod payload;
 pub mod reader;
 pub mod recover;
+pub mod rehearsal;
 pub mod replica;
 pub mod shared;
 pub mod size;

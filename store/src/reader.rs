@@ -22,16 +22,13 @@ use std::sync::Arc;
 
 /// Steps that an evaluation may take here, see [`Txn::with_steps`]. Other connections of the thread wait for it.
 const STEPS: u64 = 10_000;
-/// See [`LocalReader::cold_records`].
-const LOOKED_AT_BYTES_MAX: usize = 1 << 20;
-const LOOKED_AT_UNITS_MAX: usize = 100;
 
 /// Serves local reads of one store. Cheap to clone, usable from any thread.
 #[derive(Clone)]
 pub struct LocalReader {
     shared: Arc<StoreShared>,
-    engine: Arc<dyn StateEngine>,
-    evaluators: Evaluators,
+    pub(crate) engine: Arc<dyn StateEngine>,
+    pub(crate) evaluators: Evaluators,
     seed: Arc<AtomicU64>,
 }
 
@@ -58,22 +55,6 @@ impl LocalReader {
         }
     }
 
-    /// The records of the units that a command names, as far as they must be read from a file. Commands that are too long
-    /// to be looked at twice have none.
-    pub fn cold_records(&self, evaluator: EvaluatorId, command: &Bytes) -> Vec<Bytes> {
-        let model = self.evaluators.get(evaluator);
-        let model = model.filter(|_| command.len() <= LOOKED_AT_BYTES_MAX);
-        let mut units = model.map_or(Vec::new(), |model| model.named(command));
-        units.truncate(LOOKED_AT_UNITS_MAX);
-        units.retain(|unit| !self.engine.is_in_memory(unit));
-        units
-    }
-
-    /// Brings records into the caches. Waits for the disk.
-    pub fn warm(&self, records: &[Bytes]) {
-        records.iter().for_each(|key| drop(self.engine.get(key)));
-    }
-
     /// Evaluates a read-only command. `None`: only the worker can answer, for one of these reasons: there is no lease,
     /// the bounds have changed, the command found an expired record, which the worker must remove, or has something to
     /// [note](Txn::note), the command takes long, or it reads a unit of which only a part is written.
@@ -85,6 +66,31 @@ impl LocalReader {
         command: &Bytes,
         now: Now,
     ) -> Option<PendingRead> {
+        let wishes = self.shared.wishes();
+        let (cell, generation, (reply, read_only, lookups)) = self.at_a_moment(
+            (range, version),
+            evaluator,
+            now,
+            |context, model, view, cell| evaluate(context, command, (model, wishes), view, cell),
+        )?;
+        read_only.then_some(PendingRead {
+            cell,
+            generation,
+            reply,
+            lookups,
+        })
+    }
+
+    /// Calls `read` with a view of one moment, and again with a snapshot if it was given up for lack of one. Also returns the
+    /// range's cell and generation. `None` if `read` has no result, there is no lease, or the bounds are not of `version`.
+    #[inline]
+    pub(crate) fn at_a_moment<T>(
+        &self,
+        (range, version): (RangeId, u64),
+        evaluator: EvaluatorId,
+        now: Now,
+        read: impl Fn(&Context<'_>, &dyn Evaluator, &Moment<'_>, &RangeCell) -> Option<T>,
+    ) -> Option<(Arc<RangeCell>, u64, T)> {
         let cell = self.shared.cell(range)?;
         let generation = cell.generation();
         if cell.version() != version || now.mono_ns >= cell.lease_until_ns() {
@@ -110,19 +116,11 @@ impl LocalReader {
         };
         let led = (&*cell, generation);
         let moment = Moment::new(&*self.engine, &self.shared.marks, model, led);
-        let of = (model, self.shared.wishes());
-        let mut read = evaluate(&context, command, of, &moment, &cell);
-        if read.is_none() && moment.needs_snapshot() {
-            let moment = moment.of_snapshot()?;
-            read = evaluate(&context, command, of, &moment, &cell);
+        let mut result = read(&context, model, &moment, &cell);
+        if result.is_none() && moment.needs_snapshot() {
+            result = read(&context, model, &moment.of_snapshot()?, &cell);
         }
-        let (reply, read_only, lookups) = read?;
-        read_only.then_some(PendingRead {
-            cell,
-            generation,
-            reply,
-            lookups,
-        })
+        Some((cell, generation, result?))
     }
 }
 

@@ -6,28 +6,21 @@
 #![allow(clippy::disallowed_methods)] // Real threads and a real clock are the point.
 
 mod alone;
+mod driven;
 mod halting;
 
 use alone::RANGE;
 use bytes::Bytes;
+use driven::{now, redis, Ask, Store};
 use halting::Halting;
 use rangekv_model::dynamo::command::{Command, Expressions, Operation, Page, Table, Verb};
+use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::number::Number;
 use rangekv_model::dynamo::schema::{KeyAttribute, KeySchema, KeyType};
 use rangekv_model::dynamo::value::{Item, Value};
-use rangekv_model::dynamo::{keys, DynamoModel};
-use rangekv_model::eval::Evaluator;
-use rangekv_model::redis::codec::{encode_command, Protocol};
-use rangekv_model::redis::{exec, RedisModel};
 use rangekv_proto::*;
-use rangekv_store::config::Config;
 use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::engine::StateEngine;
-use rangekv_store::event::{Event, Now, Outbox};
-use rangekv_store::reader::LocalReader;
-use rangekv_store::shared::StoreShared;
-use rangekv_store::worker::{Evaluators, Worker};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -38,133 +31,15 @@ const REPLIES: u64 = 1_000;
 /// or after this time.
 const LASTS_AT_MOST: Duration = Duration::from_secs(4);
 
-#[derive(Default)]
-struct Replies(Mutex<Vec<Response>>);
-
-impl ReplySink for Replies {
-    fn complete(&self, _: u64, response: Response) {
-        self.0.lock().unwrap().push(response);
-    }
-}
-
-/// A store with one range, which has no other replica.
-struct Store {
-    worker: Worker,
-    reader: LocalReader,
-    shared: Arc<StoreShared>,
-    began: Instant,
-    replies: Arc<Replies>,
-}
-
-type Ask = (EvaluatorId, Bytes);
-
-impl Store {
-    fn new(cluster: ClusterVersion) -> Self {
-        let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
-        let engine = Fronted::new(engine, Bounds::default(), 7, || {});
-        let engine: Arc<dyn StateEngine> = Arc::new(Halting(engine, std::thread::yield_now));
-        let shared = Arc::new(StoreShared::default());
-        shared.raise_cluster_version(cluster);
-        let evaluators = Evaluators::new([
-            (
-                EvaluatorId::REDIS,
-                Arc::new(RedisModel) as Arc<dyn Evaluator>,
-            ),
-            (
-                EvaluatorId::DYNAMO,
-                Arc::new(DynamoModel) as Arc<dyn Evaluator>,
-            ),
-        ]);
-        let began = Instant::now();
-        let worker = alone::worker(
-            Config::new(StoreId(1), 1),
-            engine.clone(),
-            shared.clone(),
-            evaluators.clone(),
-            now(began),
-        );
-        let mut store = Store {
-            worker,
-            reader: LocalReader::new(shared.clone(), engine, evaluators),
-            shared,
-            began,
-            replies: Arc::default(),
-        };
-        while store.worker.has_work() {
-            store.round();
-        }
-        store
-    }
-
-    fn handle(&mut self, event: Event) {
-        self.worker.handle(now(self.began), event);
-    }
-
-    fn round(&mut self) {
-        let mut outbox = Outbox::default();
-        if self.worker.begin_round(now(self.began), &mut outbox) {
-            self.worker.sync(now(self.began));
-        }
-        self.worker.finish_round(now(self.began), &mut outbox);
-        for work in outbox.asides {
-            self.handle(work.run());
-        }
-    }
-
-    /// The worker's reply.
-    fn ask(&mut self, (evaluator, command): &Ask) -> Bytes {
-        let request = Request {
-            range: RANGE,
-            version: 1,
-            term: 0,
-            mark: Default::default(),
-            body: Body::Command {
-                evaluator: *evaluator,
-                read_only: false,
-                command: command.clone(),
-            },
-        };
-        self.handle(Event::Request {
-            request,
-            sink: self.replies.clone(),
-            token: 0,
-            arrived_ns: 0,
-        });
-        loop {
-            self.round();
-            if let Some(response) = self.replies.0.lock().unwrap().pop() {
-                return response.expect("a reply");
-            }
-        }
-    }
-}
-
-fn now(began: Instant) -> Now {
-    Now {
-        mono_ns: 1_000_000_000 + began.elapsed().as_nanos() as u64,
-        wall_ms: 1_000_000,
-    }
-}
-
-fn redis(line: &str) -> Ask {
-    let encode = |line: &str| {
-        let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
-        encode_command(Protocol::Resp2, 0, &args)
-    };
-    let commands: Vec<&str> = line.split(" ; ").collect();
-    let command = match &commands[..] {
-        [one] => encode(one),
-        all => {
-            let all = all.iter().map(|line| encode(line)).collect();
-            encode_command(Protocol::Resp2, 0, &exec::arguments(&[], all))
-        }
-    };
-    (EvaluatorId::REDIS, command)
+fn halting_store(cluster: ClusterVersion) -> Store {
+    let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
+    let engine = Fronted::new(engine, Bounds::default(), 7, || {});
+    Store::over(Arc::new(Halting(engine, std::thread::yield_now)), cluster)
 }
 
 /// Repeats `writes` while readers ask for `reads`. At least one reply must come without the worker.
 fn check(name: &str, cluster: ClusterVersion, writes: &[Ask], reads: &[Ask]) {
-    let mut store = Store::new(cluster);
+    let mut store = halting_store(cluster);
     let mut right: Vec<BTreeSet<Bytes>> = vec![BTreeSet::new(); reads.len()];
     for write in writes.iter().chain(writes) {
         store.ask(write);

@@ -5,8 +5,8 @@
 //! key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
 //!
 //! Invariants:
-//! - A page ends at a key that it has not removed, or at the end of the range. So pages make progress, and remove what
-//!   was there when the command came.
+//! - A page ends at a key that it has not removed, or at the end of the range, or at the end that it names. So pages
+//!   make progress, and remove what was there when the command came.
 //! - A span begins and ends between keys, never among the elements of one. A key at which a page ended may have a new
 //!   value by now.
 //! - Elements without a key stay for the [`sweep`](super::sweep), unless a span covers them. A span also covers values
@@ -32,10 +32,13 @@ pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let all = match call.args.get(3) {
         None => false,
         Some(option) if option.eq_ignore_ascii_case(b"ALL") => true,
+        Some(option) if option.eq_ignore_ascii_case(b"ONE") => false,
         Some(_) => return Err(CommandError::Syntax),
     };
     let limit = limit(call)?;
     let (cursor, end) = bounds(call.context, &call.args[1]);
+    let named_end = call.args.get(4).filter(|named| **named < end);
+    let end = named_end.cloned().unwrap_or(end);
     let (next, deleted) =
         clear(call, all, &cursor, &end).unwrap_or_else(|| delete(call, all, limit, cursor, &end));
     Ok(page_of_number(&next, deleted))
@@ -352,6 +355,20 @@ mod tests {
         keyspace.run_args(&args);
         assert_eq!(keyspace.cleared, 1);
         assert!(keyspace.records.contains_key(&key) && keyspace.records.contains_key(&element));
+    }
+
+    #[test]
+    fn a_page_stops_at_the_end_that_it_names() {
+        for (which, least) in [("ALL", 20), ("ONE", 20), ("ALL", 1_000), ("ONE", 1_000)] {
+            let mut keyspace = filled(&[0]);
+            keyspace.clears_from = Some(least);
+            let end = keys::slot_start(8_000);
+            let behind = keyspace.records.clone().split_off(&end);
+            let args = [paging::FLUSH, b"", b"1000", which.as_bytes(), &end];
+            keyspace.run_args(&args.map(Bytes::copy_from_slice));
+            assert_eq!(keyspace.records.split_off(&end), behind);
+            assert!(!keyspace.records.keys().any(|key| keys::is_metadata(key)));
+        }
     }
 
     #[test]

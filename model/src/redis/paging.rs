@@ -8,7 +8,7 @@
 //! | `\0KEYS` start, limit, [pattern](pattern), type (empty = any) | `[next, [user key, …]]` |
 //! | `\0COUNT` start, limit | `[next, number of keys]` |
 //! | `\0FIGURES` start, limit | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds]]` |
-//! | `\0FLUSH` start, limit, optionally `ALL` databases | `[next, number of keys deleted]`, see [`flush`](super::flush) |
+//! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
 //! | `\0RANDOM` start | a user key, or nil |
 //! | `\0SWEEP` start, limit | see [`sweep`](super::sweep): of all databases |
 //! | `\0EXEC` …, `\0LOOK` …, `\0ABSENT` keys | see [`exec`](super::exec): not pages, but transactions |
@@ -87,7 +87,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         KEYS => arity(5..=5).and_then(|()| page_of_keys(call)),
         COUNT => arity(3..=3).and_then(|()| count(call)),
         FIGURES => arity(3..=3).and_then(|()| figures(call)),
-        FLUSH => arity(3..=4).and_then(|()| super::flush::evaluate(call)),
+        FLUSH => arity(3..=5).and_then(|()| super::flush::evaluate(call)),
         SWEEP => arity(3..=3).and_then(|()| super::sweep::evaluate(call)),
         RANDOM => arity(2..=2).map(|()| random(call)),
         super::records::RECORDS => {

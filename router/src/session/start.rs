@@ -5,6 +5,7 @@
 
 use super::blocking;
 use super::download::Download;
+use super::flush::Flush;
 use super::follow;
 use super::gather::{self, Gather, Merge};
 use super::pubsub::{asks_others, Asking};
@@ -29,6 +30,7 @@ pub(super) enum Begun {
     Gather(Box<Gather>),
     Together(Box<Together>),
     Walk(Box<Walk>),
+    Flush(Box<Flush>),
     Download(Box<Download>),
     Others(Box<Asking>),
     Errand,
@@ -94,7 +96,7 @@ impl Session {
         }
         if spec.scope == spec::Scope::Keyspace || spec.name == "info" {
             let begun = self.begin_for_keyspace(command, args);
-            if spec.name.starts_with("flush") && matches!(begun, Begun::Walk(_)) {
+            if matches!(begun, Begun::Flush(_)) {
                 self.tell_flushed(stores);
             }
             return begun;
@@ -419,7 +421,7 @@ impl Session {
                     start(&mut self.calls, call.divided(id, key, command), route);
                 }
             }
-            Stage::Walk(_) | Stage::Download(_) => {
+            Stage::Walk(_) | Stage::Flush(_) | Stage::Download(_) => {
                 let route = self.calls.lookup(&call.key);
                 start(&mut self.calls, call, route);
             }

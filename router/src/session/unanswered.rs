@@ -1,6 +1,7 @@
 //! Commands that a connection has taken in, and whose replies are not yet in its buffer.
 
 use super::download::{Download, Streamed};
+use super::flush::Flush;
 use super::gather::Gather;
 use super::pubsub::Asking;
 use super::start::Begun;
@@ -66,6 +67,8 @@ pub(super) enum Stage {
     Together(Box<Together>),
     /// Walks through a keyspace.
     Walk(Box<Walk>),
+    /// Removes the keys of many ranges.
+    Flush(Box<Flush>),
     /// Fetches a long string.
     Download(Box<Download>),
     /// Answered with a long string, whose rest waits for the client.
@@ -97,6 +100,7 @@ impl Stage {
             Stage::Gather(gather) => gather.args().to_vec(),
             Stage::Together(together) => together.args().to_vec(),
             Stage::Walk(walk) => vec![Bytes::from_static(walk.name().as_bytes())],
+            Stage::Flush(flush) => vec![Bytes::from_static(flush.name.as_bytes())],
             Stage::Download(download) => download.args(),
             Stage::Others(_)
             | Stage::Stream(_)
@@ -144,8 +148,9 @@ impl Stage {
             }
             Stage::Gather(gather) => gather.bytes(),
             Stage::Together(together) => together.bytes(),
+            Stage::Walk(_) | Stage::Flush(_) | Stage::Errand => 0,
             // Long strings have a bound of their own.
-            Stage::Walk(_) | Stage::Errand | Stage::Download(_) | Stage::Stream(_) => 0,
+            Stage::Download(_) | Stage::Stream(_) => 0,
             Stage::Others(asking) => asking.bytes(),
             Stage::Executed(executed) => executed.bytes(),
             Stage::Done(reply) => reply.len(),
@@ -168,6 +173,7 @@ impl Begun {
             Begun::Gather(gather) => Stage::Gather(gather),
             Begun::Together(together) => Stage::Together(together),
             Begun::Walk(walk) => Stage::Walk(walk),
+            Begun::Flush(flush) => Stage::Flush(flush),
             Begun::Download(download) => Stage::Download(download),
             Begun::Others(asking) => Stage::Others(asking),
             Begun::Errand => Stage::Errand,

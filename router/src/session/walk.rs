@@ -1,6 +1,6 @@
 //! Commands over a whole keyspace (`KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`). They
 //! visit the ranges in key order, page by page. `SCAN` is in [`super::scan`], the last section of
-//! `INFO` in [`super::keyspace`].
+//! `INFO` in [`super::keyspace`]. [`super::flush`] runs many walks at a time.
 //!
 //! A walk consists of its position (a record key) and the results so far. Each page is requested
 //! from the range that holds the position at that moment, and the next page begins where it ended.
@@ -13,6 +13,7 @@
 //! wrote before it, and nothing that the connection writes after it.
 
 use super::cursor::Format;
+use super::flush::Flush;
 use super::info;
 use super::keyspace::KeyspaceFigures;
 use super::scan::Scan;
@@ -66,7 +67,8 @@ enum Kind {
     },
     Flush {
         all: bool,
-        began: bool,
+        /// Whether pages name the walk's end.
+        names_end: bool,
     },
     Random {
         origin: Bytes,
@@ -123,7 +125,7 @@ impl Walk {
                 }
                 Kind::Flush {
                     all: spec.name == "flushall",
-                    began: false,
+                    names_end: false,
                 }
             }
             "randomkey" => {
@@ -213,14 +215,25 @@ impl Walk {
         &self.at
     }
 
-    /// Whether the walk only reads.
-    pub fn is_read_only(&self) -> bool {
-        !matches!(self.kind, Kind::Flush { .. })
-    }
-
-    /// Whether keys may have been deleted already.
-    pub fn has_effect(&self) -> bool {
-        matches!(self.kind, Kind::Flush { began: true, .. })
+    /// Lets a walk that removes keys end at `key`, and returns a walk through the rest. `None` if there is no rest.
+    /// `key` lies behind the walk's position, or is empty.
+    pub(super) fn split_off(&mut self, key: &Bytes) -> Option<Walk> {
+        let Kind::Flush { all, names_end } = &mut self.kind else {
+            return None;
+        };
+        if key.is_empty() || *key >= self.end {
+            return None;
+        }
+        let kind = Kind::Flush {
+            all: *all,
+            names_end: std::mem::replace(names_end, true),
+        };
+        Some(Walk {
+            at: key.clone(),
+            end: std::mem::replace(&mut self.end, key.clone()),
+            kind,
+            ..*self
+        })
     }
 
     /// The next page's command, in the model's encoding.
@@ -238,16 +251,13 @@ impl Walk {
                 pattern.clone(),
                 Bytes::new(),
             ],
-            Kind::Flush { all: false, .. } => {
-                vec![word(paging::FLUSH), start, number(PAGE_RECORDS)]
-            }
-            Kind::Flush { all: true, .. } => {
-                vec![
-                    word(paging::FLUSH),
-                    start,
-                    number(PAGE_RECORDS),
-                    word(b"ALL"),
-                ]
+            Kind::Flush { all, names_end } => {
+                let mut args = vec![word(paging::FLUSH), start, number(PAGE_RECORDS)];
+                if *all || *names_end {
+                    args.push(word(if *all { b"ALL" } else { b"ONE" }));
+                }
+                args.extend(names_end.then(|| self.end.clone()));
+                args
             }
             Kind::Slot { wanted, .. } => vec![
                 word(paging::KEYS),
@@ -314,10 +324,7 @@ impl Walk {
         let mut next = next_start(&parse::bulk(next)??, range_end, &self.end);
         match &mut self.kind {
             Kind::Count { keys } => *keys += parse::int(found)?,
-            Kind::Flush { began, .. } => {
-                parse::int(found)?;
-                *began = true;
-            }
+            Kind::Flush { .. } => _ = parse::int(found)?,
             Kind::Keys {
                 count,
                 found: bytes,
@@ -463,12 +470,17 @@ impl Session {
     pub(super) fn begin_walk(&mut self, number: u64, walk: Walk) -> Begun {
         self.walking = Some(number);
         self.page_due = true;
+        if matches!(walk.kind, Kind::Flush { .. }) {
+            let version = self.door.node.cluster_version();
+            return Begun::Flush(Box::new(Flush::new(walk, version)));
+        }
         Begun::Walk(Box::new(walk))
     }
 
     /// Requests pages of the walk until a request is unanswered, the walk is over, or other
     /// connections are due.
     pub(super) fn walk(&mut self, now_ms: u64, stores: &dyn Stores) {
+        self.flush(now_ms, stores);
         for _ in 0..PAGES_PER_TURN {
             let Some(number) = self.walking.filter(|_| self.page_due) else {
                 return;
@@ -490,8 +502,7 @@ impl Session {
                 part: 0,
             };
             let (key, page) = (walk.at().clone(), walk.page());
-            let read_only = walk.is_read_only();
-            let mut call = Call::new(id, key, EvaluatorId::REDIS, read_only, page, deadline_ms);
+            let mut call = Call::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
             call.patient = true;
             self.calls.refresh();
             let route = self.calls.lookup(&call.key);

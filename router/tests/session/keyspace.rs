@@ -72,6 +72,30 @@ fn keyspace_commands_are_complete_while_ranges_change() {
 }
 
 #[test]
+fn many_ranges_are_flushed_at_a_time_even_if_they_merge() {
+    for (command, merges) in [("FLUSHALL", 0), ("FLUSHDB", 0), ("FLUSHDB", 40)] {
+        let mut world = World::new(3, 3, Faults::default());
+        for slot in (1..100).map(|n| n * 150) {
+            let key = rangekv_model::redis::keys::slot_start(slot);
+            world.fake.split_at(&key);
+        }
+        (0..500).for_each(|n| _ = world.ask(&format!("SET k:{n} v")));
+        // The time is virtual. `DBSIZE` visits one range after the other.
+        world.send("DBSIZE");
+        let in_turn_ms = world.settle();
+        world.send(command);
+        (0..merges).for_each(|n| world.fake.merge(n));
+        let took_ms = world.settle();
+        assert_eq!(world.replies(), [":500\r\n", "+OK\r\n"]);
+        assert_eq!(world.ask("DBSIZE"), ":0\r\n");
+        assert!(
+            merges > 0 || 3 * took_ms < in_turn_ms,
+            "{command}: {took_ms} ms, and {in_turn_ms} in turn"
+        );
+    }
+}
+
+#[test]
 fn an_empty_pattern_matches_only_the_empty_key() {
     let mut world = World::new(5, 3, Faults::default());
     for key in ["", "[", "a"] {

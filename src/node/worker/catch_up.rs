@@ -3,36 +3,77 @@
 //!
 //! A store that comes back lags in all its ranges. If all were served at once, its worker would get tens of megabytes in one
 //! round, and the messages of clients' writes would wait behind them on the link. So the reads follow the clients' pace.
+//! They stay ahead of the writes, however long clients wait: otherwise the replica would never catch up. While a range
+//! needs a replica for its majority, all reads go at full speed: that range's read may wait behind the others.
 
 use super::mailbox::Mailbox;
-use crate::node::allowance::{Allowance, RATE_AT_RISK, RATE_MAX};
+use crate::clock;
+use crate::node::allowance::{Allowance, RATE_MAX};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::Event;
+use rangekv_store::metrics::Metrics;
 use rangekv_store::replica::catch_up::LogRead;
 use rangekv_store::replica::install::Installation;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{channel, Sender};
 use std::sync::Arc;
 use std::thread::Builder;
 
 const ALIVE: &str = "the thread lives as long as its sender";
+/// The least rate of the reads, bytes per second.
+const RATE_MIN: u64 = 1 << 20;
+/// The reads are at least so many times as quick as the writes to this store's log, for each replica that lags.
+const LEAD: u64 = 2;
+/// The rate of those writes is measured over this time, or more, ns.
+const MEASURE_NS: u64 = 1_000_000_000;
+
+/// How quickly the log grows.
+#[derive(Default)]
+struct Growth {
+    /// When it was last measured, monotonic ns, and the bytes written until then.
+    measured: (u64, u64),
+    rate: u64,
+}
+
+impl Growth {
+    /// Bytes per second, if `bytes` have been written until `now_ns`.
+    fn rate(&mut self, now_ns: u64, bytes: u64) -> u64 {
+        let (then_ns, before) = self.measured;
+        if now_ns >= then_ns + MEASURE_NS {
+            self.rate = (bytes - before) * 1_000 / ((now_ns - then_ns) / 1_000_000);
+            self.measured = (now_ns, bytes);
+        }
+        self.rate
+    }
+}
 
 /// The threads end when this is dropped.
 pub struct CatchUp {
     reads: Sender<LogRead>,
+    /// So many of them are urgent.
+    urgent: Arc<AtomicUsize>,
     installations: Sender<Installation>,
 }
 
 impl CatchUp {
     /// Starts the threads. Results go to `mailbox`.
-    pub fn start(mailbox: &Arc<Mailbox>) -> io::Result<Self> {
+    pub fn start(mailbox: &Arc<Mailbox>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (reads, to_read) = channel::<LogRead>();
-        let (allowance, results) = (Allowance::new(RATE_MAX, mailbox.clone()), mailbox.clone());
+        let allowance = Allowance::new(RATE_MIN..=RATE_MAX, mailbox.clone());
+        let urgent = Arc::<AtomicUsize>::default();
+        let waiting = urgent.clone();
+        let (mut growth, results) = (Growth::default(), mailbox.clone());
         Builder::new().name("catch-up".into()).spawn(move || {
             lower_priority(BACKGROUND);
-            for read in to_read.iter().map(LogRead::run) {
-                // A range with a replica that lags can lose no other.
-                allowance.wait(read.bytes(), RATE_AT_RISK);
+            for read in to_read {
+                let writes = growth.rate(clock::mono_ns(), metrics.log_bytes.get());
+                let rate_min = match waiting.fetch_sub(read.is_urgent.into(), Ordering::Relaxed) {
+                    0 => LEAD * read.lagging * writes,
+                    _ => RATE_MAX,
+                };
+                let read = read.run();
+                allowance.wait(read.bytes(), rate_min);
                 results.push(Event::EntriesRead(read));
             }
         })?;
@@ -46,17 +87,33 @@ impl CatchUp {
         })?;
         Ok(CatchUp {
             reads,
+            urgent,
             installations,
         })
     }
 
     /// Has entries read. Never blocks.
     pub fn read(&self, read: LogRead) {
+        self.urgent
+            .fetch_add(read.is_urgent.into(), Ordering::Relaxed);
         self.reads.send(read).expect(ALIVE);
     }
 
     /// Has a snapshot installed. Never blocks.
     pub fn install(&self, installation: Installation) {
         self.installations.send(installation).expect(ALIVE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_is_that_of_the_last_whole_measurement() {
+        let mut growth = Growth::default();
+        assert_eq!(growth.rate(100 * MEASURE_NS, 5_000), 50);
+        assert_eq!(growth.rate(100 * MEASURE_NS + 1, 6_000), 50);
+        assert_eq!(growth.rate(102 * MEASURE_NS, 9_000), 2_000);
     }
 }

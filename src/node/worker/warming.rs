@@ -4,25 +4,25 @@
 //! threads read by themselves, and note how long they wait for the disk ([`DiskWaits`]). Beyond a twentieth of the time,
 //! the store counts as *cold*. A request whose records are not in memory then waits while another thread reads them.
 //!
-//! Only the first record of a key or an item is read so. The elements of a large collection are read by the evaluation,
-//! which leaves the worker after some milliseconds.
+//! That thread [rehearses](LocalReader::warm) the command, so it also reads the elements of large collections. It stops after
+//! some milliseconds, as the worker does: a longer evaluation leaves the worker anyway.
 //!
 //! Invariant: requests for one range reach the worker in the order in which they came.
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use bytes::Bytes;
-use crossbeam::channel::{unbounded, Sender};
+use crossbeam::channel::unbounded;
 use rangekv_net::frame::request_bytes;
 use rangekv_proto::{RangeId, Request};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
 use rangekv_store::reader::LocalReader;
+use rangekv_store::rehearsal::Ask;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Reads at the same time.
 const THREADS: usize = 8;
@@ -83,8 +83,28 @@ fn has_read_disk() -> bool {
     BLOCKS.replace(usage.ru_inblock) != usage.ru_inblock
 }
 
-/// Set when the records of a request have been read.
-type Warm = Arc<AtomicBool>;
+/// A command whose records are to be read. Only its request keeps it, so the threads' queue holds no commands.
+struct Job {
+    ask: Ask,
+    is_done: AtomicBool,
+}
+
+impl Job {
+    /// `None` if the request is no command of one range.
+    fn of(request: &Request) -> Option<Job> {
+        let (evaluator, _, command) = request.body.command()?;
+        let ask = Ask {
+            range: request.range,
+            version: request.version,
+            evaluator,
+            command: command.clone(),
+        };
+        let is_done = AtomicBool::new(false);
+        Some(Job { ask, is_done })
+    }
+}
+
+type Warm = Arc<Job>;
 
 /// Has the records of a request read; `None` = they are in memory.
 type Fetch = Box<dyn Fn(&Request) -> Option<Warm> + Send>;
@@ -111,17 +131,17 @@ impl Warming {
         mailbox: &Arc<Mailbox>,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let (sender, jobs): (Sender<(Vec<Bytes>, Warm)>, _) = unbounded();
+        let (sender, jobs) = unbounded::<Weak<Job>>();
         for _ in 0..THREADS {
             let (jobs, reader) = (jobs.clone(), reader.clone());
             let (waits, mailbox) = (waits.clone(), mailbox.clone());
             let run = move || {
                 // The request of a job may have gone on without it.
-                for (records, warm) in jobs.iter().filter(|(_, warm)| Arc::strong_count(warm) > 1) {
-                    let began_ns = clock::mono_ns();
-                    reader.warm(&records);
-                    waits.note(began_ns, clock::mono_ns());
-                    warm.store(true, Ordering::Release);
+                for job in jobs.iter().filter_map(|job| job.upgrade()) {
+                    let began = clock::now();
+                    reader.warm(&job.ask, began);
+                    waits.note(began.mono_ns, clock::mono_ns());
+                    job.is_done.store(true, Ordering::Release);
                     mailbox.nudge();
                 }
             };
@@ -131,11 +151,10 @@ impl Warming {
         }
         let reader = reader.clone();
         Ok(Warming::by(Box::new(move |request| {
-            let (evaluator, _, command) = request.body.command()?;
-            let records = reader.cold_records(evaluator, command);
-            let warm = (!records.is_empty()).then(Warm::default)?;
+            let is_cold = |job: &Job| reader.may_need_disk(&job.ask, clock::now());
+            let job = Arc::new(Job::of(request).filter(is_cold)?);
             metrics.warmed.increment();
-            sender.send((records, warm.clone())).is_ok().then_some(warm)
+            sender.send(Arc::downgrade(&job)).is_ok().then_some(job)
         })))
     }
 
@@ -187,7 +206,7 @@ impl Warming {
             return self.release_all(events);
         }
         self.release(events, |held| {
-            let is_warm = |warm: &Warm| warm.load(Ordering::Acquire);
+            let is_warm = |job: &Warm| job.is_done.load(Ordering::Acquire);
             held.warm.as_ref().is_none_or(is_warm) || now_ns >= held.since_ns + HELD_MAX_NS
         });
     }
@@ -234,7 +253,14 @@ mod tests {
 
     #[test]
     fn only_the_range_of_a_cold_request_waits_and_keeps_its_order() {
-        let warm = Warm::default();
+        let ask = Ask {
+            range: RangeId(7),
+            version: 2,
+            evaluator: rangekv_proto::EvaluatorId::REDIS,
+            command: bytes::Bytes::new(),
+        };
+        let is_done = AtomicBool::new(false);
+        let warm = Arc::new(Job { ask, is_done });
         let of_cold = warm.clone();
         // Version 2 stands for cold records.
         let fetch = move |request: &Request| (request.version == 2).then(|| of_cold.clone());
@@ -255,7 +281,7 @@ mod tests {
         assert_eq!(pass(&[(2, 7, 1), (6, 7, 1)], 1, false, 0), [2]);
         assert_eq!(pass(&[], 0, true, HELD_MAX_NS), [3, 4, 6]);
         assert!(pass(&[(7, 7, 2), (8, 7, 1)], 0, true, 0).is_empty());
-        warm.store(true, Ordering::Release);
+        warm.is_done.store(true, Ordering::Release);
         assert_eq!(pass(&[], 0, false, 0), [7, 8]);
     }
 }

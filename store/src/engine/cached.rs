@@ -362,6 +362,10 @@ impl<E: StateEngine> StateEngine for Cached<E> {
         self.known(key).is_some() || self.engine.is_in_memory(key)
     }
 
+    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+        self.engine.begins_in_memory(bounds, reverse)
+    }
+
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.engine.get_durable(key)
     }

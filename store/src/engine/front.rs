@@ -217,6 +217,10 @@ impl<E: StateEngine> StateEngine for Fronted<E> {
         is_here || self.engine.is_in_memory(key)
     }
 
+    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+        self.engine.begins_in_memory(bounds, reverse)
+    }
+
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         self.engine.get_durable(key)
     }

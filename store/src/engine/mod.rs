@@ -93,6 +93,11 @@ pub trait StateEngine: View + Send + Sync {
         true
     }
 
+    /// Whether a scan of `[start, end)` finds its first record now without a look at a file.
+    fn begins_in_memory(&self, _bounds: (&[u8], &[u8]), _reverse: bool) -> bool {
+        true
+    }
+
     /// The value of `key` that would survive a crash now.
     fn get_durable(&self, key: &[u8]) -> Option<Bytes>;
 

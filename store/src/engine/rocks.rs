@@ -246,6 +246,10 @@ impl StateEngine for RocksEngine {
         self.db.get_pinned_opt(key, &self.memory_options).is_ok()
     }
 
+    fn begins_in_memory(&self, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+        view::begins_in_memory(&self.db, bounds, reverse)
+    }
+
     fn get_durable(&self, key: &[u8]) -> Option<Bytes> {
         view::get(&self.db, key, &self.durable_options)
     }

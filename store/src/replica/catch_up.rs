@@ -12,7 +12,7 @@ use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
 use raft::eraftpb::Entry;
 use raft::{GetEntriesContext, ProgressState};
-use rangekv_proto::{RangeId, ReplicaId};
+use rangekv_proto::{RangeId, ReplicaId, PLACEMENT_RANGE};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -28,6 +28,10 @@ const LOST_NS: u64 = 1_000_000_000;
 
 /// Entries for another thread to read.
 pub struct LogRead {
+    /// Clients wait for these entries: the range has no majority without their receiver, or is the placement driver's.
+    pub is_urgent: bool,
+    /// How many of the range's replicas don't keep up; 1 at least. Each needs its own read of the same entries.
+    pub lagging: u64,
     range: RangeId,
     replica: ReplicaId,
     wanted: Wanted,
@@ -87,7 +91,11 @@ impl Replica {
             match started {
                 Ok(work) => {
                     ctx.metrics.backlog_reads.increment();
+                    let others = self.raw.raft.prs().iter().count().saturating_sub(1);
+                    let well = self.cell().keeping_up().len();
                     ctx.asides.push(Aside::Read(LogRead {
+                        is_urgent: self.range == PLACEMENT_RANGE || self.lacks_majority(),
+                        lagging: others.saturating_sub(well).max(1) as u64,
                         range: self.range,
                         replica: self.id,
                         wanted,

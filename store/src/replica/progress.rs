@@ -58,6 +58,13 @@ impl Replica {
         well.count() <= voters.len() / 2 + 1
     }
 
+    /// Whether the range, which this replica leads, commits nothing until a replica has caught up.
+    pub(super) fn lacks_majority(&self) -> bool {
+        let well = self.cell().keeping_up();
+        let well = well.iter().chain([&self.id]).map(|id| id.0);
+        !self.raw.raft.prs().has_quorum(&well.collect())
+    }
+
     /// Publishes [`keeping_up`](Self::keeping_up), and how many entries the others miss.
     pub fn publish_progress(&self, config: &Config, is_live: &dyn Fn(StoreId) -> bool) {
         let keeping_up = self.keeping_up(config, is_live);

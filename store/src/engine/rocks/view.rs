@@ -5,7 +5,7 @@ use crate::fatal;
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use rocksdb::perf::{PerfContext, PerfMetric};
-use rocksdb::{ReadOptions, DB};
+use rocksdb::{DBRawIterator, ReadOptions, ReadTier, DB};
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -81,25 +81,44 @@ pub(super) fn count_old_versions(
     }
 }
 
-/// Visits the records of `[start, end)`, all of one state, with the number of tombstones before each.
-pub(super) fn walk(
-    db: &DB,
+/// An iterator at the first record of `[start, end)`, or at the last one.
+fn seek<'a>(
+    db: &'a DB,
     mut options: ReadOptions,
     (start, end): (&[u8], &[u8]),
     reverse: bool,
-    step: OnRecord<'_>,
-) {
+) -> DBRawIterator<'a> {
     options.set_iterate_lower_bound(start);
     if !end.is_empty() {
         options.set_iterate_upper_bound(end);
     }
     let mut iterator = db.raw_iterator_opt(options);
-    let mut before = tombstones();
     if reverse {
         iterator.seek_to_last()
     } else {
         iterator.seek_to_first()
     }
+    iterator
+}
+
+/// Whether [`seek`] reads no file. Behind many tombstones it is taken to read one.
+pub(super) fn begins_in_memory(db: &DB, bounds: (&[u8], &[u8]), reverse: bool) -> bool {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options.set_max_skippable_internal_keys(1_000);
+    is_empty(bounds.0, bounds.1) || seek(db, options, bounds, reverse).status().is_ok()
+}
+
+/// Visits the records of `[start, end)`, all of one state, with the number of tombstones before each.
+pub(super) fn walk(
+    db: &DB,
+    options: ReadOptions,
+    bounds: (&[u8], &[u8]),
+    reverse: bool,
+    step: OnRecord<'_>,
+) {
+    let mut before = tombstones();
+    let mut iterator = seek(db, options, bounds, reverse);
     while let Some(record) = iterator.item() {
         let now = tombstones();
         if step(Some(record), now - before).is_break() {

@@ -1,0 +1,118 @@
+//! Brings the records of a command into memory, before the worker evaluates it.
+//!
+//! A command names its units, but only its evaluation finds the elements that it needs. So it is *rehearsed*: evaluated as
+//! a local read is, and the result dropped. An evaluation is a pure function, so that changes no data. A script's
+//! `redis.log` may repeat its line.
+
+use crate::engine::StateEngine;
+use crate::event::Now;
+use crate::reader::LocalReader;
+use bytes::Bytes;
+use rangekv_model::eval::{give_up, Txn, View, Visitor};
+use rangekv_model::intake::briefly;
+use rangekv_proto::{EvaluatorId, RangeId};
+use std::cell::Cell;
+
+/// Longer commands are not looked at twice, bytes.
+const COMMAND_BYTES_MAX: usize = 1 << 20;
+/// So many of the units that a command names are looked at.
+const UNITS_MAX: usize = 100;
+/// Steps of a rehearsal on a thread that others wait for, see [`Txn::with_steps`].
+const PROBE_STEPS: u64 = 100;
+/// Steps of a rehearsal that may wait for the disk.
+const STEPS: u64 = 1_000;
+
+/// A command, and the range that is to evaluate it.
+pub struct Ask {
+    /// The range.
+    pub range: RangeId,
+    /// The version of the range's bounds.
+    pub version: u64,
+    /// The command's model.
+    pub evaluator: EvaluatorId,
+    /// The command, in the model's encoding.
+    pub command: Bytes,
+}
+
+impl LocalReader {
+    /// Whether the evaluation of `ask` would soon read a file. Of a scan only the first record counts, and only its further
+    /// ones may be read from a file here. Without a lease, only the named units count.
+    pub fn may_need_disk(&self, ask: &Ask, now: Now) -> bool {
+        let Some(units) = self.named(ask) else {
+            return false;
+        };
+        let needs_disk = Cell::new(units.iter().any(|unit| !self.engine.is_in_memory(unit)));
+        if !needs_disk.get() {
+            self.rehearse(ask, now, Some(&needs_disk));
+        }
+        needs_disk.get()
+    }
+
+    /// Brings the records of `ask` into the caches, or the first of them if they are many. Waits for the disk.
+    pub fn warm(&self, ask: &Ask, now: Now) {
+        for unit in self.named(ask).unwrap_or_default() {
+            self.engine.get(&unit);
+        }
+        self.rehearse(ask, now, None);
+    }
+
+    /// `None` if the command is not looked at. The placement driver's commands wait for no other thread.
+    fn named(&self, ask: &Ask) -> Option<Vec<Bytes>> {
+        if ask.command.len() > COMMAND_BYTES_MAX || ask.evaluator == EvaluatorId::PLACEMENT {
+            return None;
+        }
+        let mut units = self.evaluators.get(ask.evaluator)?.named(&ask.command);
+        units.truncate(UNITS_MAX);
+        Some(units)
+    }
+
+    /// With `needs_disk`, the rehearsal ends where it would read a file, and sets that flag.
+    fn rehearse(&self, ask: &Ask, now: Now, needs_disk: Option<&Cell<bool>>) {
+        let (place, engine) = ((ask.range, ask.version), &*self.engine);
+        self.at_a_moment(place, ask.evaluator, now, |context, model, view, _| {
+            let in_memory = needs_disk.map(|needs_disk| InMemory {
+                view,
+                engine,
+                needs_disk,
+            });
+            let mut txn = match &in_memory {
+                Some(view) => Txn::new(view).with_steps(PROBE_STEPS),
+                None => Txn::new(view).with_steps(STEPS),
+            };
+            briefly(|| model.evaluate(context, &ask.command, &mut txn))
+        });
+    }
+}
+
+/// A view that gives its evaluation up where it would read a file.
+struct InMemory<'a> {
+    view: &'a dyn View,
+    engine: &'a dyn StateEngine,
+    needs_disk: &'a Cell<bool>,
+}
+
+impl InMemory<'_> {
+    fn go_on_if(&self, is_in_memory: bool) {
+        if !is_in_memory {
+            self.needs_disk.set(true);
+            give_up();
+        }
+    }
+}
+
+impl View for InMemory<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.go_on_if(self.engine.is_in_memory(key));
+        self.view.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.go_on_if(self.engine.begins_in_memory((start, end), false));
+        self.view.scan(start, end, visit);
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.go_on_if(self.engine.begins_in_memory((start, end), true));
+        self.view.scan_reverse(start, end, visit);
+    }
+}

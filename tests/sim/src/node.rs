@@ -13,6 +13,7 @@ use crate::random::{stream_of, Fnv};
 use crate::schedule::Time;
 use rand::rngs::SmallRng;
 use rand::Rng;
+use rangekv_model::eval::View;
 use rangekv_model::redis::RedisModel;
 use rangekv_pd::pace::Pacer;
 use rangekv_pd::state::PlacementModel;
@@ -22,7 +23,7 @@ use rangekv_store::config::Config;
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::event::{Event, Now, Outbox};
+use rangekv_store::event::{Aside, Event, Now, Outbox};
 use rangekv_store::log::disk::{Crash, SimDisk, Torn};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
@@ -30,6 +31,7 @@ use rangekv_store::reader::{LocalReader, PendingRead};
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, GroupView, Helper, Worker};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Mutex};
 
@@ -81,6 +83,8 @@ pub struct Process {
     helpers: Vec<Arc<Helper>>,
     /// The state engine with the writes that have not reached it yet.
     state: Arc<Fronted<MemEngine>>,
+    /// The same, behind the record cache.
+    cached: Arc<Cached<Fronted<MemEngine>>>,
     reader: LocalReader,
     shared: Arc<StoreShared>,
     sink: Arc<Responses>,
@@ -270,13 +274,14 @@ impl Node {
         let helpers = (0..self.tuning.helpers).map(|_| worker.add_helper(|_| {}));
         let helpers = helpers.collect();
         worker.use_helpers(self.tuning.helpers);
-        let reader = LocalReader::new(shared.clone(), engine, evaluators);
+        let reader = LocalReader::new(shared.clone(), engine.clone(), evaluators);
         let boot = self.config().boot_id;
         let front = Front::new(self.store, boot, reader.clone(), shared.clone(), self.door);
         self.process = Some(Process {
             worker,
             helpers,
             state,
+            cached: engine,
             reader,
             shared,
             sink: Arc::default(),
@@ -388,6 +393,31 @@ impl Node {
 }
 
 impl Process {
+    /// Does work that the worker has handed over. After an installation, checks that the record cache shows what has
+    /// changed (cache-never-older, I15). Clients would seldom notice: the cache is small, and the replica does not lead.
+    pub fn run_aside(&self, work: Aside) -> Result<Event, String> {
+        if !matches!(work, Aside::Install(_)) {
+            return Ok(work.run());
+        }
+        let records = || {
+            let mut all = BTreeSet::new();
+            self.state.scan(&[], &[], &mut |key, value| {
+                all.insert((key.to_vec(), value.to_vec()));
+                ControlFlow::Continue(())
+            });
+            all
+        };
+        let (before, done, after) = (records(), work.run(), records());
+        let mut changed = before.symmetric_difference(&after);
+        match changed.find(|(key, _)| self.cached.get(key) != self.state.get(key)) {
+            Some((key, _)) => Err(format!(
+                "the cache has {} from before a snapshot",
+                key.escape_ascii()
+            )),
+            None => Ok(done),
+        }
+    }
+
     /// Number of ranges absorbed since the process started.
     pub fn absorbed(&self) -> u64 {
         self.shared.metrics.merges.get()

@@ -284,7 +284,7 @@ impl Cluster {
             let done = Event::AsideDone {
                 node,
                 incarnation: self.nodes[node].incarnation,
-                heard: Box::new(work.run()),
+                heard: Box::new(self.nodes[node].process().run_aside(work)?),
             };
             let takes = exponential(&mut self.rng, usual);
             self.schedule.after(takes, done);

@@ -249,6 +249,11 @@ impl Fake {
         self.0.lock().ranges.len()
     }
 
+    /// Requests that were sent, and have not arrived.
+    pub fn under_way(&self) -> usize {
+        self.0.lock().arrivals.values().map(VecDeque::len).sum()
+    }
+
     pub fn local_reads(&self) -> u64 {
         self.0.lock().local_reads
     }

@@ -80,18 +80,14 @@ fn many_ranges_are_flushed_at_a_time_even_if_they_merge() {
             world.fake.split_at(&key);
         }
         (0..500).for_each(|n| _ = world.ask(&format!("SET k:{n} v")));
-        // The time is virtual. `DBSIZE` visits one range after the other.
-        world.send("DBSIZE");
-        let in_turn_ms = world.settle();
+        assert_eq!(world.ask("DBSIZE"), ":500\r\n");
         world.send(command);
+        world.session.pump(world.now, &*world.fake);
+        assert_eq!(world.fake.under_way(), 64, "{command}");
         (0..merges).for_each(|n| world.fake.merge(n));
-        let took_ms = world.settle();
-        assert_eq!(world.replies(), [":500\r\n", "+OK\r\n"]);
-        assert_eq!(world.ask("DBSIZE"), ":0\r\n");
-        assert!(
-            merges > 0 || 3 * took_ms < in_turn_ms,
-            "{command}: {took_ms} ms, and {in_turn_ms} in turn"
-        );
+        world.settle();
+        assert_eq!(world.replies(), ["+OK\r\n"], "{command}");
+        assert_eq!(world.ask("DBSIZE"), ":0\r\n", "{command}");
     }
 }
 

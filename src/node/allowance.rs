@@ -146,7 +146,9 @@ mod tests {
     #[test]
     fn not_even_a_range_at_risk_takes_more_than_the_setting() {
         let now = Instant::now();
-        let mut pace = Pace::new(MB..=2 * MB, now);
+        // It lies below the least rate.
+        let setting = 2 * MB;
+        let mut pace = Pace::new(RATE_MIN..=setting, now);
         pace.reserve(4 * MB, RATE_AT_RISK, now);
         assert_eq!(pace.reserve(1, RATE_MIN, now).as_secs(), 2);
     }

@@ -4,7 +4,8 @@
     dynamo.py BINARY [OTHER_BINARY]
 
 Each binary runs one store. They get the same requests in turns, on 64 connections. An item has five attributes and
-about 200 bytes. A figure is the median of the rounds. With two binaries, the last column is the first to the second.
+about 200 bytes. A figure is the median of the rounds. With two binaries, the last column is the median of
+the rounds' ratios of the first to the second.
 """
 import json
 import pathlib
@@ -17,7 +18,7 @@ import sys
 import tempfile
 import time
 
-CONNECTIONS, ROUNDS, SECONDS = 64, 5, 0.5
+CONNECTIONS, ROUNDS, SECONDS = 64, 41, 0.2
 PARTITIONS, ITEMS = 100, 100
 SIGNATURE = "AWS4-HMAC-SHA256 Credential=bench/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
 
@@ -121,7 +122,7 @@ def main():
                 requests = [request(operation, body(n)) for n in random.sample(range(PARTITIONS * ITEMS), 2000)]
                 rounds = [[store.measure(requests) for store in stores] for _ in range(ROUNDS)]
                 figures = [statistics.median(of_store) for of_store in zip(*rounds)]
-                ratio = f"{figures[0] / figures[1]:10.2f}" if len(figures) == 2 else ""
+                ratio = f"{statistics.median(new / old for new, old in rounds):10.2f}" if len(figures) == 2 else ""
                 print(f"{operation:16}" + "".join(f"{us:10.1f}" for us in figures) + ratio, flush=True)
         finally:
             for store in stores:

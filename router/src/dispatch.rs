@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Two calls whose keys may coincide share a lane, or the later one is not started
 //!   ([`admits`](Dispatcher::admits)). The calls of a lane are sent in order, under one route.
+//! - The keys of a call lie within the bounds of its lane (lanes-cover-their-keys).
 //! - A store refuses every request of a term that is not its own. So if it refuses a call, it also
 //!   refuses all calls that were sent behind it. A lane with a refused call sends nothing more.
 //!   When all its calls are answered, the refused ones start over, in order.
@@ -211,18 +212,19 @@ impl Dispatcher {
         let range = route.range.id;
         let version = route.range.epoch.version;
         let lane = match self.lanes.get_mut(&range) {
-            Some(lane) if !lane.is_recovering() && lane.same_bounds(&route) => lane,
-            Some(lane) => {
-                // Only a call that starts over comes here: its range was another one, and has
-                // become this one. No call of this lane has the same keys.
-                if !lane.is_recovering() {
-                    self.recovering += 1;
-                }
+            // Only a call that starts over meets such lanes. Its keys may lie outside this one's bounds, where later calls
+            // would not see it (lanes-cover-their-keys).
+            Some(lane) if !lane.same_bounds(&route) => {
+                self.hold_unrouted(call, now_ms, stores);
+                return None;
+            }
+            Some(lane) if lane.is_recovering() => {
                 call.attempts.token = self.first_token + self.in_flight.len() as u64;
                 self.in_flight.push_back(None);
                 lane.refused.push(call);
                 return None;
             }
+            Some(lane) => lane,
             None => {
                 let (store, term) = target(&route, &call, stores.local());
                 if call.read_only && store == stores.local() {
@@ -648,3 +650,7 @@ fn note(traced: &mut [Open], command: u64, range: RangeId, store: StoreId) -> Ma
         None => Mark::NONE,
     }
 }
+
+#[cfg(test)]
+#[path = "dispatch_tests.rs"]
+mod tests;

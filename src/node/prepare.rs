@@ -122,7 +122,7 @@ impl Prepared {
             };
             std::thread::scope(|scope| {
                 let busy = stores.mailbox.busy_percent.clone();
-                let crew = Crew::start(scope, &mut worker, workers, &rounds, busy);
+                let crew = Crew::start(scope, &mut worker, workers, (&rounds, &pulse), busy);
                 let crew =
                     crew.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
                 driver::run(&mut worker, sources, &rounds, crew, &pulse);

@@ -78,8 +78,6 @@ pub enum Bug {
     ProbeOfUnapplied,
     /// A leader denies a transaction, and prepares it later.
     ProbeWithoutFence,
-    /// A leader denies a transaction that was sent to a later leader.
-    ProbeAheadOfLeader,
     /// Others create keys where a transaction has walked through, before it is over.
     GapsOpen,
     /// What was written earlier in the same round survives when a span is cleared.
@@ -98,7 +96,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 43] = [
+    pub const ALL: [Bug; 42] = [
         Bug::ReplyBeforeCommit,
         Bug::ReplyBeforeSync,
         Bug::VoteNotSynced,
@@ -134,7 +132,6 @@ impl Bug {
         Bug::CommitWithoutMark,
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
-        Bug::ProbeAheadOfLeader,
         Bug::GapsOpen,
         Bug::ClearedTooEarly,
         Bug::ClearUnnoticed,
@@ -145,7 +142,7 @@ impl Bug {
     ];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 12] = [
+    pub const OF_TRANSACTIONS: [Bug; 11] = [
         Bug::LocksNotRead,
         Bug::LocksNotSent,
         Bug::LocksNotDeleted,
@@ -156,7 +153,6 @@ impl Bug {
         Bug::CommitWithoutMark,
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
-        Bug::ProbeAheadOfLeader,
         Bug::GapsOpen,
     ];
 
@@ -198,7 +194,6 @@ impl Bug {
             Bug::CommitWithoutMark => "commit_without_mark",
             Bug::ProbeOfUnapplied => "probe_of_unapplied",
             Bug::ProbeWithoutFence => "probe_without_fence",
-            Bug::ProbeAheadOfLeader => "probe_ahead_of_leader",
             Bug::GapsOpen => "gaps_open",
             Bug::ClearedTooEarly => "cleared_too_early",
             Bug::ClearUnnoticed => "clear_unnoticed",

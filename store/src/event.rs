@@ -181,4 +181,6 @@ pub struct Outbox {
     pub traced: Vec<Traced>,
     /// Elections won.
     pub elections: Vec<Election>,
+    /// If the driver sets this, the receivers of replies are collected here, and it must [nudge](ReplySink::nudge) them.
+    pub to_nudge: Option<Vec<Arc<dyn ReplySink>>>,
 }

@@ -45,6 +45,11 @@ pub fn decode_item(record: &[u8]) -> Option<Item> {
     input.0.is_empty().then_some(item)
 }
 
+/// The record of an encoded map.
+pub(super) fn record_of(map: &[u8]) -> Vec<u8> {
+    [&[FORMAT], map].concat()
+}
+
 /// The encoded map of a record; `None` if the record is of a later format.
 pub(super) fn map_of(record: &[u8]) -> Option<&[u8]> {
     record.strip_prefix(&[FORMAT])
@@ -53,10 +58,7 @@ pub(super) fn map_of(record: &[u8]) -> Option<&[u8]> {
 /// Appends `value`.
 pub fn put_value(out: &mut Vec<u8>, value: &Value) {
     match value {
-        Value::S(s) => {
-            out.push(code::S);
-            put_bytes(out, s.as_bytes());
-        }
+        Value::S(s) => put_string(out, s),
         Value::N(n) => {
             out.push(code::N);
             put_number(out, n);
@@ -93,6 +95,12 @@ pub fn put_value(out: &mut Vec<u8>, value: &Value) {
             set.iter().for_each(|b| put_bytes(out, b));
         }
     }
+}
+
+/// Appends a [`Value::S`].
+pub fn put_string(out: &mut Vec<u8>, text: &str) {
+    out.push(code::S);
+    put_bytes(out, text.as_bytes());
 }
 
 /// Appends a map as [`Input::map`] reads it.
@@ -199,6 +207,7 @@ impl<'a> Input<'a> {
     }
 
     /// A number as the value of an attribute, or as an element of a set.
+    #[inline]
     pub fn decimal(&mut self) -> Option<Number> {
         let zigzag = u32::try_from(self.number()?).ok()?;
         let signed = (zigzag >> 1) as i32 ^ -((zigzag & 1) as i32);
@@ -211,7 +220,7 @@ impl<'a> Input<'a> {
     }
 
     /// The beginning of a value that lies in `depth` lists and maps.
-    #[inline]
+    #[inline(always)]
     pub fn head(&mut self, depth: usize) -> Option<Head<'a>> {
         if depth > DEPTH_MAX + 1 {
             return None;

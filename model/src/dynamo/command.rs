@@ -16,7 +16,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Format of commands and replies.
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
+/// The codes of [`Command::One`], [`Command::Each`], [`Reply::Ended`], and of [`Ended::Done`] without entries.
+pub(super) const ONE: u8 = 1;
+pub(super) const EACH: u8 = 2;
+pub(super) const ENDED: u8 = 1;
+pub(super) const DONE: u8 = 1;
 
 /// What evaluation needs to know about a table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -264,7 +269,7 @@ pub enum Reply {
 // ---- Encoding
 
 /// The beginning of a command or a reply, with room for most.
-fn begin() -> Vec<u8> {
+pub(super) fn begin() -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.push(FORMAT);
     out
@@ -322,13 +327,13 @@ impl KeyAttribute {
 }
 
 impl Table {
-    fn put(&self, out: &mut Vec<u8>) {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_length(out, self.id.into());
         self.schema.partition.put(out);
         optional(out, self.schema.sort.as_ref(), |out, sort| sort.put(out));
     }
 
-    fn get(input: &mut Input<'_>) -> Option<Table> {
+    pub(super) fn get(input: &mut Input<'_>) -> Option<Table> {
         let id = small(input)?;
         let partition = KeyAttribute::get(input)?;
         let sort = maybe(input, KeyAttribute::get)?;
@@ -427,10 +432,32 @@ const VERBS: [Verb; 7] = [
     Verb::Fill,
 ];
 
-impl Operation {
-    fn put(&self, out: &mut Vec<u8>) {
-        let verb = VERBS.iter().position(|v| *v == self.verb);
+impl Verb {
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        let verb = VERBS.iter().position(|v| *v == self);
         out.push(verb.expect("all verbs are listed") as u8);
+    }
+
+    pub(super) fn get(input: &mut Input<'_>) -> Option<Verb> {
+        VERBS.get(usize::from(input.byte()?)).copied()
+    }
+}
+
+impl Operation {
+    /// The encoding, for [`Command::encode_each`].
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        self.put(&mut out);
+        out
+    }
+
+    /// Reads what [`encode`](Self::encode) wrote.
+    pub fn decode(encoded: &[u8]) -> Option<Operation> {
+        Operation::get(&mut Input(encoded))
+    }
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.verb.put(out);
         self.table.put(out);
         put_map(out, &self.item);
         self.expressions.put(out);
@@ -441,7 +468,7 @@ impl Operation {
 
     fn get(input: &mut Input<'_>) -> Option<Operation> {
         Some(Operation {
-            verb: *VERBS.get(usize::from(input.byte()?))?,
+            verb: Verb::get(input)?,
             table: Table::get(input)?,
             item: item(input)?,
             expressions: Expressions::get(input)?,
@@ -477,13 +504,11 @@ pub(super) fn encode_operations(out: &mut Vec<u8>, operations: &[Operation]) {
 }
 
 impl Command {
-    /// The encoding of a [`Command::Each`] with these operations.
-    pub fn encode_each<'a>(operations: impl ExactSizeIterator<Item = &'a Operation>) -> Bytes {
-        let mut out = begin();
-        out.push(2);
-        put_length(&mut out, operations.len() as u128);
-        operations.for_each(|operation| operation.put(&mut out));
-        out.into()
+    /// The encoding of a [`Command::Each`] with these encoded operations.
+    pub fn encode_each(operations: &[&[u8]]) -> Bytes {
+        let mut head = vec![FORMAT, EACH];
+        put_length(&mut head, operations.len() as u128);
+        [&[&head[..]], operations].concat().concat().into()
     }
 
     /// The encoding for the wire.
@@ -491,10 +516,13 @@ impl Command {
         let mut out = begin();
         match self {
             Command::One(one) => {
-                out.push(1);
+                out.push(ONE);
                 one.put(&mut out);
             }
-            Command::Each(each) => return Command::encode_each(each.iter()),
+            Command::Each(each) => {
+                out.push(EACH);
+                encode_operations(&mut out, each);
+            }
             Command::All(all) => {
                 out.push(3);
                 encode_operations(&mut out, all);
@@ -591,8 +619,8 @@ impl Command {
 
     fn get(input: &mut Input<'_>) -> Option<Command> {
         Some(match input.byte()? {
-            1 => Command::One(Operation::get(input)?),
-            2 => Command::Each(many(input, Operation::get)?),
+            ONE => Command::One(Operation::get(input)?),
+            EACH => Command::Each(many(input, Operation::get)?),
             3 => Command::All(many(input, Operation::get)?),
             4 => Command::Page(Page {
                 table: Table::get(input)?,
@@ -650,7 +678,7 @@ impl Ended {
         match self {
             Ended::Done(done) => {
                 // Older nodes know the first form only. Their tables have no indexes.
-                out.push(if done.entries.is_empty() { 1 } else { 4 });
+                out.push(if done.entries.is_empty() { DONE } else { 4 });
                 optional(out, done.old.as_ref(), put_map);
                 optional(out, done.new.as_ref(), put_map);
                 put_length(out, done.old_bytes.into());
@@ -675,13 +703,13 @@ impl Ended {
 
     fn get(input: &mut Input<'_>) -> Option<Ended> {
         Some(match input.byte()? {
-            form @ (1 | 4) => Ended::Done(Done {
+            form @ (DONE | 4) => Ended::Done(Done {
                 old: maybe(input, item)?,
                 new: maybe(input, item)?,
                 old_bytes: small(input)?,
                 new_bytes: small(input)?,
                 entries: match form {
-                    1 => Vec::new(),
+                    DONE => Vec::new(),
                     _ => many(input, |i| Some((small(i)?, small(i)?)))?,
                 },
             }),
@@ -702,7 +730,7 @@ impl Reply {
         };
         match self {
             Reply::Ended(all) => {
-                out.push(1);
+                out.push(ENDED);
                 ended(&mut out, all);
             }
             Reply::Cancelled(all) => {
@@ -771,7 +799,7 @@ impl Reply {
 
     fn get(input: &mut Input<'_>) -> Option<Reply> {
         Some(match input.byte()? {
-            1 => Reply::Ended(many(input, Ended::get)?),
+            ENDED => Reply::Ended(many(input, Ended::get)?),
             2 => Reply::Cancelled(many(input, Ended::get)?),
             3 => Reply::Page(PageFound {
                 items: EncodedItems::get(input)?,

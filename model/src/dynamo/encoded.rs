@@ -111,7 +111,7 @@ pub fn measure(record: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// Passes names and values. Returns the sum of their sizes, and counts the values.
-fn pass_entries(
+pub(super) fn pass_entries(
     input: &mut Input<'_>,
     count: usize,
     depth: usize,
@@ -123,7 +123,7 @@ fn pass_entries(
 }
 
 /// Returns what [`Value::size`](super::value::Value::size) would.
-fn pass_value(input: &mut Input<'_>, depth: usize, values: &mut usize) -> Option<usize> {
+pub(super) fn pass_value(input: &mut Input<'_>, depth: usize, values: &mut usize) -> Option<usize> {
     *values += 1;
     Some(match input.head(depth)? {
         Head::S(bytes) | Head::B(bytes) => bytes.len(),

@@ -17,6 +17,7 @@ use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{Kind, Placeholders};
 use super::keys;
+use super::plain;
 use super::plan;
 use super::stream::{self, Shard};
 use super::token::{self, Token};
@@ -39,20 +40,18 @@ pub struct DynamoModel;
 
 impl Evaluator for DynamoModel {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        let reply = match Command::decode(command) {
-            Some(command) => run(context, command, txn),
-            None => Err(Stop::Failed("a DynamoDB command of another version".into())),
-        };
-        let reply = reply.unwrap_or_else(|stop| {
+        let reply = plain::evaluate(context, command, txn);
+        let reply = reply.unwrap_or_else(|| evaluate_generally(context, command, txn));
+        reply.unwrap_or_else(|stop| {
             txn.clear();
             txn.refuse();
-            match stop {
+            let reply = match stop {
                 Stop::OutsideRange => Reply::OutsideRange,
                 Stop::Spreads => Reply::Spreads,
                 Stop::Failed(why) => Reply::Failed(why),
-            }
-        });
-        reply.encode()
+            };
+            reply.encode()
+        })
     }
 
     /// An item with the records of tokens beside it, the changes of an item in one millisecond, or any other record.
@@ -164,6 +163,18 @@ pub(super) enum Stop {
     OutsideRange,
     Spreads,
     Failed(String),
+}
+
+/// Evaluates any command, and returns the reply.
+pub(super) fn evaluate_generally(
+    context: &Context<'_>,
+    command: &[u8],
+    txn: &mut Txn<'_>,
+) -> Result<Bytes, Stop> {
+    match Command::decode(command) {
+        Some(command) => Ok(run(context, command, txn)?.encode()),
+        None => Err(Stop::Failed("a DynamoDB command of another version".into())),
+    }
 }
 
 fn run(context: &Context<'_>, command: Command, txn: &mut Txn<'_>) -> Result<Reply, Stop> {

@@ -64,9 +64,7 @@ const PLAN: [u8; 2] = [0x00, 0x03];
 
 /// First key of a table.
 pub fn table_start(table: u32) -> Bytes {
-    let mut key = vec![TAG];
-    key.extend(table.to_be_bytes());
-    key.into()
+    [&[TAG][..], &table.to_be_bytes()].concat().into()
 }
 
 /// First key after a table.
@@ -113,11 +111,18 @@ pub fn partition(table: u32, partition_key: &Value) -> Vec<u8> {
 
 /// As [`partition`], for a partition key of several attributes.
 pub fn partition_of<'a>(table: u32, values: impl IntoIterator<Item = &'a Value>) -> Vec<u8> {
-    let mut encoded = Vec::new();
-    values.into_iter().for_each(|v| encode(v, &mut encoded));
-    let mut key = table_start(table).to_vec();
-    key.extend(hash(&encoded).to_be_bytes());
-    key.extend(encoded);
+    partition_by(table, |key| values.into_iter().for_each(|v| encode(v, key)))
+}
+
+/// As [`partition`]. `encode` appends the partition key.
+pub(super) fn partition_by(table: u32, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut key = Vec::with_capacity(64);
+    key.push(TAG);
+    key.extend(table.to_be_bytes());
+    key.resize(PREFIX, 0);
+    encode(&mut key);
+    let hash = hash(&key[PREFIX..]);
+    key[PREFIX - 2..PREFIX].copy_from_slice(&hash.to_be_bytes());
     key
 }
 
@@ -218,7 +223,7 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) {
     }
 }
 
-fn escape(bytes: &[u8], out: &mut Vec<u8>) {
+pub(super) fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     escape_open(bytes, out);
     out.extend([0x00, 0x01]);
 }

@@ -4,6 +4,7 @@
 //! - `keys.rs`: the key layout
 //! - `codec.rs`: stored records
 //! - `command.rs`: commands and replies
+//! - `plain.rs`: the most common commands, whose items are never decoded
 //! - `token.rs`: recognises repeated transactions
 //! - `apart.rs`: transactions over several ranges
 //! - `plan.rs`, `effects.rs`: what is written together with an item
@@ -23,6 +24,7 @@ pub mod expr;
 pub mod index;
 pub mod keys;
 pub mod number;
+pub mod plain;
 pub mod plan;
 pub mod schema;
 pub mod stream;

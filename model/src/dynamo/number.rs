@@ -127,7 +127,13 @@ impl Number {
 
     /// Decimal exponent of the first digit; only for numbers other than zero.
     fn magnitude(&self) -> i32 {
-        i32::from(self.exponent) + self.coefficient.ilog10() as i32
+        i32::from(self.exponent) + self.length() as i32 - 1
+    }
+
+    /// The number of the coefficient's digits; only for numbers other than zero.
+    fn length(&self) -> u32 {
+        // Arithmetic of 128 bits is slow, and rarely needed.
+        1 + u64::try_from(self.coefficient).map_or_else(|_| self.coefficient.ilog10(), u64::ilog10)
     }
 
     /// Bytes that DynamoDB counts for it: about one per two significant digits, plus one ("Item
@@ -137,7 +143,7 @@ impl Number {
             return 1;
         }
         // Pairs of digits are counted from the decimal point.
-        let length = self.coefficient.ilog10() as usize + 1;
+        let length = self.length() as usize;
         let odd = usize::from(self.exponent.rem_euclid(2) == 1);
         (length + odd).div_ceil(2) + 1 + usize::from(self.negative)
     }
@@ -224,21 +230,45 @@ impl Number {
         (!number.is_zero()).then_some((number, length + 1))
     }
 
+    /// Appends the number without an exponent, as DynamoDB answers: `100`, not `1E2`.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        if self.negative {
+            out.push(b'-');
+        }
+        let mut buffer = itoa::Buffer::new();
+        let digits = buffer.format(self.coefficient).as_bytes();
+        let places = usize::from(self.exponent.unsigned_abs());
+        if self.exponent >= 0 {
+            out.extend_from_slice(digits);
+            return out.resize(out.len() + places, b'0');
+        }
+        let (whole, fraction) = digits.split_at(digits.len().saturating_sub(places));
+        out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
+        out.push(b'.');
+        out.resize(out.len() + places - fraction.len(), b'0');
+        out.extend_from_slice(fraction);
+    }
+
     /// Sign, coefficient and exponent, for a codec.
     pub fn parts(&self) -> (bool, u128, i16) {
         (self.negative, self.coefficient, self.exponent)
     }
 
     /// The number with these parts; `None` if they are not valid.
+    #[inline]
     pub fn from_parts(negative: bool, coefficient: u128, exponent: i16) -> Option<Number> {
         let number = Number {
             negative,
             coefficient,
             exponent,
         };
+        // Most numbers are far from all bounds.
+        if let (Ok(small), -100..=100) = (u64::try_from(coefficient), exponent) {
+            return (!small.is_multiple_of(10) || number == Number::ZERO).then_some(number);
+        }
         let is_normal = || {
             !coefficient.is_multiple_of(10)
-                && coefficient < 10u128.pow(DIGITS_MAX)
+                && number.length() <= DIGITS_MAX
                 && (MAGNITUDE_MIN..=MAGNITUDE_MAX).contains(&number.magnitude())
         };
         (number == Number::ZERO || is_normal()).then_some(number)
@@ -323,30 +353,11 @@ impl Ord for Number {
     }
 }
 
-/// Without an exponent, as DynamoDB answers: `100`, not `1E2`.
 impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_zero() {
-            return f.write_str("0");
-        }
-        if self.negative {
-            f.write_str("-")?;
-        }
-        let exponent = i32::from(self.exponent);
-        if exponent >= 0 {
-            write!(f, "{}", self.coefficient)?;
-            return (0..exponent).try_for_each(|_| f.write_str("0"));
-        }
-        let digits = self.coefficient.to_string();
-        let point = digits.len() as i32 + exponent;
-        if point <= 0 {
-            write!(f, "0.{:0<1$}{digits}", "", -point as usize)
-        } else {
-            let (whole, fraction) = digits.split_at(point as usize);
-            [whole, ".", fraction]
-                .iter()
-                .try_for_each(|part| f.write_str(part))
-        }
+        let mut text = Vec::new();
+        self.write(&mut text);
+        f.write_str(&String::from_utf8_lossy(&text))
     }
 }
 

@@ -4,7 +4,7 @@ use crate::cache::SentTo;
 use crate::doubt::Doubt;
 use crate::retry::DoorError;
 use bytes::Bytes;
-use rangekv_proto::{EvaluatorId, RequestError, WriteId};
+use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, WriteId};
 
 /// The caller's name for a call: a command, and one of its parts. Ids have the order of the
 /// commands.
@@ -85,6 +85,12 @@ impl Call {
             command,
             ..self.clone()
         }
+    }
+
+    /// Whether it was last sent to another range than this one, or under other bounds.
+    pub fn has_moved_to(&self, range: &RangeDescriptor) -> bool {
+        let last = self.attempts.last;
+        last.is_some_and(|last| (last.range, last.version) != (range.id, range.epoch.version))
     }
 
     /// Why the call has no result at its deadline.

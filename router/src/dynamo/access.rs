@@ -195,6 +195,12 @@ impl Access {
         }
     }
 
+    /// Whether a grant allows `action` on a table, or on one of its indexes.
+    pub(super) fn allows(&self, action: &str, table: &str, index: Option<&str>) -> bool {
+        let mut grants = self.grants.iter();
+        grants.any(|grant| grant.allows(action, table, index))
+    }
+
     /// Refuses `action` on a table, or on one of its indexes, unless a grant allows it.
     pub(super) fn check(
         &self,
@@ -203,11 +209,7 @@ impl Access {
         table: &str,
         index: Option<&str>,
     ) -> Result<()> {
-        if self
-            .grants
-            .iter()
-            .any(|grant| grant.allows(action, table, index))
-        {
+        if self.allows(action, table, index) {
             return Ok(());
         }
         let index = index.map_or(String::new(), |index| format!("/index/{index:.255}"));

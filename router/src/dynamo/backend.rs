@@ -10,6 +10,7 @@ use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, RangeId};
 use std::future::Future;
+use std::sync::Arc;
 
 /// Which range a command goes to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,16 +30,25 @@ pub trait Backend: Send + Sync + 'static {
         read_only: bool,
         command: &Command,
     ) -> impl Future<Output = Result<Reply, DynamoError>> + Send {
-        self.encoded_command(place, read_only, command.encode())
+        let command = command.encode();
+        async move {
+            let reply = self.encoded_command(place, read_only, command).await?;
+            self.decode(&reply, read_only)
+        }
     }
 
-    /// As [`command`](Self::command), for the command's encoding.
+    /// As [`command`](Self::command), with the encodings of the command and the reply.
     fn encoded_command(
         &self,
         place: Destination,
         read_only: bool,
         command: Bytes,
-    ) -> impl Future<Output = Result<Reply, DynamoError>> + Send;
+    ) -> impl Future<Output = Result<Bytes, DynamoError>> + Send;
+
+    /// Decodes the reply to a command. Fails as well if there is too little memory for an answer with its items.
+    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<Reply, DynamoError> {
+        decode(reply)
+    }
 
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
     fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send;
@@ -50,7 +60,7 @@ pub trait Backend: Send + Sync + 'static {
     fn table(
         &self,
         name: &str,
-    ) -> impl Future<Output = Result<Option<TableRecord>, DynamoError>> + Send;
+    ) -> impl Future<Output = Result<Option<Arc<TableRecord>>, DynamoError>> + Send;
 
     /// All tables, by name.
     fn tables(&self) -> impl Future<Output = Result<Vec<TableRecord>, DynamoError>> + Send;
@@ -76,6 +86,14 @@ pub trait Backend: Send + Sync + 'static {
 
     /// A fresh random UUID.
     fn uuid(&self) -> String;
+}
+
+/// Decodes the reply of a range.
+pub fn decode(reply: &[u8]) -> Result<Reply, DynamoError> {
+    Reply::decode(reply).ok_or_else(|| {
+        let why = "the range's leader is of another version: its answer is not understood";
+        DynamoError::new(Exception::Internal, why)
+    })
 }
 
 /// The error for an answer that only another version of this program gives.

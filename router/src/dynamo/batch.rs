@@ -8,19 +8,19 @@ use super::backend::{not_understood, Backend, Destination};
 use super::capacity::{self, Units, Wanted};
 use super::error::{DynamoError, Exception};
 use super::indexes;
-use super::items::{key_of, usable, Draft};
+use super::items::{about, key_of, usable};
 use super::json::{self, item_json};
 use super::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
-use super::table::plan;
+use super::table::{check_key, plan};
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model::dynamo::command::{
-    Command, Done, Ended, Expressions, Operation, Reply, Table, Verb,
-};
+use rangekv_model::dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model::dynamo::plain::EncodedItem;
 use rangekv_model::dynamo::value::{item_size, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Map, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -33,12 +33,19 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Most rounds of grouping. Operations are grouped again if a range has changed meanwhile.
 const ROUNDS_MAX: usize = 8;
 
-/// One operation, and the JSON that is returned if it was not carried out.
-struct BatchOperation<'a> {
+/// One operation.
+struct Part {
+    /// The place of its table in the request.
     table: usize,
     key: Bytes,
-    operation: Operation,
-    original: &'a Json,
+    verb: Verb,
+    encoded: Vec<u8>,
+}
+
+impl Part {
+    fn operation(&self) -> Operation {
+        Operation::decode(&self.encoded).expect("it was encoded here")
+    }
 }
 
 /// BatchGetItem.
@@ -72,18 +79,20 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         let (record, table) = usable(backend, table_of_arn(name)).await?;
         records.push(record);
         for key in *keys {
-            let part = part(
-                at,
-                &table,
-                Verb::Get,
-                json::item(key)?,
-                expressions.clone(),
-                key,
-            )?;
-            if !seen.insert(part.key.clone()) {
+            let item = json::item(key)?;
+            check_key(&table.schema, &item, true)?;
+            let mut operation = about(Verb::Get, &table, &item);
+            operation.expressions = expressions.clone();
+            let key = key_of(&operation);
+            if !seen.insert(key.clone()) {
                 return Err(duplicates());
             }
-            parts.push(part);
+            parts.push(Part {
+                table: at,
+                key,
+                verb: Verb::Get,
+                encoded: operation.encode(),
+            });
         }
     }
     let (done, left) = run(backend, &parts, true).await?;
@@ -118,7 +127,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
             body
         });
         if let Some(keys) = entry["Keys"].as_array_mut() {
-            keys.push(part.original.clone());
+            keys.push(item_json(&part.operation().item));
         }
     }
     let mut response = json!({ "Responses": responses, "UnprocessedKeys": again });
@@ -134,8 +143,8 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     let mut drafts = Vec::new();
     for (name, list) in tables {
         let mut writes = Vec::with_capacity(WRITES_MAX);
-        for original in json::array(list)? {
-            let one = Parameters::of(original)?;
+        for one in json::array(list)? {
+            let one = Parameters::of(one)?;
             let (put, delete) = (one.object("PutRequest")?, one.object("DeleteRequest")?);
             let (verb, body, member) = match (put, delete) {
                 (Some(_), None) => (Verb::Put, one.get("PutRequest"), "Item"),
@@ -155,14 +164,25 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
                 let why = "Item size has exceeded the maximum allowed size";
                 return Err(DynamoError::validation(why));
             }
-            writes.push((verb, item, original));
+            writes.push((verb, EncodedItem::from(&item)));
         }
         if writes.is_empty() {
             let why = "The batch write request list for a table cannot be null or empty";
             return Err(DynamoError::validation(why));
         }
-        drafts.push((name, writes));
+        drafts.push((name.as_str(), writes));
     }
+    write_all(backend, drafts, wanted, metrics).await
+}
+
+/// Carries out the writes of a BatchWriteItem, given by the names of their tables. `metrics`: whether
+/// `ItemCollectionMetrics` are wanted.
+pub async fn write_all<B: Backend>(
+    backend: &B,
+    drafts: Vec<(&str, Vec<(Verb, EncodedItem)>)>,
+    wanted: Wanted,
+    metrics: bool,
+) -> Result<Json> {
     let total: usize = drafts.iter().map(|(_, writes)| writes.len()).sum();
     if total > WRITES_MAX {
         return Err(DynamoError::validation(
@@ -177,18 +197,26 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         names.push(name);
         let indexes = plan(&record)?.indexes;
         records.push(record);
-        for (verb, item, original) in writes {
-            let part = part(at, &table, verb, item, Expressions::default(), original)?;
-            // The leaders check this, too. But nothing of an invalid batch should be written.
-            for index in indexes.iter().filter(|_| verb == Verb::Put) {
-                index
-                    .check(&part.operation.item, None)
-                    .map_err(DynamoError::validation)?;
+        for (verb, item) in writes {
+            let key = item.key(verb, &table);
+            if key.is_none() || verb == Verb::Put && !indexes.is_empty() {
+                let item = item.decode().expect("it was encoded here");
+                check_key(&table.schema, &item, verb != Verb::Put)?;
+                // The leaders check this, too. But nothing of an invalid batch should be written.
+                for index in &indexes {
+                    index.check(&item, None).map_err(DynamoError::validation)?;
+                }
             }
-            if !seen.insert(part.key.clone()) {
+            let key = key.expect("check_key refuses an item that has no key");
+            if !seen.insert(key.clone()) {
                 return Err(duplicates());
             }
-            parts.push(part);
+            parts.push(Part {
+                table: at,
+                key,
+                verb,
+                encoded: item.operation(verb, &table),
+            });
         }
     }
     let (done, left) = run(backend, &parts, false).await?;
@@ -200,16 +228,20 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
             indexes::add_collection(
                 backend,
                 &records[part.table],
-                &part.operation.item,
+                &part.operation().item,
                 &mut response,
             );
         }
     }
     let mut again: Map<String, Json> = Map::new();
     for part in left {
-        let entry = again.entry(names[part.table].clone()).or_insert(json!([]));
+        let entry = again.entry(names[part.table]).or_insert(json!([]));
         if let Some(list) = entry.as_array_mut() {
-            list.push(part.original.clone());
+            let item = item_json(&part.operation().item);
+            list.push(match part.verb {
+                Verb::Put => json!({ "PutRequest": { "Item": item } }),
+                _ => json!({ "DeleteRequest": { "Key": item } }),
+            });
         }
     }
     response["UnprocessedItems"] = again.into();
@@ -235,45 +267,26 @@ fn duplicates() -> DynamoError {
     DynamoError::validation("Provided list of item keys contains duplicates")
 }
 
-fn part<'a>(
-    at: usize,
-    table: &Table,
-    verb: Verb,
-    item: rangekv_model::dynamo::value::Item,
-    expressions: Expressions,
-    original: &'a Json,
-) -> Result<BatchOperation<'a>> {
-    let mut draft = Draft {
-        table: String::new(),
-        verb,
-        item,
-        parsed: super::expressions::Parsed {
-            expressions,
-            ..Default::default()
-        },
-        want_failed: false,
-    };
-    let operation = draft.take_operation(table)?;
-    Ok(BatchOperation {
-        table: at,
-        key: key_of(&operation),
-        operation,
-        original,
-    })
-}
-
 /// Carries out the operations at these places of `parts`, which seem to lie in one range.
 async fn send<B: Backend>(
     backend: &B,
-    parts: &[BatchOperation<'_>],
+    parts: &[Part],
     group: &[usize],
     read_only: bool,
 ) -> Result<Reply> {
     let place = Destination::At(parts[group[0]].key.clone());
-    let operations = || group.iter().map(|at| &parts[*at].operation);
-    let command = Command::encode_each(operations());
-    match backend.encoded_command(place, read_only, command).await? {
-        Reply::Spreads => Box::pin(apart::each(backend, operations().cloned().collect())).await,
+    let of_group = || group.iter().map(|at| &parts[*at]);
+    let encoded: Vec<&[u8]> = of_group().map(|part| &part.encoded[..]).collect();
+    let command = Command::encode_each(&encoded);
+    let reply = backend.encoded_command(place, read_only, command).await?;
+    match backend.decode(&reply, read_only)? {
+        Reply::Spreads => {
+            Box::pin(apart::each(
+                backend,
+                of_group().map(Part::operation).collect(),
+            ))
+            .await
+        }
         reply => Ok(reply),
     }
 }
@@ -281,14 +294,11 @@ async fn send<B: Backend>(
 /// Carries out `parts`, in all their ranges at once. Returns the parts that were carried out, with their
 /// results, and those that are left. Deletions are sent apart from other writes, because a range whose
 /// disk is full carries out nothing else.
-async fn run<'p, 'a, B: Backend>(
+async fn run<'p, B: Backend>(
     backend: &B,
-    parts: &'p [BatchOperation<'a>],
+    parts: &'p [Part],
     read_only: bool,
-) -> Result<(
-    Vec<(&'p BatchOperation<'a>, Done)>,
-    Vec<&'p BatchOperation<'a>>,
-)> {
+) -> Result<(Vec<(&'p Part, Done)>, Vec<&'p Part>)> {
     let mut todo: Vec<usize> = (0..parts.len()).collect();
     let mut results: Vec<Option<Done>> = vec![None; parts.len()];
     let mut failure = None;
@@ -296,7 +306,7 @@ async fn run<'p, 'a, B: Backend>(
         let mut groups = BTreeMap::<_, Vec<usize>>::new();
         for at in std::mem::take(&mut todo) {
             let range = backend.range_of(&parts[at].key);
-            let deletes = parts[at].operation.verb == Verb::Delete;
+            let deletes = parts[at].verb == Verb::Delete;
             groups.entry((range, deletes)).or_default().push(at);
         }
         let sent = groups
@@ -337,7 +347,12 @@ async fn run<'p, 'a, B: Backend>(
     }
 }
 
-fn add_capacity(response: &mut Json, wanted: Wanted, records: &[TableRecord], units: &[Units]) {
+fn add_capacity(
+    response: &mut Json,
+    wanted: Wanted,
+    records: &[Arc<TableRecord>],
+    units: &[Units],
+) {
     let list: Vec<Json> = records
         .iter()
         .zip(units)

@@ -12,9 +12,10 @@ use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 
 /// `ReturnConsumedCapacity`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Wanted {
     /// Nothing.
+    #[default]
     None,
     /// By table.
     Total,
@@ -26,11 +27,17 @@ impl Wanted {
     /// The choice that `request` makes.
     pub fn of(request: &Parameters<'_>) -> Result<Wanted, DynamoError> {
         let choice = request.choice("ReturnConsumedCapacity", &["NONE", "TOTAL", "INDEXES"])?;
-        Ok(match choice {
-            "TOTAL" => Wanted::Total,
-            "INDEXES" => Wanted::Indexes,
-            _ => Wanted::None,
-        })
+        Ok(Wanted::named(choice).unwrap_or(Wanted::None))
+    }
+
+    /// The choice of this name.
+    pub fn named(name: &str) -> Option<Wanted> {
+        match name {
+            "NONE" => Some(Wanted::None),
+            "TOTAL" => Some(Wanted::Total),
+            "INDEXES" => Some(Wanted::Indexes),
+            _ => None,
+        }
     }
 
     /// `ConsumedCapacity` of one table; `None` if it was not asked for.

@@ -20,6 +20,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use serde::Serialize;
 use serde_json::{json, Value as Json};
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -130,7 +131,7 @@ impl Draft {
 }
 
 /// The table called `name`. A table that is being created or deleted counts as missing.
-pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(TableRecord, Table)> {
+pub async fn usable<B: Backend>(backend: &B, name: &str) -> Result<(Arc<TableRecord>, Table)> {
     let record = backend.table(name).await?.ok_or_else(table::not_found)?;
     if record.creating || record.deleting {
         return Err(table::not_found());
@@ -279,7 +280,7 @@ pub async fn each<B: Backend>(backend: &B, operations: Vec<Operation>) -> Result
 }
 
 /// The result in the reply to one operation.
-fn only(reply: Reply) -> Result<Done> {
+pub(super) fn only(reply: Reply) -> Result<Done> {
     match reply {
         Reply::Ended(mut ended) if ended.len() == 1 => match ended.remove(0) {
             Ended::Done(done) => Ok(done),

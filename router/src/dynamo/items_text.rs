@@ -4,7 +4,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model::dynamo::codec::{Head, Input};
 use rangekv_model::dynamo::encoded::EncodedItems;
-use std::io::Write;
+use rangekv_model::dynamo::number::Number;
 
 /// Appends an array of `items`. Returns `None` if they are damaged. Texts are not checked for being UTF-8.
 pub fn write(out: &mut Vec<u8>, items: &EncodedItems) -> Option<()> {
@@ -14,6 +14,13 @@ pub fn write(out: &mut Vec<u8>, items: &EncodedItems) -> Option<()> {
         let attributes = input.count()?;
         entries(out, &mut input, attributes, 0)
     })
+}
+
+/// Appends one item, as [`write`] does.
+pub fn write_one(out: &mut Vec<u8>, item: &[u8]) -> Option<()> {
+    let mut input = Input(item);
+    let attributes = input.count()?;
+    entries(out, &mut input, attributes, 0)
 }
 
 /// Writes `count` elements between `brackets`.
@@ -57,7 +64,12 @@ fn value(out: &mut Vec<u8>, input: &mut Input<'_>, depth: usize) -> Option<()> {
         Head::Ns(_) => br#"{"NS":"#,
         Head::Bs(_) => br#"{"BS":"#,
     });
-    let number = |out: &mut Vec<u8>, number| write!(out, "\"{number}\"").ok();
+    let number = |out: &mut Vec<u8>, number: Number| {
+        out.push(b'"');
+        number.write(out);
+        out.push(b'"');
+        Some(())
+    };
     let binary = |out: &mut Vec<u8>, bytes| text(out, BASE64.encode(bytes).as_bytes());
     match head {
         Head::S(bytes) => text(out, bytes),

@@ -4,6 +4,7 @@
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
 //! `transact` and `tables` are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
+//! `plain` is a short way for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
 //!
 //! Checks come in DynamoDB's order: the request can be read, the values are within bounds, the
@@ -20,12 +21,14 @@ pub mod error;
 mod expressions;
 pub mod indexes;
 mod items;
+mod items_read;
 mod items_text;
 pub mod json;
 mod key_condition;
 mod legacy;
 mod pages;
 mod partiql;
+mod plain;
 mod refused;
 pub mod request;
 pub mod streams;
@@ -118,6 +121,19 @@ pub async fn answer<B: Backend>(
     if !OPERATIONS.contains(&operation) {
         return Err(refused::operation(operation));
     }
+    if let Some(answer) = plain::answer(backend, caller, operation, body).await {
+        return answer;
+    }
+    // This future is copied several times, and is as large as the largest one within it.
+    Box::pin(answer_generally(backend, caller, operation, body)).await
+}
+
+async fn answer_generally<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    operation: &str,
+    body: &[u8],
+) -> Result<String, DynamoError> {
     let json: Json = serde_json::from_slice(body)
         .map_err(|e| DynamoError::serialization(format!("the body is not JSON: {e}")))?;
     let request = Parameters::of(&json)?;
@@ -133,7 +149,6 @@ pub async fn answer<B: Backend>(
         "UpdateItem" => Box::pin(items::write(backend, request, Verb::Update)).await,
         "DeleteItem" => Box::pin(items::write(backend, request, Verb::Delete)).await,
         "BatchWriteItem" => Box::pin(batch::write(backend, request)).await,
-        // This future is copied several times, and is as large as the largest one within it.
         _ => Box::pin(answer_other(backend, caller, operation, request)).await,
     };
     answer.map(|json| match json {

@@ -23,6 +23,7 @@ use rangekv_proto::internal::TableRecord;
 use serde::Serialize;
 use serde_json::Value as Json;
 use std::ops::Range;
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -110,7 +111,7 @@ fn uses(condition: &Option<String>, projection: &Option<String>, placeholder: &s
 
 /// What a page is read from: a table, or one of its indexes.
 struct Source {
-    record: TableRecord,
+    record: Arc<TableRecord>,
     table: Table,
     index: Option<Index>,
     /// Whether the request wants attributes that the index lacks.

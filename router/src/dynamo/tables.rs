@@ -12,6 +12,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -172,7 +173,7 @@ async fn existing<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
 async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option<TableRecord>> {
     match backend.tables().await {
         Ok(tables) => Ok(tables.into_iter().find(|table| table.name == name)),
-        Err(_) => backend.table(name).await,
+        Err(_) => Ok(backend.table(name).await?.map(Arc::unwrap_or_clone)),
     }
 }
 

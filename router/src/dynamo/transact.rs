@@ -31,6 +31,7 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -207,7 +208,7 @@ async fn mark<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
             return Ok(());
         }
         // Another request has changed the record, perhaps by marking it.
-        record = usable(backend, &name).await?.0;
+        record = Arc::unwrap_or_clone(usable(backend, &name).await?.0);
     }
     Err(DynamoError::new(
         Exception::Unavailable,
@@ -234,7 +235,7 @@ fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
 async fn operations<B: Backend>(
     backend: &B,
     drafts: &[Draft],
-) -> Result<(Vec<Operation>, Vec<TableRecord>)> {
+) -> Result<(Vec<Operation>, Vec<Arc<TableRecord>>)> {
     let mut operations = Vec::new();
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
@@ -273,7 +274,7 @@ async fn operations<B: Backend>(
 async fn run<B: Backend>(
     backend: &B,
     operations: &[Operation],
-    records: &[TableRecord],
+    records: &[Arc<TableRecord>],
     memory: Option<Memory>,
     read_only: bool,
 ) -> Result<Option<Vec<Done>>> {
@@ -392,7 +393,7 @@ pub(super) fn cancelled(ended: &[Ended], held: Option<usize>) -> DynamoError {
 fn add_capacity(
     response: &mut Json,
     wanted: Wanted,
-    records: &[TableRecord],
+    records: &[Arc<TableRecord>],
     units: impl Iterator<Item = Units>,
     reads: bool,
 ) {

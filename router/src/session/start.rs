@@ -239,14 +239,15 @@ impl Session {
         begun
     }
 
-    /// Whether a command may use keys that it does not name, in other ranges: a script, or a `SORT` with patterns. A
-    /// script that asks about nodes begins again as a transaction, too.
+    /// Whether a command may use keys that it does not name, in other ranges: a script, or a `SORT` with patterns.
+    /// What asks about nodes or walks the keyspace begins again as a transaction even if there is only one range.
     fn finds_keys(&self, spec: &Spec, args: &[Bytes]) -> bool {
         // A door that has just started knows few ranges, or none.
         let has_all =
             |route: &Route| route.range.end.is_empty() && route.range.start <= keys::slot_start(0);
         let is_one_range = || matches!(self.calls.routes().routes(), [only] if has_all(only));
-        together::runs_scripts(spec, args) && (!is_one_range() || script::may_ask_nodes(args))
+        together::runs_scripts(spec, args) && (!is_one_range() || script::may_need_router(args))
+            || together::walks_keyspace(spec, args)
             || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
             || together::is_exec(spec) && self.transactions().is_some() && together::sorts(args)
     }
@@ -347,6 +348,18 @@ impl Session {
         self.outcomes = outcomes;
     }
 
+    /// Whether the bounds have changed under a command that [finds keys](Self::finds_keys). The calls that shared its lane
+    /// may go to other ranges now. So it must begin anew: behind the earlier ones, and before the later ones.
+    fn has_lost_its_place(&self, call: &Call) -> bool {
+        let index = call.id.command.checked_sub(self.first);
+        let entry = index.and_then(|index| self.queue.get(index as usize));
+        let Some(Stage::Single { spec, args }) = entry.map(|entry| &entry.stage) else {
+            return false;
+        };
+        let route = self.calls.lookup(&call.key);
+        route.is_some_and(|route| call.has_moved_to(&route.range)) && self.finds_keys(spec, args)
+    }
+
     /// Routes a call again: another range may hold its keys, or several ranges.
     fn restart_call(
         &mut self,
@@ -363,7 +376,7 @@ impl Session {
         }
         // An earlier command waits again, because its keys lie in several ranges by now.
         let is_behind = self.waiting.front().is_some_and(|n| *n < id.command);
-        if is_behind && self.wait_again(id.command) {
+        if (is_behind || self.has_lost_its_place(&call)) && self.wait_again(id.command) {
             return;
         }
         let has_transactions = self.transactions().is_some();

@@ -20,7 +20,7 @@ use crate::txn::{Failure, Run, Transactions};
 use bytes::Bytes;
 use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
-use rangekv_model::redis::spec::{self, Group, Spec};
+use rangekv_model::redis::spec::{self, Group, Scope, Spec};
 use rangekv_model::redis::{exec, records, reply};
 use rangekv_proto::{ClusterVersion, Response};
 use std::sync::Arc;
@@ -92,8 +92,10 @@ impl Session {
             let route = self.calls.lookup(key);
             self.calls.is_clear(route.as_ref().map(|r| &r.range))
         };
-        // A pattern or a script may name more keys.
-        let is_open = args.iter().any(|arg| arg.contains(&b'*')) || runs_scripts(spec, args);
+        // A pattern, a script or a walk may use more keys.
+        let is_open = args.iter().any(|arg| arg.contains(&b'*'))
+            || runs_scripts(spec, args)
+            || walks_keyspace(spec, args);
         let is_free = self.calls.is_idle() || !is_open && keys.iter().all(is_clear);
         let Some(transactions) = self.transactions().filter(|_| is_free) else {
             return Begun::Blocked;
@@ -292,6 +294,11 @@ pub(super) fn runs_scripts(spec: &Spec, args: &[Bytes]) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a command is a transaction with `KEYS`, `FLUSHDB` or the like.
+pub(super) fn walks_keyspace(spec: &Spec, args: &[Bytes]) -> bool {
+    is_exec(spec) && exec::has(args, |spec| spec.scope == Scope::Keyspace)
 }
 
 /// Whether this is a transaction on its way to ranges.

@@ -19,6 +19,7 @@ use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::task::Poll;
 
 type Records = BTreeMap<Bytes, Bytes>;
@@ -202,12 +203,15 @@ impl Cluster {
     }
 
     fn answer(&self, operation: &str, request: Json) -> Result<Json, DynamoError> {
+        self.answer_text(operation, &request.to_string())
+    }
+
+    pub fn answer_text(&self, operation: &str, body: &str) -> Result<Json, DynamoError> {
         let caller = Caller {
             region: "eu-north-1".into(),
             host: "localhost:8000".into(),
             access: self.access.lock().clone(),
         };
-        let body = request.to_string();
         let target = format!("{}{operation}", target_of(operation));
         let answered = block_on(answer(self, &caller, &target, body.as_bytes()));
         answered.map(|body| {
@@ -262,8 +266,7 @@ impl Backend for Cluster {
         place: Destination,
         _: bool,
         command: Bytes,
-    ) -> Result<Reply, DynamoError> {
-        let command = &Command::decode(&command).expect("a command");
+    ) -> Result<Bytes, DynamoError> {
         self.travel().await;
         let (range, start, end) = match &place {
             Destination::At(key) => self.range_at(key),
@@ -284,23 +287,16 @@ impl Backend for Cluster {
             let why = "no leader".to_string();
             return Err(rangekv_router::retry::DoorError::Unavailable(why).into());
         }
-        if *self.full.lock() && DynamoModel.may_grow(&command.encode()) {
+        if *self.full.lock() && DynamoModel.may_grow(&command) {
             return Err(rangekv_router::retry::DoorError::Busy("full".into()).into());
         }
-        if *self.old.lock() && matches!(command, Command::Once(..)) {
+        if *self.old.lock() && matches!(Command::decode(&command), Some(Command::Once(..))) {
             let why = "a DynamoDB command of another version";
-            return Ok(Reply::Failed(why.into()));
+            return Ok(Reply::Failed(why.into()).encode());
         }
         let records = &mut *self.records.lock();
-        let reply = evaluate(
-            &DynamoModel,
-            records,
-            &command.encode(),
-            &start,
-            &end,
-            self.now_ms(),
-        );
-        Ok(Reply::decode(&reply).unwrap())
+        let reply = evaluate(&DynamoModel, records, &command, &start, &end, self.now_ms());
+        Ok(reply)
     }
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
@@ -312,12 +308,13 @@ impl Backend for Cluster {
         Some(self.range_at(key).0)
     }
 
-    async fn table(&self, name: &str) -> Result<Option<TableRecord>, DynamoError> {
+    async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
         let stale = self.stale.lock().clone();
         Ok(stale
             .into_iter()
             .chain(self.tables().await?)
-            .find(|t| t.name == name))
+            .find(|t| t.name == name)
+            .map(Arc::new))
     }
 
     async fn tables(&self) -> Result<Vec<TableRecord>, DynamoError> {

@@ -486,6 +486,34 @@ fn with_item() -> Cluster {
     c
 }
 
+/// Requests that take the short way.
+fn plain_requests() -> Vec<(&'static str, Json)> {
+    let item = requests().remove(0).1["Item"].take();
+    let key = json!({ "pk": { "S": "a" }, "sk": { "N": "1" } });
+    let other = json!({ "pk": { "S": "é\"\u{0}" }, "sk": { "N": "-2.50" }, "t": { "BOOL": true } });
+    let writes = json!([{ "PutRequest": { "Item": other } }, { "DeleteRequest": { "Key": key } }]);
+    let mut all = vec![
+        ("GetItem", json!({ "TableName": "tab", "Key": key })),
+        (
+            "GetItem",
+            json!({ "TableName": "tab", "Key": key, "ConsistentRead": true }),
+        ),
+        ("PutItem", json!({ "TableName": "tab", "Item": item })),
+        ("PutItem", json!({ "TableName": "tab", "Item": other })),
+        ("PutItem", json!({ "TableName": "streamed", "Item": item })),
+        ("DeleteItem", json!({ "TableName": "tab", "Key": key })),
+        (
+            "BatchWriteItem",
+            json!({ "RequestItems": { "tab": writes } }),
+        ),
+    ];
+    for (operation, mut request) in all.clone() {
+        request["ReturnConsumedCapacity"] = "INDEXES".into();
+        all.push((operation, request));
+    }
+    all
+}
+
 #[test]
 fn the_requests_themselves_are_understood() {
     for (operation, request) in requests() {
@@ -525,6 +553,24 @@ proptest! {
         // Whatever was written can still be read.
         let scan = json!({ "TableName": "tab" }).to_string();
         ask(&c, &format!("{TARGET}Scan"), scan.as_bytes())?;
+    }
+
+    // plain-is-the-same
+    #[test]
+    fn the_short_way_does_what_the_general_way_does(
+        (operation, mut request) in select(plain_requests()),
+        changes in changes(),
+    ) {
+        changes.into_iter().for_each(|(at, what)| change(&mut request, at, what));
+        let text = request.to_string();
+        let members = text.strip_prefix('{').unwrap_or("}");
+        // A blank before the body is enough to leave the short way. Errors name columns, so both bodies have one.
+        let [short, general] = ["{ ", " {"].map(|start| {
+            let c = with_item();
+            let answer = c.answer_text(operation, &format!("{start}{members}"));
+            (answer.map_err(|error| error.to_json()), c.records.into_inner())
+        });
+        prop_assert_eq!(short, general);
     }
 
     #[test]

@@ -22,6 +22,9 @@ fn text(reply: &Bytes) -> String {
     String::from_utf8_lossy(reply).into_owned()
 }
 
+/// A script that does not name its key.
+const APPEND: &str = "return redis.call('append', ARGV[1], ARGV[2])";
+
 /// The outcome of an append to a key.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fate {
@@ -82,7 +85,12 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
             match rng.below(10) {
                 0..=4 => {
                     number += 1;
-                    world.send(&format!("APPEND {key} {number};"));
+                    match rng.chance(200) {
+                        true => {
+                            world.send_args(&["EVAL", APPEND, "0", &key, &format!("{number};")])
+                        }
+                        false => world.send(&format!("APPEND {key} {number};")),
+                    }
                     typed.push(("append".into(), number, vec![key]));
                 }
                 5..=7 => {

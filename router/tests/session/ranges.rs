@@ -1,7 +1,7 @@
 //! Commands whose keys lie in several ranges.
 
 use super::common::{Faults, World};
-use super::text;
+use super::{text, APPEND};
 
 #[test]
 fn commands_over_ranges_that_have_merged_meanwhile_count_each_key_once() {
@@ -25,6 +25,58 @@ fn commands_over_ranges_that_have_merged_meanwhile_count_each_key_once() {
     assert_eq!(world.ask("DBSIZE"), ":4\r\n");
     assert_eq!(world.ask("EXISTS a b c d a"), ":5\r\n");
     assert_eq!(world.ask("DEL a b c d"), ":4\r\n");
+}
+
+#[test]
+fn a_script_keeps_its_place_in_a_pipeline_when_its_range_is_split() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 3, Faults::default());
+        assert_eq!(world.ask("SET a 0"), "+OK\r\n");
+        // The key goes to the right range. The script names no key, and goes to the left one.
+        let cut = rangekv_model::redis::keys::slot_start(3000);
+        world.fake.split_at(&cut);
+        world.send("APPEND a 1");
+        world.send_args(&["EVAL", APPEND, "0", "a", "2"]);
+        world.send("APPEND a 3");
+        (0..seed).for_each(|_| world.step());
+        if seed % 2 == 1 {
+            world.fake.merge(0);
+        }
+        world.settle();
+        assert_eq!(
+            text(&world.replies().concat().into()),
+            ":2\r\n:3\r\n:4\r\n",
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn what_walks_the_keyspace_keeps_its_place_in_a_pipeline() {
+    let script = |text| vec![vec!["EVAL", text, "0"]];
+    let multi = |command| vec![vec!["MULTI"], vec![command], vec!["EXEC"]];
+    let removals = [
+        multi("FLUSHDB"),
+        multi("FLUSHALL"),
+        script("return redis.call('flushdb')"),
+        script("return redis.call('del', unpack(redis.call('KEYS', '*')))"),
+    ];
+    for (removal, cuts) in removals.iter().flat_map(|it| [(it, 0), (it, 3)]) {
+        let mut world = World::new(7, 3, Faults::default());
+        for slot in [3000u16, 8000, 12000].into_iter().take(cuts) {
+            world
+                .fake
+                .split_at(&rangekv_model::redis::keys::slot_start(slot));
+        }
+        assert_eq!(world.ask("MSET a 0 b 0 c 0 d 0"), "+OK\r\n");
+        world.send("SET d earlier");
+        removal.iter().for_each(|args| world.send_args(args));
+        world.send("SET a later");
+        world.settle();
+        world.replies();
+        let left = "*2\r\n$5\r\nlater\r\n$-1\r\n";
+        assert_eq!(world.ask("MGET a d"), left, "{removal:?}, {cuts} cuts");
+    }
 }
 
 #[test]

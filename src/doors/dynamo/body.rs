@@ -2,7 +2,7 @@
 
 use super::signature::{header, Chain};
 use crate::doors::http::body::next_bytes;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
@@ -58,6 +58,9 @@ pub async fn read(
             }
         }
         bytes.extend_from_slice(&data);
+        if body.is_end_stream() {
+            break;
+        }
     }
     Ok(bytes)
 }

@@ -21,7 +21,7 @@ const STALE_MAX: Duration = Duration::from_secs(30);
 /// Reading the catalog takes no longer.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 
-type Tables = Arc<HashMap<String, TableRecord>>;
+type Tables = Arc<HashMap<String, Arc<TableRecord>>>;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Catalog {
         &self,
         calls: &Calls,
         name: &str,
-    ) -> Result<Option<TableRecord>, DynamoError> {
+    ) -> Result<Option<Arc<TableRecord>>, DynamoError> {
         let known = self.known.lock().clone();
         if let Some((at, tables)) = &known {
             // While the placement driver is away, one request at a time waits for it.
@@ -65,7 +65,8 @@ impl Catalog {
 
     /// All tables, by name, as they are now.
     pub async fn read(&self, calls: &Calls) -> Result<Vec<TableRecord>, DynamoError> {
-        let mut tables: Vec<_> = self.refresh(calls).await?.values().cloned().collect();
+        let tables = self.refresh(calls).await?;
+        let mut tables: Vec<_> = tables.values().map(|t| TableRecord::clone(t)).collect();
         tables.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(tables)
     }
@@ -117,7 +118,7 @@ impl Catalog {
         if !reply.error.is_empty() {
             return Err(DynamoError::new(Exception::Internal, reply.error));
         }
-        let tables = reply.tables.into_iter().map(|t| (t.name.clone(), t));
+        let tables = reply.tables.into_iter().map(|t| (t.name.clone(), t.into()));
         let tables: Tables = Arc::new(tables.collect());
         *self.known.lock() = Some((began, tables.clone()));
         Ok(tables)

@@ -14,8 +14,8 @@ use rangekv_model::dynamo::command::Reply;
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
-use rangekv_router::dynamo::backend::{Backend, Destination};
-use rangekv_router::dynamo::error::{DynamoError, Exception};
+use rangekv_router::dynamo::backend::{self, Backend, Destination};
+use rangekv_router::dynamo::error::DynamoError;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
@@ -52,7 +52,7 @@ impl Backend for Ranges {
         place: Destination,
         read_only: bool,
         command: Bytes,
-    ) -> Result<Reply, DynamoError> {
+    ) -> Result<Bytes, DynamoError> {
         let target = match &place {
             Destination::At(key) => Target::Key(key),
             Destination::Before(key) => Target::Before(key),
@@ -62,11 +62,11 @@ impl Backend for Ranges {
             self.node
                 .calls
                 .evaluate(target, evaluator, read_only, command, REQUEST_TIME_MAX);
-        let reply = call.await?;
-        let decoded = Reply::decode(&reply).ok_or_else(|| {
-            let why = "the range's leader is of another version: its answer is not understood";
-            DynamoError::new(Exception::Internal, why)
-        })?;
+        Ok(call.await?)
+    }
+
+    fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
+        let decoded = backend::decode(reply)?;
         match room::claim_items(&decoded, reply.len()) {
             true => Ok(decoded),
             false if read_only => Err(room::no_memory()),
@@ -96,7 +96,7 @@ impl Backend for Ranges {
         Some(route.range.id)
     }
 
-    async fn table(&self, name: &str) -> Result<Option<TableRecord>, DynamoError> {
+    async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
         self.catalog.table(&self.node.calls, name).await
     }
 
@@ -133,13 +133,14 @@ impl Backend for Ranges {
 pub fn uuid() -> String {
     let bits: u128 = rand::rng().random();
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | 0x4 << 76 | 0x2 << 62;
-    let part = |from: u32, digits: u32| (bits >> (4 * from)) as u64 & ((1 << (4 * digits)) - 1);
-    let (a, b, c, d, e) = (
-        part(24, 8),
-        part(20, 4),
-        part(16, 4),
-        part(12, 4),
-        part(0, 12),
-    );
-    format!("{a:08x}-{b:04x}-{c:04x}-{d:04x}-{e:012x}")
+    let mut text = String::with_capacity(36);
+    for digit in (0..32).rev() {
+        text.push(char::from(
+            b"0123456789abcdef"[(bits >> (4 * digit)) as usize & 0xf],
+        ));
+        if matches!(digit, 24 | 20 | 16 | 12) {
+            text.push('-');
+        }
+    }
+    text
 }

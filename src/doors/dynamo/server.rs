@@ -7,16 +7,13 @@ use super::ranges::{uuid, Ranges};
 use super::room::{self, Room};
 use super::verifier::Verifier;
 use super::{audit, signature};
-use crate::doors::http::door::{Counted, DoorCounters, Guest};
+use crate::doors::http::door::{Counted, DoorCounters};
 use crate::doors::http::guard::end_if_stranger;
 use crate::node::identity::seat::Seat;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
 use crate::pages::Pages;
 use crate::trace::Tracer;
-use axum::body::Body;
-use axum::extract::{ConnectInfo, Request, State};
-use axum::handler::Handler;
 use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::audit::Outcome;
@@ -24,10 +21,15 @@ use rangekv_net::gate::{Gate, Visitor};
 use rangekv_router::dynamo::error::{DynamoError, Exception};
 use rangekv_router::dynamo::{answer, Caller, OPERATIONS};
 use rangekv_router::metrics::DoorMetrics;
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
+
+type Request = hyper::Request<hyper::body::Incoming>;
+/// Of a response.
+type Body = http_body_util::Full<bytes::Bytes>;
 
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/x-amz-json-1.0");
 const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
@@ -95,29 +97,28 @@ pub async fn run(
         pages,
         verifier,
     };
-    // All paths are alike. A router and its layers would take a tenth of a GetItem's time.
-    let service = serve.with_state(Arc::new(door));
-    let service = service.into_make_service_with_connect_info::<Guest>();
-    let serving = axum::serve(Counted::new(gate, counters), service);
-    serving.with_graceful_shutdown(closing).await
+    let door = Arc::new(door);
+    let handle = move |visitor, request| serve(door.clone(), visitor, request);
+    Counted::new(gate, counters).serve_by(handle, closing).await;
+    Ok(())
 }
 
 async fn serve(
-    State(door): State<Arc<Door>>,
-    ConnectInfo(Guest(visitor)): ConnectInfo<Guest>,
+    door: Arc<Door>,
+    visitor: Arc<Visitor>,
     request: Request,
-) -> Response<Body> {
+) -> Result<Response<Body>, Infallible> {
     let (version, is_head) = (request.version(), request.method() == Method::HEAD);
-    let mut response = respond(door, visitor.clone(), request).await;
+    let mut response = respond(&door, &visitor, request).await;
     if is_head {
         // hyper sends a body over HTTP/2 even then.
-        *response.body_mut() = Body::empty();
+        *response.body_mut() = Body::default();
     }
     end_if_stranger(&visitor, version, &mut response);
-    response
+    Ok(response)
 }
 
-async fn respond(door: Arc<Door>, visitor: Arc<Visitor>, request: Request) -> Response<Body> {
+async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> Response<Body> {
     if let Err(why) = visitor.check() {
         visitor.audit(None, "connect", "", Outcome::Refused(&why));
         return denied(&why);
@@ -138,6 +139,7 @@ async fn respond(door: Arc<Door>, visitor: Arc<Visitor>, request: Request) -> Re
                 .get(TARGET)
                 .is_some_and(|target| audit::is_change(target.as_bytes())) =>
         {
+            let (door, visitor) = (door.clone(), visitor.clone());
             match tokio::spawn(async move { post(&door, &visitor, request).await }).await {
                 Ok(response) => response,
                 Err(ended) => {
@@ -149,9 +151,9 @@ async fn respond(door: Arc<Door>, visitor: Arc<Visitor>, request: Request) -> Re
                 }
             }
         }
-        Method::POST => post(&door, &visitor, request).await,
+        Method::POST => post(door, visitor, request).await,
         Method::OPTIONS if of_a_page => preflight(request.headers()),
-        Method::OPTIONS => Response::new(Body::empty()),
+        Method::OPTIONS => Response::new(Body::default()),
         Method::GET => {
             let host = text(request.headers(), &header::HOST);
             let body = format!("healthy: {host} ");
@@ -161,7 +163,7 @@ async fn respond(door: Arc<Door>, visitor: Arc<Visitor>, request: Request) -> Re
             response
         }
         _ => {
-            let mut response = Response::new(Body::empty());
+            let mut response = Response::new(Body::default());
             *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
             response
         }
@@ -199,7 +201,7 @@ fn denied(why: &str) -> Response<Body> {
 
 /// What a browser asks before it sends a request of another site.
 fn preflight(asked: &HeaderMap) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
+    let mut response = Response::new(Body::default());
     let headers = response.headers_mut();
     headers.insert(
         header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -217,6 +219,7 @@ fn preflight(asked: &HeaderMap) -> Response<Body> {
 
 async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body> {
     let (parts, body) = request.into_parts();
+    let body = axum::body::Body::new(body);
     let mut caller = Caller {
         access: None,
         region: region(text(&parts.headers, &header::AUTHORIZATION)),
@@ -283,7 +286,6 @@ fn response(status: StatusCode, body: String) -> Response<Body> {
     let checksum = HeaderValue::from(crc32fast::hash(body.as_bytes()));
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
-    response.headers_mut().reserve(6);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, CONTENT_TYPE);
@@ -298,9 +300,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
 
 /// The region in the credential scope of a signature, version 4.
 fn region(authorization: &str) -> String {
-    let scope = authorization
-        .split_once("Credential=")
-        .and_then(|(_, rest)| rest.split([',', ' ']).next());
+    let mut words = authorization.split([',', ' ']);
+    let scope = words.find_map(|word| word.strip_prefix("Credential="));
     let region = scope.and_then(|scope| scope.split('/').nth(2));
     match region {
         Some(region) if !region.is_empty() => region.to_owned(),

@@ -8,18 +8,27 @@ use super::site::{self, Site};
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use axum::{middleware, Router};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
 use rangekv_model::intake::is_safe;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_router::metrics::DoorMetrics;
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{pin, Pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 
 /// Greatest number of simultaneous connections to the status port, which has few readers.
 const STATUS_CONNECTIONS_MAX: u64 = 512;
@@ -119,6 +128,43 @@ impl Counted {
         axum::serve(self, app.into_make_service_with_connect_info::<Guest>())
             .with_graceful_shutdown(closing)
             .await
+    }
+
+    /// As [`serve`](Self::serve), for a door with one handler. Axum's router, layers and extractors would take a sixth
+    /// of a short request's time. The handler must check each visitor.
+    pub async fn serve_by<H, F>(mut self, handle: H, closing: impl Future<Output = ()>)
+    where
+        H: Fn(Arc<Visitor>, Request<Incoming>) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<Response<Full<Bytes>>, Infallible>> + Send + 'static,
+    {
+        let (mut closing, close) = (pin!(closing), watch::Sender::new(()));
+        loop {
+            let (stream, _) = tokio::select! {
+                accepted = self.accept() => accepted,
+                () = &mut closing => break,
+            };
+            let (handle, Guest(visitor)) = (handle.clone(), stream.guest.clone());
+            let service = service_fn(move |request| handle(visitor.clone(), request));
+            let mut closes = close.subscribe();
+            tokio::spawn(async move {
+                let http = Builder::new(TokioExecutor::new());
+                let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+                let ended = tokio::select! {
+                    biased;
+                    ended = &mut connection => ended,
+                    _ = closes.changed() => {
+                        connection.as_mut().graceful_shutdown();
+                        connection.await
+                    }
+                };
+                if let Err(error) = ended {
+                    tracing::trace!(%error, "a connection has failed");
+                }
+            });
+        }
+        drop(self);
+        close.send_replace(());
+        close.closed().await;
     }
 }
 

@@ -81,7 +81,7 @@ pub async fn see_off(
 }
 
 /// What [`see_off`] does to the response.
-pub fn end_if_stranger(visitor: &Visitor, version: Version, response: &mut Response) {
+pub fn end_if_stranger<B>(visitor: &Visitor, version: Version, response: &mut Response<B>) {
     if !visitor.is_trusted() && version < Version::HTTP_2 {
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));

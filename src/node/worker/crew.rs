@@ -3,14 +3,17 @@
 //! A round costs much, whatever is in it, and each worker has rounds of its own. So a store uses as few workers as its
 //! load needs. It adds one when the busiest needs most of a core. It gives one up when the others could do all the work
 //! in less than half of their time. A helper without work sleeps.
+//!
+//! While rounds are short, workers go in step, in [waves](super::wave). That saves processor time, but all wait for the
+//! slowest. If this limits the store, its rounds grow. From [`LONG_ROUND_NS`] on, each worker goes at its own pace.
 
-use super::company::Company;
 use super::round::Rounds;
 use super::watchdog::Pulse;
+use super::wave::{Rest, Wave};
 use crate::clock;
 use crossbeam::channel::{bounded, Receiver, Sender};
 use rangekv_store::event::Outbox;
-use rangekv_store::worker::{Helper, Worker};
+use rangekv_store::worker::{Helper, Turn, Worker};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +26,27 @@ const MEASURE_NS: u64 = 1_000_000_000;
 const BUSY_PERCENT: u64 = 70;
 /// Fewer workers are enough if each would take less than this part of a core, percent.
 const IDLE_PERCENT: u64 = 45;
+/// A round that takes so much processor time has little to gain from sharing its frames and its sync, ns.
+const LONG_ROUND_NS: u64 = 500_000;
+/// The mean time of a round is that of about so many.
+const AVERAGE_OF: u64 = 8;
+
+/// How a worker runs its next rounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Gait {
+    /// One round, as a part of the wave.
+    InStep,
+    /// As many rounds as it has work for.
+    Free,
+}
+
+/// What the threads of a crew share.
+#[derive(Default)]
+struct Shared {
+    wave: Wave,
+    /// The mean processor time of a helper's round, ns.
+    round_ns: AtomicU64,
+}
 
 /// See the module's documentation. The threads end when this is dropped.
 pub struct Crew {
@@ -30,10 +54,11 @@ pub struct Crew {
     /// Workers that get work, the first one included.
     count: usize,
     /// For each helper: what wakes it, and the processor time of its rounds since the last measurement, ns.
-    helpers: Vec<(Sender<()>, Arc<AtomicU64>)>,
+    helpers: Vec<(Sender<Gait>, Arc<AtomicU64>)>,
     /// When the load was last measured, monotonic ns, and the first worker's processor time then.
     measured_ns: (u64, u64),
     busiest_percent: Arc<AtomicU64>,
+    shared: Arc<Shared>,
 }
 
 impl Crew {
@@ -43,16 +68,19 @@ impl Crew {
         scope: &'scope Scope<'scope, '_>,
         worker: &mut Worker,
         workers: RangeInclusive<usize>,
-        rounds: &'scope Rounds<'_>,
+        (rounds, pulse): (&'scope Rounds<'_>, &'scope Pulse),
         busiest_percent: Arc<AtomicU64>,
     ) -> io::Result<Self> {
-        let mut helpers = Vec::new();
+        let (mut helpers, shared) = (Vec::new(), Arc::<Shared>::default());
         for number in 2..=*workers.end() {
             let helper = worker.add_helper(|it| it.measure_with(Box::new(clock::mono_ns)));
             let ((wake, calls), used_ns) = (bounded(1), Arc::<AtomicU64>::default());
             helpers.push((wake, used_ns.clone()));
             let thread = Builder::new().name(format!("worker-{number}"));
-            thread.spawn_scoped(scope, move || help(&helper, &calls, rounds, &used_ns))?;
+            let shared = shared.clone();
+            thread.spawn_scoped(scope, move || {
+                help(&helper, &calls, (rounds, pulse), &shared, &used_ns)
+            })?;
         }
         let count = *workers.start();
         worker.use_helpers(count - 1);
@@ -62,15 +90,43 @@ impl Crew {
             helpers,
             measured_ns: (clock::mono_ns(), clock::thread_ns()),
             busiest_percent,
+            shared,
         })
     }
 
-    /// Wakes the helpers that have got work.
-    pub fn wake(&self, worker: &mut Worker) {
-        for number in worker.take_called() {
+    /// Wakes the helpers that have got work. The first worker must [`finish`](Self::finish) then, with or without a round.
+    pub fn begin(&self, worker: &mut Worker) -> Gait {
+        let called = worker.take_called();
+        let calls = called.iter().map(|number| &self.helpers[*number].0);
+        if !worker.has_company() || self.shared.round_ns.load(Ordering::Relaxed) >= LONG_ROUND_NS {
             // If the channel is full, the helper has been called already.
-            _ = self.helpers[number].0.try_send(());
+            calls.for_each(|call| _ = call.try_send(Gait::Free));
+            return Gait::Free;
         }
+        self.shared.wave.begin(called.len() + 1);
+        for call in calls {
+            let sent = call.send(Gait::InStep);
+            sent.expect("a helper lives as long as its crew");
+        }
+        Gait::InStep
+    }
+
+    /// Concludes what the first worker's round has left. In a wave, waits until all have finished.
+    pub fn finish(
+        &self,
+        worker: &mut Worker,
+        gait: Gait,
+        rest: Rest,
+        rounds: &Rounds<'_>,
+        pulse: &Pulse,
+    ) {
+        if gait == Gait::Free {
+            return rounds.conclude(rest);
+        }
+        let wave = &self.shared.wave;
+        wave.finish(rest, |rest| rounds.conclude_wave(rest, pulse));
+        wave.wait();
+        worker.call_unfinished();
     }
 
     /// Measures the load if that is due, and adds a worker or gives one up.
@@ -115,23 +171,43 @@ fn needed(count: usize, percents: &[u64]) -> usize {
     }
 }
 
-fn help(helper: &Helper, calls: &Receiver<()>, rounds: &Rounds<'_>, used_ns: &AtomicU64) {
+fn help(
+    helper: &Helper,
+    calls: &Receiver<Gait>,
+    (rounds, first_pulse): (&Rounds<'_>, &Pulse),
+    shared: &Shared,
+    used_ns: &AtomicU64,
+) {
     // Nobody watches this pulse: the first worker waits for a helper that hangs.
     let (mut outbox, pulse) = (Outbox::default(), Pulse::default());
-    let (mut company, mut before_ns) = (Company::default(), clock::thread_ns());
-    for () in calls {
+    let mut run = |turn: &mut Turn<'_>| {
+        let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
+        helper.put_back(turn, late);
+        rounds.run(&mut turn.worker, turn.now, &mut outbox, &pulse)
+    };
+    let mut before_ns = clock::thread_ns();
+    let mut count_round = || {
+        let now_ns = clock::thread_ns();
+        let took_ns = now_ns - std::mem::replace(&mut before_ns, now_ns);
+        used_ns.fetch_add(took_ns, Ordering::Relaxed);
+        // Two at a time may lose one: it is an average.
+        let mean = shared.round_ns.load(Ordering::Relaxed);
+        let next = mean - mean / AVERAGE_OF + took_ns / AVERAGE_OF;
+        shared.round_ns.store(next, Ordering::Relaxed);
+    };
+    for gait in calls {
+        if gait == Gait::InStep {
+            let rest = helper.turn(clock::now).map(|mut turn| run(&mut turn));
+            // The first worker only waits by then. So its pulse can tell of a disk that hangs.
+            let conclude = |rest| rounds.conclude_wave(rest, first_pulse);
+            shared.wave.finish(rest.unwrap_or_default(), conclude);
+            count_round();
+            continue;
+        }
+        // Messages leave within the turn, so before the replica can change hands.
         while let Some(mut turn) = helper.turn(clock::now) {
-            let arrived = turn.events.len();
-            let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
-            helper.put_back(&turn, late);
-            rounds.run(&mut turn.worker, turn.now, &mut outbox, &pulse);
-            drop(turn);
-            if let Some(pause) = company.wait(clock::mono_ns(), arrived, rounds.syncers.mean_ns()) {
-                std::thread::sleep(pause);
-            }
-            let now_ns = clock::thread_ns();
-            used_ns.fetch_add(now_ns - before_ns, Ordering::Relaxed);
-            before_ns = now_ns;
+            rounds.conclude(run(&mut turn));
+            count_round();
         }
     }
 }

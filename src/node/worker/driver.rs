@@ -9,6 +9,7 @@ use super::mailbox::{Inbox, Taken};
 use super::round::Rounds;
 use super::warming::Warming;
 use super::watchdog::{Doing, Pulse};
+use super::wave::Rest;
 use crate::clock;
 use rangekv_net::poll::ports::Ports;
 use rangekv_store::event::{Event, Outbox};
@@ -48,12 +49,13 @@ pub fn run(
     let mut company = Company::default();
     let (mut arrived, mut late) = (0, 0);
     loop {
+        let has_work = worker.has_work() || worker.has_called();
         if let Some(pause) = company.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
             std::thread::sleep(pause);
         }
         // One look at the links for each round. A wait returns at once if they have something.
         let until_tick_ns = worker.next_tick().saturating_sub(clock::mono_ns());
-        if until_tick_ns > 0 && !worker.has_work() && inbox.fall_asleep(syncers.are_busy()) {
+        if until_tick_ns > 0 && !has_work && inbox.fall_asleep(syncers.are_busy()) {
             pulse.rest();
             wait(
                 &mut ports,
@@ -79,20 +81,24 @@ pub fn run(
             crew.follow_load(worker, now.mono_ns);
         }
         let now = worker.sort(now, &mut events);
-        crew.wake(worker);
         inbox.count_in(worker.passed_on());
-        if events.is_empty() && !worker.has_work() && now.mono_ns < worker.next_tick() {
-            if is_closed && !syncers.are_busy() {
-                return;
-            }
-            continue;
+        let has_round =
+            !events.is_empty() || worker.has_work() || now.mono_ns >= worker.next_tick();
+        if is_closed && !has_round && !syncers.are_busy() {
+            return;
         }
-        let left = rounds.handle(worker, &mut events, now);
-        late = left.len();
-        inbox.put_back(left);
-        rounds.run(worker, now, &mut outbox, pulse);
-        worker.lend();
-        crew.wake(worker);
+        let gait = crew.begin(worker);
+        let mut rest = Rest::default();
+        if has_round {
+            let left = rounds.handle(worker, &mut events, now);
+            late = left.len();
+            inbox.put_back(left);
+            rest = rounds.run(worker, now, &mut outbox, pulse);
+        }
+        crew.finish(worker, gait, rest, rounds, pulse);
+        if has_round {
+            worker.lend();
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! One round of the worker, or of a helper: handle, write, send, sync, send, reply.
 //!
-//! A leader's appends may leave before its own sync, and do, so that followers write at the same time. If other threads
-//! sync ([`super::syncers`]), each store gets one frame for the whole round.
+//! A leader's appends may leave before its own sync, and do, so that followers write at the same time. If the sync comes
+//! after the round ([`super::syncers`], [`super::wave`]), each store gets one frame for the whole round.
 //!
 //! A round takes requests for [`REQUESTS_MAX`] at most. Others wait: a leader that answered thousands of large reads in
 //! one round would meanwhile say nothing to its followers, and hold all the replies.
@@ -9,6 +9,7 @@
 use super::syncers::Syncers;
 use super::warming::DiskWaits;
 use super::watchdog::{Doing, Pulse};
+use super::wave::Rest;
 use crate::clock;
 use crate::node::memory::{is_refusable, MemoryWatch};
 use rangekv_proto::StoreId;
@@ -23,6 +24,9 @@ use std::vec::Drain;
 
 /// How long a round takes requests. It is long beside a sync, and short beside an election timeout.
 const REQUESTS_MAX: Duration = Duration::from_millis(20);
+/// The same with several workers. Helpers get nothing new during a round of the first worker, and nothing at all during
+/// one with a tick.
+const REQUESTS_IN_COMPANY_MAX: Duration = Duration::from_millis(3);
 
 /// Where a worker's messages go. Never blocks.
 pub trait Post: Send + Sync {
@@ -51,7 +55,11 @@ impl Rounds<'_> {
     /// is short.
     pub fn handle(&self, worker: &mut Worker, events: &mut Vec<Event>, now: Now) -> Vec<Event> {
         self.memory.give_back_if_scarce();
-        let until_ns = now.mono_ns + REQUESTS_MAX.as_nanos() as u64;
+        let (began_ns, most) = match worker.has_company() {
+            true => (clock::mono_ns(), REQUESTS_IN_COMPANY_MAX),
+            false => (now.mono_ns, REQUESTS_MAX),
+        };
+        let until_ns = began_ns + most.as_nanos() as u64;
         let latest_ns = Cell::new(now.mono_ns);
         let late = handle_all(
             events.drain(..),
@@ -75,24 +83,51 @@ impl Rounds<'_> {
         late
     }
 
-    /// Runs the round that follows. `outbox` is empty before and afterwards.
-    pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox, pulse: &Pulse) {
+    /// Runs the round that follows. `outbox` is empty before and afterwards. The caller must [`conclude`](Self::conclude)
+    /// what is left.
+    pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox, pulse: &Pulse) -> Rest {
+        outbox.to_nudge = worker.has_company().then(Vec::new);
         let must_sync = worker.begin_round(now, outbox);
-        let is_beside = must_sync && (worker.has_company() || self.syncers.are_worth_it());
-        match is_beside.then(|| worker.sync_later()).flatten() {
-            Some(job) => self.syncers.submit(job),
-            None if must_sync => {
-                send(self.post, outbox);
-                pulse.begin(Doing::Syncing);
-                let began = clock::now();
-                worker.sync(began);
-                self.syncers.observe(clock::mono_ns() - began.mono_ns);
-                pulse.begin(Doing::Working);
-            }
-            None => {}
+        let is_later = must_sync && (worker.has_company() || self.syncers.are_worth_it());
+        let mut sync = is_later.then(|| worker.sync_later()).flatten();
+        if must_sync && sync.is_none() {
+            send(self.post, outbox.envelopes.drain(..));
+            hand_over(self.post, outbox);
+            pulse.begin(Doing::Syncing);
+            let began = clock::now();
+            worker.sync(began);
+            self.syncers.observe(clock::mono_ns() - began.mono_ns);
+            pulse.begin(Doing::Working);
+        }
+        if let Some(job) = sync.take_if(|_| !worker.has_company()) {
+            self.syncers.submit(job);
         }
         worker.finish_round(clock::now(), outbox);
-        send(self.post, outbox);
+        hand_over(self.post, outbox);
+        Rest {
+            envelopes: std::mem::take(&mut outbox.envelopes),
+            to_nudge: outbox.to_nudge.take().unwrap_or_default(),
+            sync,
+        }
+    }
+
+    /// Sends the messages and replies of a round, and has the log synced.
+    pub fn conclude(&self, rest: Rest) {
+        if let Some(job) = rest.sync {
+            self.syncers.submit(job);
+        }
+        send(self.post, rest.envelopes.into_iter());
+        rest.to_nudge.iter().for_each(|sink| sink.nudge());
+    }
+
+    /// As [`conclude`](Self::conclude), for all rounds of a wave. A quick sync runs here, and the next wave gathers meanwhile.
+    pub fn conclude_wave(&self, mut rest: Rest, pulse: &Pulse) {
+        let quick = rest.sync.take_if(|_| !self.syncers.are_worth_it());
+        self.conclude(rest);
+        if let Some(job) = quick {
+            self.syncers.run_here(job, pulse);
+            pulse.begin(Doing::Working);
+        }
     }
 }
 
@@ -114,11 +149,15 @@ fn handle_all(
     late
 }
 
-/// Hands the outbox over, coalesced per store; the order per store is kept.
-fn send(post: &dyn Post, outbox: &mut Outbox) {
-    for (store, envelopes) in by_store(outbox.envelopes.drain(..)) {
+/// Sends one frame to each store. The order for each store is kept.
+fn send(post: &dyn Post, envelopes: impl Iterator<Item = (StoreId, Envelope)>) {
+    for (store, envelopes) in by_store(envelopes) {
         post.envelopes(store, envelopes);
     }
+}
+
+/// Hands over everything but the envelopes.
+fn hand_over(post: &dyn Post, outbox: &mut Outbox) {
     for snapshot in outbox.snapshots.drain(..) {
         post.snapshot(snapshot);
     }

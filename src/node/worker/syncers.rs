@@ -1,7 +1,7 @@
 //! Threads that sync the raft log, so that the worker need not wait for a slow disk.
 //!
 //! If a sync takes microseconds, the worker does it itself, because handing it over would cost more, unless
-//! several workers share the log. Then one such sync follows the other. If a sync
+//! several workers share the log at their own pace. Then one such sync follows the other. If a sync
 //! takes milliseconds, several syncs may be under way at a time. A write that has just missed one does not
 //! wait for that sync to end: the next sync begins at once. If all threads are busy, the newest job waits. It
 //! includes the jobs before it, and stands for them.
@@ -93,6 +93,11 @@ impl Syncers {
         }
     }
 
+    /// Does a job on the caller's thread, and reports it.
+    pub fn run_here(&self, job: SyncJob, pulse: &Pulse) {
+        self.0.sync(job, pulse);
+    }
+
     /// Somebody has synced, and it took so long.
     pub fn observe(&self, took_ns: u64) {
         self.0.observe(took_ns);
@@ -120,11 +125,23 @@ impl Shared {
         self.mailbox.synced_in(took_ns);
     }
 
+    fn sync(&self, SyncJob { sequence, work }: SyncJob, pulse: &Pulse) {
+        pulse.begin(Doing::Syncing);
+        let began_ns = clock::mono_ns();
+        if let Err(error) = work() {
+            rangekv_store::fatal("syncing the raft log", &error);
+        }
+        let took_ns = clock::mono_ns() - began_ns;
+        pulse.rest();
+        self.observe(took_ns);
+        self.mailbox.synced(sequence, took_ns);
+    }
+
     fn run(&self, pulse: &Pulse) {
         let mut queue = self.queue.lock();
         loop {
             let has_room = self.has_room(&queue);
-            let Some(SyncJob { sequence, work }) = queue.waiting.take_if(|_| has_room) else {
+            let Some(job) = queue.waiting.take_if(|_| has_room) else {
                 if queue.closed {
                     return;
                 }
@@ -133,15 +150,7 @@ impl Shared {
             };
             queue.running += 1;
             drop(queue);
-            pulse.begin(Doing::Syncing);
-            let began_ns = clock::mono_ns();
-            if let Err(error) = work() {
-                rangekv_store::fatal("syncing the raft log", &error);
-            }
-            let took_ns = clock::mono_ns() - began_ns;
-            pulse.rest();
-            self.observe(took_ns);
-            self.mailbox.synced(sequence, took_ns);
+            self.sync(job, pulse);
             queue = self.queue.lock();
             queue.running -= 1;
         }

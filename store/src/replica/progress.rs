@@ -62,7 +62,7 @@ impl Replica {
     pub(super) fn lacks_majority(&self) -> bool {
         let well = self.cell().keeping_up();
         let well = well.iter().chain([&self.id]).map(|id| id.0);
-        !self.raw.raft.prs().has_quorum(&well.collect())
+        !self.is_quorum(&well.collect::<Vec<_>>())
     }
 
     /// Publishes [`keeping_up`](Self::keeping_up), and how many entries the others miss.

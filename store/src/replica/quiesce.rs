@@ -106,7 +106,7 @@ impl Replica {
         self.is_quorum(&ids.map(|id| id.0).collect::<Vec<_>>())
     }
 
-    fn is_quorum(&self, ids: &[u64]) -> bool {
+    pub(super) fn is_quorum(&self, ids: &[u64]) -> bool {
         let ids = ids.iter().copied().collect();
         self.raw.raft.prs().has_quorum(&ids)
     }

@@ -123,6 +123,8 @@ pub(super) struct Loans {
     lent: BTreeMap<RangeId, Loan>,
     /// Helpers that have loans.
     holders: BTreeSet<usize>,
+    /// When they stop, monotonic ns (loans-end).
+    until_ns: u64,
     /// Which helper is to have which range.
     deal: BTreeMap<RangeId, usize>,
     /// The tick from which on the ranges are dealt out anew.
@@ -209,6 +211,21 @@ impl Worker {
         std::mem::take(&mut self.loans.called)
     }
 
+    /// Whether there are such helpers.
+    pub fn has_called(&self) -> bool {
+        !self.loans.called.is_empty()
+    }
+
+    /// Calls the helpers that have work left, for a driver that has let each run one round only. Waits for their rounds.
+    pub fn call_unfinished(&mut self) {
+        let loans = &mut self.loans;
+        let has_work = |number: &&usize| {
+            let helper = &loans.helpers[**number];
+            helper.worker.lock().has_work() || !helper.mail.lock().events.is_empty()
+        };
+        loans.called.extend(loans.holders.iter().filter(has_work));
+    }
+
     /// Passes events for lent replicas on, and leaves the others in `events`. If one of them needs the whole store, all
     /// loans come back instead, and their events are added. Waits for the helpers' rounds then. Returns the time for the next
     /// round: `now`, or later if a helper has had a round since.
@@ -222,7 +239,8 @@ impl Worker {
         if self.loans.is_empty() {
             return now;
         }
-        let goes_on = self.loans.wanted > 0 && now.mono_ns < self.next_tick_ns && self.is_calm();
+        let until_ns = self.next_tick_ns.min(self.loans.until_ns);
+        let goes_on = self.loans.wanted > 0 && now.mono_ns < until_ns && self.is_calm();
         if goes_on && events.iter().all(|event| self.is_plain_event(event)) {
             self.pass_on(events);
             return now;
@@ -387,6 +405,7 @@ impl Worker {
         if !self.is_calm() {
             return;
         }
+        self.loans.until_ns = self.reckoned_ns + STALL_NS;
         for number in 0..self.loans.wanted {
             let dealt = self.loans.deal.iter().filter(|(_, to)| **to == number);
             let dealt = dealt.filter_map(|(range, _)| self.replicas.get(range));
@@ -407,7 +426,7 @@ impl Worker {
                 self.hand_over(range, &mut worker);
                 self.loans.lent.insert(range, loan);
             }
-            helper.mail.lock().until_ns = self.reckoned_ns + STALL_NS;
+            helper.mail.lock().until_ns = self.loans.until_ns;
             self.loans.holders.insert(number);
             if worker.has_work() {
                 self.loans.called.insert(number);

@@ -402,7 +402,7 @@ impl Worker {
     pub fn begin_round(&mut self, now: Now, out: &mut Outbox) -> bool {
         assert!(!self.in_round, "a round within a round");
         self.in_round = true;
-        complete(&mut self.answers);
+        complete(&mut self.answers, out);
         let ticked = self.tick(now);
         // Once per round, not per clock reading: messages that waited in the mailbox carry old readings, except the
         // last.
@@ -612,7 +612,7 @@ impl Worker {
             }
         }
         let (born, noted) = (round.born, round.noted);
-        complete(&mut self.answers);
+        complete(&mut self.answers, out);
         self.in_round = false;
         for descriptor in born {
             self.start_split_off(now, descriptor);
@@ -833,16 +833,19 @@ fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -
             .completions
             .push((notices.sink(), notices::WRITTEN, Ok(written)));
     }
-    complete(&mut round.completions);
+    complete(&mut round.completions, round.out);
     wrote
 }
 
 /// Deposits all replies, then wakes the receivers: each once, not for every reply.
-fn complete(completions: &mut Completions) {
+fn complete(completions: &mut Completions, out: &mut Outbox) {
     let mut sinks = Vec::with_capacity(completions.len());
     for (sink, token, response) in completions.drain(..) {
         sink.deposit(token, response);
         sinks.push(sink);
     }
-    sinks.iter().for_each(|sink| sink.nudge());
+    match &mut out.to_nudge {
+        Some(later) => later.append(&mut sinks),
+        None => sinks.iter().for_each(|sink| sink.nudge()),
+    }
 }

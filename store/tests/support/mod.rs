@@ -322,6 +322,7 @@ impl Cluster {
                 self.admin(store(s), &d, admin::Kind::ChangeReplicas(change), line);
             }
             ["txn", name, ref anchors @ ..] => self.begin_txn(name, anchors),
+            ["ahead", name, anchor, what] => self.address_ahead(name, anchor, what),
             [verb, ..] if transactions::is_verb(verb) => self.tell_txn(verb, line),
             ["name", name, key] => self.name_write(name, key),
             ["write", name, ref command @ ..] => self.write(name, command, line),

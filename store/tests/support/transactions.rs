@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! txn T1 a x                 fixes the leaders of the parts whose first units are a and x
+//! ahead T1 a term            addresses the part to the next term; also version
 //! prepare T1 a: set a 1, get b
 //! step T1 a: get a           the next step of the part
 //! reserve T1 a: a! b         a step without commands; `!` = to write
@@ -120,6 +121,18 @@ impl Cluster {
             txn.parts.insert(anchor.to_string(), (address, store, 0));
         }
         self.txns.insert(name.to_owned(), txn);
+    }
+
+    /// `ahead T1 a term`
+    pub(super) fn address_ahead(&mut self, name: &str, anchor: &str, what: &str) {
+        let txn = self.txns.get_mut(name);
+        let part = txn.and_then(|txn| txn.parts.get_mut(anchor));
+        let (address, ..) = part.expect("a part of a transaction that has begun");
+        match what {
+            "term" => address.term += 1,
+            "version" => address.version += 1,
+            other => panic!("what is {other:?}?"),
+        }
     }
 
     /// All other messages: `verb name anchor`, and perhaps more after a colon.

@@ -5,6 +5,7 @@
 //! - **Accounts** change by transfers. Whoever reads all at once must find that nothing is missing.
 //! - **Equals** are set together. Whoever reads all at once must find one value.
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
+//! - **A [lease](crate::lease)** expires unless a transaction keeps it. Once gone, it must stay so.
 //!
 //! A part of the transactions over lists and accounts are scripts. Some of them make the names of their keys themselves.
 
@@ -12,6 +13,7 @@ use crate::checker::order::{check, Ended, Step, Txn};
 use crate::cluster::Cluster;
 use crate::connection::{ended_by, Expected};
 use crate::history::Outcome;
+use crate::lease::{self, Lease};
 use crate::random::stream;
 use crate::transactions::{queue, words};
 use bytes::Bytes;
@@ -37,6 +39,7 @@ pub struct Apart {
     accounts: Vec<Bytes>,
     equals: Vec<Bytes>,
     ring: Vec<Bytes>,
+    lease: Lease,
     /// Whether the ring's token was sent, and whether it has arrived. If that stays unknown, the ring is not used.
     token: (bool, bool),
     numbers: u32,
@@ -67,6 +70,8 @@ pub enum Asked {
     Ring,
     /// Which of them are found among all keys, in `MULTI`.
     Found,
+    /// A command about the lease.
+    Lease(lease::Asked),
     /// A list after the end.
     Last(u8),
 }
@@ -91,6 +96,7 @@ impl Apart {
             accounts: names("account", 2, 6),
             equals: names("equal", 2, 4),
             ring: names("ring", 2, 4),
+            lease: Lease::new(format!("lease-{}", rng.random_range(0..1_000)).into()),
             token: (false, false),
             numbers: 0,
             history: Vec::new(),
@@ -101,7 +107,8 @@ impl Apart {
     /// All keys.
     pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
         let names = self.lists.iter().chain(&self.accounts);
-        names.chain(&self.equals).chain(&self.ring).cloned()
+        let names = names.chain(&self.equals).chain(&self.ring);
+        names.chain([&self.lease.name]).cloned()
     }
 
     /// The records of all keys, near which ranges are split.
@@ -217,7 +224,7 @@ impl Cluster {
         let (rng, Some(apart)) = (&mut connection.rng, &mut self.workload.apart) else {
             return;
         };
-        let (what, commands) = match rng.random_range(0..20) {
+        let (what, commands) = match rng.random_range(0..26) {
             0..=9 => {
                 let txn = apart.history.len();
                 let commands = apart.begin(rng, began, of);
@@ -259,6 +266,10 @@ impl Cluster {
                 (Asked::Write, vec![with("MSET", &pairs)])
             }
             16 | 17 => (Asked::Equal, vec![with("MGET", &apart.equals)]),
+            20.. => {
+                let (asked, commands) = apart.lease.draw(rng, began, &apart.accounts[0]);
+                (Asked::Lease(asked), commands)
+            }
             _ => match apart.token {
                 (false, _) => {
                     apart.token.0 = true;
@@ -367,6 +378,7 @@ impl Cluster {
                     ));
                 }
             }
+            Asked::Lease(asked) => apart.lease.replied(asked, reply, at)?,
             Asked::Last(list) => {
                 let numbers = numbers(reply).ok_or_else(nonsense)?;
                 let known = apart.last.entry(*list).or_insert_with(|| numbers.clone());

@@ -36,6 +36,7 @@ mod finisher;
 pub mod groups;
 pub mod history;
 pub mod items;
+pub mod lease;
 pub mod limp;
 pub mod log;
 pub mod narrow;

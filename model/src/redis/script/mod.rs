@@ -269,13 +269,26 @@ pub fn asks_nodes(spec: &Spec) -> bool {
     matches!(spec.name, "info" | "publish" | "pubsub" | "spublish")
 }
 
-/// Whether the scripts among these arguments may call a command that [`asks_nodes`].
-pub fn may_ask_nodes(args: &[Bytes]) -> bool {
+/// Whether the scripts among these arguments may call a command that no range can answer: one that [`asks_nodes`], or
+/// that walks the keyspace. A name that a script puts together is not seen.
+pub fn may_need_router(args: &[Bytes]) -> bool {
     let is_name = |part: &[u8]| {
-        let mut names = [b"info", b"publ", b"pubs"].into_iter();
+        let mut names = [
+            b"info", b"publ", b"pubs", b"dbsi", b"flus", b"omke", b"scan",
+        ]
+        .into_iter();
         names.any(|name| part.eq_ignore_ascii_case(name))
     };
-    args.iter().any(|arg| arg.windows(4).any(is_name))
+    // Not `KEYS[1]`.
+    let is_keys =
+        |part: &[u8]| b"'\"[".contains(&part[0]) && part[1..].eq_ignore_ascii_case(b"keys");
+    let ends_with_keys = |arg: &[u8]| {
+        arg.last_chunk::<4>()
+            .is_some_and(|end| end.eq_ignore_ascii_case(b"keys"))
+    };
+    args.iter().any(|arg| {
+        arg.windows(4).any(is_name) || arg.windows(5).any(is_keys) || ends_with_keys(arg)
+    })
 }
 
 /// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.

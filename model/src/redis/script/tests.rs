@@ -363,3 +363,18 @@ fn a_script_over_ranges_saves_up_no_steps() {
     (0..100).for_each(|_| replies.push(reply::int(1)));
     assert_eq!(script.go_on(&replies, false), Progress::TakesLong);
 }
+
+#[test]
+fn all_commands_that_need_the_router_are_seen_in_a_script() {
+    let needs = |spec: &&Spec| spec.scope == spec::Scope::Keyspace || asks_nodes(spec);
+    for Spec { name, .. } in spec::all().iter().filter(needs) {
+        let call = format!("return redis.call('{}', '*')", name.to_uppercase());
+        assert!(
+            may_need_router(&[call.into()]) && may_need_router(&[Bytes::from(*name)]),
+            "{name}"
+        );
+    }
+    assert!(!may_need_router(&[
+        "return redis.call('get', KEYS[1])".into()
+    ]));
+}

@@ -16,6 +16,7 @@ use rangekv_model::dynamo::schema::KeySchema;
 use rangekv_model::dynamo::value::{item_size, Item};
 use rangekv_proto::internal::{IndexRecord, TableRecord};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -27,7 +28,7 @@ const FETCH_TRIES_MAX: u32 = 8;
 /// The index of this name, if it can be read. If this door's `record` says no, it is replaced by the catalog's.
 pub async fn find<B: Backend>(
     backend: &B,
-    record: &mut TableRecord,
+    record: &mut Arc<TableRecord>,
     name: &str,
 ) -> Result<IndexRecord> {
     let look = |record: &TableRecord| {
@@ -45,7 +46,7 @@ pub async fn find<B: Backend>(
         return Ok(index);
     }
     if let Some(current) = current(backend, record.id).await? {
-        *record = current;
+        *record = current.into();
     }
     look(record)
 }

@@ -16,6 +16,7 @@ use rangekv_model::dynamo::value::item_size;
 use rangekv_proto::internal::{Generation, StreamRecord, TableRecord};
 use serde_json::{json, Value as Json};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Most streams or shards in an answer.
 const LISTED_MAX: i64 = 100;
@@ -424,7 +425,8 @@ async fn generation_of<B: Backend>(
                 .map(|g| (s.view.clone(), *g))
         })
     };
-    if let Some(found) = backend.table(cursor.table).await?.and_then(look) {
+    let known = backend.table(cursor.table).await?;
+    if let Some(found) = known.map(Arc::unwrap_or_clone).and_then(look) {
         return Ok(found);
     }
     let found = backend.tables().await?.into_iter().find_map(look);

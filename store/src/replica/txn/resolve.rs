@@ -249,7 +249,7 @@ impl Replica {
     /// a later one than this.
     fn refuse_for_good(&mut self, attempt: Attempt, address: &PartAddress) -> bool {
         let order = self.compare(address);
-        if order == Ordering::Less && !bugs::active(Bug::ProbeAheadOfLeader) {
+        if order == Ordering::Less {
             return false;
         }
         if order != Ordering::Greater && !bugs::active(Bug::ProbeWithoutFence) {

@@ -158,7 +158,7 @@ impl Backend for Door {
         place: Destination,
         read_only: bool,
         command: Bytes,
-    ) -> Result<Reply, DynamoError> {
+    ) -> Result<Bytes, DynamoError> {
         self.stumble().await;
         let body = Body::Command {
             evaluator: EvaluatorId::DYNAMO,
@@ -171,7 +171,7 @@ impl Backend for Door {
             .map_err(door_error)?;
         match Reply::decode(&reply).expect("a reply of this version") {
             Reply::Failed(why) => panic!("{:?} has failed: {why}", Command::decode(&command)),
-            reply => Ok(reply),
+            _ => Ok(reply),
         }
     }
 
@@ -189,8 +189,9 @@ impl Backend for Door {
             .find_map(|(range, _)| range.contains(key).then_some(range.id))
     }
 
-    async fn table(&self, _: &str) -> Result<Option<TableRecord>, DynamoError> {
-        Ok(Some(self.stale.clone().unwrap_or_else(|| self.record())))
+    async fn table(&self, _: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
+        let record = self.stale.clone().unwrap_or_else(|| self.record());
+        Ok(Some(record.into()))
     }
 
     async fn tables(&self) -> Result<Vec<TableRecord>, DynamoError> {

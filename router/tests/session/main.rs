@@ -85,11 +85,10 @@ fn pipelines(seed: u64, faults: Faults) -> (u64, u64) {
             match rng.below(10) {
                 0..=4 => {
                     number += 1;
-                    match rng.chance(200) {
-                        true => {
-                            world.send_args(&["EVAL", APPEND, "0", &key, &format!("{number};")])
-                        }
-                        false => world.send(&format!("APPEND {key} {number};")),
+                    if rng.chance(200) {
+                        world.send_args(&["EVAL", APPEND, "0", &key, &format!("{number};")]);
+                    } else {
+                        world.send(&format!("APPEND {key} {number};"));
                     }
                     typed.push(("append".into(), number, vec![key]));
                 }

@@ -55,9 +55,10 @@ impl Rounds<'_> {
     /// is short.
     pub fn handle(&self, worker: &mut Worker, events: &mut Vec<Event>, now: Now) -> Vec<Event> {
         self.memory.give_back_if_scarce();
-        let (began_ns, most) = match worker.has_company() {
-            true => (clock::mono_ns(), REQUESTS_IN_COMPANY_MAX),
-            false => (now.mono_ns, REQUESTS_MAX),
+        let (began_ns, most) = if worker.has_company() {
+            (clock::mono_ns(), REQUESTS_IN_COMPANY_MAX)
+        } else {
+            (now.mono_ns, REQUESTS_MAX)
         };
         let until_ns = began_ns + most.as_nanos() as u64;
         let latest_ns = Cell::new(now.mono_ns);

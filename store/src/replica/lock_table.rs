@@ -244,6 +244,12 @@ impl<W> LockTable<W> {
             .map(|obstacle| obstacle.unit())
     }
 
+    /// Whether a transaction has reserved this unit, to write it.
+    pub fn is_reserved(&self, unit: &[u8]) -> bool {
+        let holders = self.units.get(unit).map(|state| &state.holders);
+        holders.is_some_and(|all| all.iter().any(|held| held.how == Hold::Reserved))
+    }
+
     fn find_obstacle(&self, who: Who, touched: &Touched, place: u64) -> Option<Obstacle<'_>> {
         if let Some(closed) = self.closed_to(who, touched) {
             return Some(Obstacle::Closed(&closed.start));

@@ -7,7 +7,7 @@
 //!
 //! Commands that only read delay no other request. Their reply shows the moment of the snapshot, and leaves when a
 //! ReadIndex round has shown that this replica led then. They remove expired records, except in units that other
-//! commands have written since.
+//! commands have written since. They don't begin while a transaction has reserved a unit that they name.
 //!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
 //! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
@@ -457,6 +457,11 @@ impl Replica {
         let mut wanted = known.unwrap_or_default();
         let access = if reads { Access::Read } else { Access::Write };
         name(model, command, access, &mut wanted);
+        // A read may find a record expired that the transaction has found alive, and will keep.
+        let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
+        for unit in reserved.cloned().collect::<Vec<_>>() {
+            wanted.add(unit, Access::Write);
+        }
         let obstacle = lead.table.obstacle(Who::Command, &wanted, waiter.place);
         if yields || obstacle.is_some() {
             self.wait_behind(ctx, waiter, wanted, !reads);

@@ -32,6 +32,11 @@ impl Evaluator for Words {
             // Returns the time of the evaluation, in minutes.
             ["get", "minute"] => (context.now_ms / 60_000).to_string().into(),
             ["get", k] => text_of(txn.get(k.as_bytes())).into(),
+            // Takes so long that another thread evaluates it.
+            ["get", k, "slowly"] => {
+                txn.foresee(u32::MAX as usize);
+                text_of(txn.get(k.as_bytes())).into()
+            }
             ["del", k] => {
                 txn.delete(k.to_owned());
                 "ok".into()
@@ -90,6 +95,12 @@ impl Evaluator for Words {
     /// `list/1` belongs to `list`.
     fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         record.split(|byte| *byte == b'/').next().unwrap_or(record)
+    }
+
+    fn named(&self, command: &Bytes) -> Vec<Bytes> {
+        let key = command.strip_prefix(b"get ");
+        let key = key.and_then(|rest| rest.strip_suffix(b" slowly"));
+        key.map(Bytes::copy_from_slice).into_iter().collect()
     }
 
     fn may_grow(&self, command: &Bytes) -> bool {

@@ -130,8 +130,8 @@ impl Counted {
             .await
     }
 
-    /// As [`serve`](Self::serve), for a door with one handler. Axum's router, layers and extractors would take a sixth
-    /// of a short request's time. The handler must check each visitor.
+    /// As [`serve`](Self::serve), for a door with one handler. Axum's router, layers and extractors would add to the time
+    /// of each request. The handler must check each visitor.
     pub async fn serve_by<H, F>(mut self, handle: H, closing: impl Future<Output = ()>)
     where
         H: Fn(Arc<Visitor>, Request<Incoming>) -> F + Clone + Send + 'static,

@@ -29,6 +29,8 @@ pub struct Config {
     pub overlay_bytes_max: usize,
     /// Requests that may wait in one range, behind a split, a merge or a starting leader.
     pub waiting_max: usize,
+    /// How long reservations last without a sign of their transaction, ms. A door gives a transaction up sooner.
+    pub reserved_ms: u64,
     /// Steps after which another thread takes over an evaluation. One step takes about 0.5 µs; see
     /// [`Txn::with_steps`](rangekv_model::eval::Txn::with_steps).
     pub evaluation_steps_max: u64,
@@ -67,6 +69,7 @@ impl Config {
             keepalive_ms: 300,
             overlay_bytes_max: 64 << 20,
             waiting_max: 8192,
+            reserved_ms: 6_000,
             evaluation_steps_max: 4_000,
             part_records_max: 1_000,
             part_bytes_max: 256 << 10,

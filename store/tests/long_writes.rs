@@ -16,6 +16,7 @@ use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::event::{Aside, Event, Now, Outbox};
+use rangekv_store::metrics::Vote;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::collections::{BTreeMap, VecDeque};
@@ -134,7 +135,9 @@ impl Store {
     fn send(&mut self, range: RangeId, line: &str) -> u64 {
         let body = Body::Command {
             evaluator: EvaluatorId::REDIS,
-            read_only: line.starts_with("\0COUNT") || line.starts_with("MGET"),
+            read_only: ["\0COUNT", "MGET", "EVAL_RO"]
+                .iter()
+                .any(|name| line.starts_with(name)),
             command: command(line),
         };
         self.request(range, body)
@@ -250,6 +253,11 @@ fn a_command_that_finds_keys_on_its_way_waits_for_large_writes_to_them() {
 
 /// Prepares the only transaction. Returns the message that commits it.
 fn prepared(store: &mut Store, line: &str) -> txn::Kind {
+    prepared_after(store, 0, line)
+}
+
+/// The same after so many steps.
+fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
     let set = command(line);
     let anchor = RedisModel.named(&set).remove(0);
     let address = PartAddress {
@@ -266,7 +274,7 @@ fn prepared(store: &mut Store, line: &str) -> txn::Kind {
         }),
         parts: vec![address.clone()],
         head: Some(address),
-        steps: 0,
+        steps,
         anchor: anchor.clone(),
     }));
     let units = Vec::new();
@@ -400,6 +408,38 @@ fn a_read_removes_only_keys_that_have_expired_and_not_returned() {
         store.settle();
         store.take_reply(read).expect("an answer").unwrap();
         assert_eq!(counted(store.ask(COUNT)), 1, "the new value is lost");
+    }
+}
+
+#[test]
+fn a_key_that_a_long_read_found_expired_is_not_kept_by_an_older_transaction() {
+    let others = (0..200).map(|n| format!(" {{t}}{n}")).collect::<String>();
+    let script = "for\ti=1,1e5\tdo\tend\treturn\tredis.call('mget','k')";
+    for read in [format!("MGET k{others}"), format!("EVAL_RO {script} 0")] {
+        let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+        store.ask("SET k old PX 1000").unwrap();
+        // The transaction's time stands still from here on.
+        store.tell(txn::Kind::Step(txn::Step {
+            commands: Some(txn::Commands {
+                evaluator: EvaluatorId::REDIS.0.into(),
+                commands: vec![command("GET other")],
+            }),
+            ..txn::Step::default()
+        }));
+        store.now.mono_ns += 2_000_000_000;
+        store.now.wall_ms += 2_000;
+        let token = store.send(RangeId(2), &read);
+        store.round();
+        assert_eq!(store.evaluations.len(), 1, "the case is too small");
+        // The range may refuse it. Then there is nothing to commit.
+        let commit = prepared_after(&mut store, 1, "PERSIST k");
+        if store.shared.metrics.votes.of(Vote::Yes).get() == 1 {
+            store.tell(commit);
+        }
+        store.settle();
+        let has_key = |reply: Response| reply.unwrap().windows(3).any(|part| part == b"old");
+        let found = has_key(store.take_reply(token).expect("an answer"));
+        assert_eq!(found, has_key(store.ask("MGET k")), "{read:.8}");
     }
 }
 

@@ -444,6 +444,19 @@ impl Verb {
 }
 
 impl Operation {
+    /// An operation without expressions that wants no item back.
+    pub fn plain(verb: Verb, table: Table, item: Item) -> Self {
+        Operation {
+            verb,
+            table,
+            item,
+            expressions: Expressions::default(),
+            want_old: false,
+            want_new: false,
+            want_failed: false,
+        }
+    }
+
     /// The encoding, for [`Command::encode_each`].
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);

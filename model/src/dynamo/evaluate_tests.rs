@@ -31,15 +31,7 @@ fn item(pk: &str, sk: i64, more: &[(&str, Value)]) -> Item {
 }
 
 fn operation(verb: Verb, item: Item) -> Operation {
-    Operation {
-        verb,
-        table: table(),
-        item,
-        expressions: Expressions::default(),
-        want_old: false,
-        want_new: false,
-        want_failed: false,
-    }
+    Operation::plain(verb, table(), item)
 }
 
 const NOW_MS: u64 = 1_700_000_000_000;

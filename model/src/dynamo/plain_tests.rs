@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::dynamo::codec::tests::{items, values};
-use crate::dynamo::command::{Command, Ended, Expressions, Operation as General, Reply};
+use crate::dynamo::command::{Command, Ended, Operation as General, Reply};
 use crate::dynamo::evaluate::{evaluate_generally, key_of};
 use crate::dynamo::schema::KeySchema;
 use crate::dynamo::value::Value;
@@ -38,15 +38,7 @@ fn plain() -> impl Strategy<Value = General> {
         item.retain(|_, _| verb == Verb::Put);
         item.insert("bp".into(), Value::S(partition));
         item.insert("as".into(), Value::N(sort.into()));
-        General {
-            verb,
-            table: table(),
-            item,
-            expressions: Expressions::default(),
-            want_old: false,
-            want_new: false,
-            want_failed: false,
-        }
+        General::plain(verb, table(), item)
     })
 }
 

@@ -50,6 +50,11 @@ pub trait Backend: Send + Sync + 'static {
         decode(reply)
     }
 
+    /// Keeps so many bytes of memory for the answer to a read. Fails if there are too few.
+    fn claim(&self, _bytes: usize) -> Result<(), DynamoError> {
+        Ok(())
+    }
+
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
     fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send;
 

@@ -11,7 +11,7 @@ use super::indexes;
 use super::items::{about, key_of, usable};
 use super::json::{self, item_json};
 use super::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
-use super::table::{check_key, plan};
+use super::table::{check_key, plan, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model::dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
@@ -207,7 +207,7 @@ pub async fn write_all<B: Backend>(
                     index.check(&item, None).map_err(DynamoError::validation)?;
                 }
             }
-            let key = key.expect("check_key refuses an item that has no key");
+            let key = key.ok_or_else(|| DynamoError::validation(NOT_THE_SCHEMA))?;
             if !seen.insert(key.clone()) {
                 return Err(duplicates());
             }

@@ -9,9 +9,7 @@ use super::indexes;
 use super::json::{body, item_json, ItemText};
 use super::request::{missing, Parameters};
 use super::table::{self, check_key};
-use rangekv_model::dynamo::command::{
-    Command, Done, Ended, Expressions, Operation, Reply, Table, Verb,
-};
+use rangekv_model::dynamo::command::{Command, Done, Ended, Operation, Reply, Table, Verb};
 use rangekv_model::dynamo::expr::path::{project, Path};
 use rangekv_model::dynamo::expr::Kind;
 use rangekv_model::dynamo::keys;
@@ -235,15 +233,7 @@ fn will_spread<B: Backend>(backend: &B, record: &TableRecord, one: &Operation) -
 
 /// An operation without expressions on the item whose key attributes `item` has.
 pub fn about(verb: Verb, table: &Table, item: &Item) -> Operation {
-    Operation {
-        verb,
-        table: table.clone(),
-        item: table.schema.key_in(item),
-        expressions: Expressions::default(),
-        want_old: false,
-        want_new: false,
-        want_failed: false,
-    }
+    Operation::plain(verb, table.clone(), table.schema.key_in(item))
 }
 
 /// Carries out one operation.

@@ -24,9 +24,6 @@ use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
-/// A reply of so many bytes is decoded as well, so that the backend claims memory for the answer.
-const UNCLAIMED_BYTES: usize = 4 << 10;
-
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 struct Single<'a> {
@@ -146,12 +143,10 @@ async fn single<B: Backend>(
         let Some(found) = Found::read(&reply) else {
             return Err(not_understood(&backend.decode(&reply, true)?));
         };
-        if reply.len() >= UNCLAIMED_BYTES {
-            backend.decode(&reply, true)?;
-        }
         if let Some(item) = found.item {
             text.extend_from_slice(br#""Item":"#);
             items_text::write_one(&mut text, item).ok_or_else(damaged)?;
+            backend.claim(text.capacity())?;
         }
         Units::of(capacity::read(
             found.old_bytes.into(),

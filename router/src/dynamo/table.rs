@@ -149,16 +149,18 @@ pub fn table_not_found(name: &str) -> DynamoError {
     DynamoError::new(Exception::ResourceNotFound, why)
 }
 
+/// The error for a key with other attributes or types than its table has.
+pub const NOT_THE_SCHEMA: &str = "The provided key element does not match the schema";
+
 /// Refuses an item (or a key, if `exact`) that does not fit the schema.
 pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
-    const SCHEMA: &str = "The provided key element does not match the schema";
     if exact && item.len() != schema.attributes().count() {
-        return Err(DynamoError::validation(SCHEMA));
+        return Err(DynamoError::validation(NOT_THE_SCHEMA));
     }
     for (i, key) in schema.attributes().enumerate() {
         let Some(value) = item.get(&key.name) else {
             return Err(DynamoError::validation(if exact {
-                SCHEMA.to_string()
+                NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
                     "One or more parameter values were invalid: Missing the key {} in the item",
@@ -168,7 +170,7 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
         };
         if !key.kind.fits(value) {
             return Err(DynamoError::validation(if exact {
-                SCHEMA.to_string()
+                NOT_THE_SCHEMA.to_string()
             } else {
                 format!(
                     "One or more parameter values were invalid: Type mismatch for key {} expected: {} actual: {}",

@@ -19,7 +19,7 @@ use crate::stores::Stores;
 use bytes::Bytes;
 use rangekv_model::redis::codec::{encode_command, with_author};
 use rangekv_model::redis::spec::{self, Spec};
-use rangekv_model::redis::{keys, records, reply, script};
+use rangekv_model::redis::{keys, records, reply};
 use rangekv_proto::{EvaluatorId, Route};
 use std::sync::Arc;
 
@@ -246,7 +246,8 @@ impl Session {
         let has_all =
             |route: &Route| route.range.end.is_empty() && route.range.start <= keys::slot_start(0);
         let is_one_range = || matches!(self.calls.routes().routes(), [only] if has_all(only));
-        together::runs_scripts(spec, args) && (!is_one_range() || script::may_need_router(args))
+        together::runs_scripts(spec, args)
+            && (!is_one_range() || together::may_need_router(spec, args))
             || together::walks_keyspace(spec, args)
             || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
             || together::is_exec(spec) && self.transactions().is_some() && together::sorts(args)

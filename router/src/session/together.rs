@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::spec::{self, Group, Scope, Spec};
-use rangekv_model::redis::{exec, records, reply};
+use rangekv_model::redis::{exec, records, reply, script};
 use rangekv_proto::{ClusterVersion, Response};
 use std::sync::Arc;
 
@@ -294,6 +294,23 @@ pub(super) fn runs_scripts(spec: &Spec, args: &[Bytes]) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a command that [runs scripts](runs_scripts) may need the router even if one range has all keys.
+pub(super) fn may_need_router(spec: &Spec, args: &[Bytes]) -> bool {
+    let may_need = |args: &[Bytes]| {
+        args.get(1)
+            .is_some_and(|text| script::may_need_router(text))
+    };
+    if !is_exec(spec) {
+        return may_need(args);
+    }
+    let is_script = |command: &&Command| {
+        spec::lookup(&command.args[0]).is_some_and(|spec| spec.group == Group::Scripting)
+    };
+    let commands = exec::commands(args).unwrap_or_default();
+    let mut scripts = commands.iter().filter(is_script);
+    scripts.any(|command| may_need(&command.args))
 }
 
 /// Whether a command is a transaction with `KEYS`, `FLUSHDB` or the like.

@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A try begins after the one before it has ended: a range has refused it for good, or it has not been prepared
 //!   anywhere. So it takes effect at most once.
-//! - Each run ends in exactly one answer. If it is dropped before, the [`finisher`](super::finisher) takes over what it
-//!   has begun.
+//! - Each run ends in exactly one answer, also if each try makes progress and then fails. If it is dropped before, the
+//!   [`finisher`](super::finisher) takes over what it has begun.
 //!
 //! This file has the course of a try, [`parts`] what it sends to each range, [`setbacks`] what follows when it fails,
 //! [`aside`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`room`] the memory that it needs.
@@ -47,7 +47,7 @@ const MARKS_KEPT_MS: u64 = 20_000;
 /// A leader drops the reservations of an attempt that has been silent for 6 seconds. So it hears of it after this time,
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
-/// So many tries may end at held units before steps that succeed no longer put the deadline off.
+/// So many tries may fail without news of ranges or leaders. The progress of further ones buys no time for yet another.
 const PATIENT_TRIES: u32 = 10;
 /// How often the finisher is asked for an outcome, in milliseconds.
 const POLL_MS: u64 = 5;
@@ -81,6 +81,8 @@ pub struct Run {
     work: Held,
     routes: Snapshot,
     deadline_ms: u64,
+    /// No try begins after this time. It follows the deadline for [`PATIENT_TRIES`].
+    tries_until_ms: u64,
     mark: Mark,
     asked: trace::Asked,
     /// Tries that ended with an error, in all and since the last pause.
@@ -90,6 +92,8 @@ pub struct Run {
     busy: u32,
     /// Tries that ended at a held unit.
     conflicts: u32,
+    /// Tries that ended because a leader had dropped their steps, or with an error that brought no news.
+    fruitless: u32,
     /// Tries that the work wanted to be repeated.
     repeats: u32,
     /// The units that the work has named in any try, and whether it may write them.
@@ -197,12 +201,14 @@ impl Run {
             shared,
             work: Held(Some(work)),
             deadline_ms,
+            tries_until_ms: deadline_ms,
             mark: Mark::NONE,
             asked: trace::Asked::default(),
             disturbed: 0,
             at_once: 0,
             busy: 0,
             conflicts: 0,
+            fruitless: 0,
             repeats: 0,
             units: BTreeMap::new(),
             keys_claim: None,
@@ -321,7 +327,10 @@ impl Run {
             };
             self.let_go(io);
             self.room = Room::default();
-            if io.now_ms + pause_ms >= self.deadline_ms {
+            if self.conflicts + self.fruitless + self.repeats <= PATIENT_TRIES {
+                self.tries_until_ms = self.deadline_ms;
+            }
+            if io.now_ms + pause_ms >= self.tries_until_ms {
                 flow = Flow::End(Err(self.why.clone()));
                 continue;
             }
@@ -568,10 +577,8 @@ impl Run {
 
     /// A script may need thousands of steps. The deadline is for ranges that don't answer, and for units that others hold.
     fn put_off_deadline(&mut self, io: Io<'_>) {
-        if self.conflicts <= PATIENT_TRIES {
-            let until_ms = io.now_ms + self.shared.policy.at_work_ms;
-            self.deadline_ms = self.deadline_ms.max(until_ms);
-        }
+        let until_ms = io.now_ms + self.shared.policy.at_work_ms;
+        self.deadline_ms = self.deadline_ms.max(until_ms);
     }
 
     /// Notes the replies to some of the commands. After a refusal there may be fewer.

@@ -153,6 +153,13 @@ impl Inner {
         assert_eq!(reserved.sum::<usize>(), 0, "reservations are left");
     }
 
+    /// All leaders drop the steps that they have.
+    pub fn lose_steps(&mut self) {
+        self.memories
+            .values_mut()
+            .for_each(|memory| memory.steps.clear());
+    }
+
     fn memory(&mut self, id: RangeId) -> &mut Memory {
         let range = self.range(id);
         let (of, now) = ((range.descriptor.epoch.version, range.term), self.now);

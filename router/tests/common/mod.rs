@@ -280,6 +280,11 @@ impl Fake {
         self.0.lock().assert_no_locks();
     }
 
+    /// All leaders drop the steps that they have.
+    pub fn lose_steps(&self) {
+        self.0.lock().lose_steps();
+    }
+
     /// Whether a key of database 0 is in the applied state.
     pub fn has_key(&self, key: &str) -> bool {
         let record_key = rangekv_model::redis::keys::record_key(0, key.as_bytes());

@@ -59,6 +59,12 @@ fn what_walks_the_keyspace_keeps_its_place_in_a_pipeline() {
         multi("FLUSHDB"),
         multi("FLUSHALL"),
         script("return redis.call('flushdb')"),
+        script("return redis.call('f' .. 'lushdb')"),
+        vec![
+            vec!["MULTI"],
+            vec!["EVAL", "redis.call(('bdhsulf'):reverse())", "0"],
+            vec!["EXEC"],
+        ],
         script("return redis.call('del', unpack(redis.call('KEYS', '*')))"),
     ];
     for (removal, cuts) in removals.iter().flat_map(|it| [(it, 0), (it, 3)]) {

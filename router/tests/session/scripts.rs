@@ -65,6 +65,24 @@ fn a_script_of_many_commands_outlasts_the_deadline() {
 }
 
 #[test]
+fn a_script_whose_steps_are_lost_again_and_again_gets_an_error() {
+    let mut world = World::new(36, 3, Faults::default());
+    (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+    let script = "for i = 1, 400 do redis.call('set', 'k' .. i, i) end";
+    world.send_args(&["EVAL", script, "0"]);
+    let began_ms = world.now;
+    world.step();
+    while !world.session.is_idle() {
+        (0..100).for_each(|_| world.step());
+        world.fake.lose_steps();
+        assert!(world.now < began_ms + 60_000, "unanswered after a minute");
+    }
+    let reply = text(&world.replies()[0]);
+    assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
+    assert!(!world.fake.has_key("k1"));
+}
+
+#[test]
 fn a_script_is_known_by_its_hash_once_it_was_sent() {
     let mut world = World::new(32, 3, Faults::default());
     let hash = "4e6d8fc8bb01276962cce5371fa795a7763657ae";
@@ -86,8 +104,6 @@ fn a_script_is_known_by_its_hash_once_it_was_sent() {
     assert_eq!(ask(&mut world, &["EVALSHA", &name, "0"]), unknown);
     let wrong = ask(&mut world, &["SCRIPT", "LOAD", "return 1 +"]);
     assert!(wrong.starts_with("-ERR Error compiling script"), "{wrong}");
-    let idle = "-NOTBUSY No scripts in execution right now.\r\n";
-    assert_eq!(ask(&mut world, &["SCRIPT", "KILL"]), idle);
 }
 
 #[test]
@@ -193,10 +209,6 @@ fn functions_are_read_before_they_are_called() {
         assert!(text(&replies[4]).ends_with(&format!("\r\n{sum}\r\n")));
         world.fake.split_at(&slot_start(4_000 * round));
     }
-    assert_eq!(
-        ask(&mut world, &["FUNCTION", "KILL"]),
-        "-NOTBUSY No scripts in execution right now.\r\n"
-    );
     let unknown = "-ERR unknown subcommand 'foo'. Try FUNCTION HELP.\r\n";
     assert_eq!(ask(&mut world, &["FUNCTION", "foo"]), unknown);
 }

@@ -321,6 +321,10 @@ fn whatever_is_typed_has_one_reply() {
                 command.push(' ');
                 command.push_str(words[rng.below(words.len() as u64) as usize]);
             }
+            // These would end the scripts of other tests.
+            if command.starts_with("script KILL") || command.starts_with("function KILL") {
+                continue;
+            }
             world.send(&command);
             typed += 1;
             if rng.chance(100) {

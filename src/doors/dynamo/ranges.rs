@@ -74,6 +74,11 @@ impl Backend for Ranges {
         }
     }
 
+    fn claim(&self, bytes: usize) -> Result<(), DynamoError> {
+        let fits = bytes < request::FREE_BYTES || request::claim(bytes);
+        fits.then_some(()).ok_or_else(room::no_memory)
+    }
+
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         let read_only = work.is_read_only();
         let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
@@ -131,16 +136,7 @@ impl Backend for Ranges {
 
 /// Version 4 of RFC 9562.
 pub fn uuid() -> String {
-    let bits: u128 = rand::rng().random();
-    let bits = bits & !(0xf << 76) & !(0x3 << 62) | 0x4 << 76 | 0x2 << 62;
-    let mut text = String::with_capacity(36);
-    for digit in (0..32).rev() {
-        text.push(char::from(
-            b"0123456789abcdef"[(bits >> (4 * digit)) as usize & 0xf],
-        ));
-        if matches!(digit, 24 | 20 | 16 | 12) {
-            text.push('-');
-        }
-    }
-    text
+    let bits = uuid::Builder::from_random_bytes(rand::rng().random());
+    let mut text = uuid::Uuid::encode_buffer();
+    bits.as_uuid().hyphenated().encode_lower(&mut text).into()
 }

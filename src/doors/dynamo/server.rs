@@ -8,7 +8,6 @@ use super::room::{self, Room};
 use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
-use crate::doors::http::guard::end_if_stranger;
 use crate::node::identity::seat::Seat;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
@@ -108,13 +107,12 @@ async fn serve(
     visitor: Arc<Visitor>,
     request: Request,
 ) -> Result<Response<Body>, Infallible> {
-    let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+    let is_head = request.method() == Method::HEAD;
     let mut response = respond(&door, &visitor, request).await;
     if is_head {
         // hyper sends a body over HTTP/2 even then.
         *response.body_mut() = Body::default();
     }
-    end_if_stranger(&visitor, version, &mut response);
     Ok(response)
 }
 

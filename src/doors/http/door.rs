@@ -3,16 +3,15 @@
 //! People and scripts use HTTP/1.1. HTTP/2 is accepted as well, so that a gRPC client at the wrong
 //! port gets an answer that it understands.
 
-use super::guard;
 use super::site::{self, Site};
-use axum::extract::connect_info::Connected;
-use axum::serve::{IncomingStream, Listener};
-use axum::{middleware, Router};
+use axum::extract::ConnectInfo;
+use axum::http::header::{HeaderValue, CONNECTION};
+use axum::Router;
 use bytes::Bytes;
-use http_body_util::Full;
-use hyper::body::Incoming;
+use futures::TryFutureExt;
+use hyper::body::{Body, Incoming};
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use rangekv_model::intake::is_safe;
@@ -22,13 +21,13 @@ use rangekv_router::metrics::DoorMetrics;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::{pin, Pin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::task::{ready, Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
+use tower::ServiceExt;
 
 /// Greatest number of simultaneous connections to the status port, which has few readers.
 const STATUS_CONNECTIONS_MAX: u64 = 512;
@@ -91,20 +90,15 @@ impl DoorCounters {
 /// Serves the site until the future is dropped.
 pub async fn serve(gate: Gate, site: Arc<Site>) -> anyhow::Result<()> {
     let counted = Counted::new(gate, site.door.clone());
-    Ok(counted
+    counted
         .serve(site::routes(site), std::future::pending())
-        .await?)
+        .await;
+    Ok(())
 }
 
 /// The connection that a request came on. Handlers get it as `ConnectInfo`.
 #[derive(Clone)]
 pub struct Guest(pub Arc<Visitor>);
-
-impl Connected<IncomingStream<'_, Counted>> for Guest {
-    fn connect_info(stream: IncomingStream<'_, Counted>) -> Self {
-        stream.io().guest.clone()
-    }
-}
 
 /// A port whose connections are counted.
 pub struct Counted {
@@ -119,32 +113,35 @@ impl Counted {
     }
 
     /// Serves `app` until `closing` ends; requests that were read are answered. The app must check each [`Guest`].
-    pub async fn serve(
-        self,
-        app: Router,
-        closing: impl Future<Output = ()> + Send + 'static,
-    ) -> io::Result<()> {
-        let app = app.layer(middleware::from_fn(guard::see_off));
-        axum::serve(self, app.into_make_service_with_connect_info::<Guest>())
-            .with_graceful_shutdown(closing)
-            .await
+    pub async fn serve(self, app: Router, closing: impl Future<Output = ()>) {
+        let handle = move |visitor, mut request: Request<Incoming>| {
+            request.extensions_mut().insert(ConnectInfo(Guest(visitor)));
+            app.clone().oneshot(request)
+        };
+        self.serve_by(handle, closing).await;
     }
 
     /// As [`serve`](Self::serve), for a door with one handler. Axum's router, layers and extractors would add to the time
     /// of each request. The handler must check each visitor.
-    pub async fn serve_by<H, F>(mut self, handle: H, closing: impl Future<Output = ()>)
+    pub async fn serve_by<H, F, B>(mut self, handle: H, closing: impl Future<Output = ()>)
     where
         H: Fn(Arc<Visitor>, Request<Incoming>) -> F + Clone + Send + 'static,
-        F: Future<Output = Result<Response<Full<Bytes>>, Infallible>> + Send + 'static,
+        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: std::error::Error + Send + Sync,
     {
         let (mut closing, close) = (pin!(closing), watch::Sender::new(()));
         loop {
-            let (stream, _) = tokio::select! {
+            let (stream, visitor) = tokio::select! {
                 accepted = self.accept() => accepted,
                 () = &mut closing => break,
             };
-            let (handle, Guest(visitor)) = (handle.clone(), stream.guest.clone());
-            let service = service_fn(move |request| handle(visitor.clone(), request));
+            let handle = handle.clone();
+            let service = service_fn(move |request: Request<Incoming>| {
+                let (visitor, version) = (visitor.clone(), request.version());
+                let responds = handle(visitor.clone(), request);
+                responds.map_ok(move |response| see_off(&visitor, version, response))
+            });
             let mut closes = close.subscribe();
             tokio::spawn(async move {
                 let http = Builder::new(TokioExecutor::new());
@@ -166,13 +163,9 @@ impl Counted {
         close.send_replace(());
         close.closed().await;
     }
-}
 
-impl Listener for Counted {
-    type Io = CountedStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (CountedStream, SocketAddr) {
+    /// The next connection that there is room for.
+    async fn accept(&mut self) -> (CountedStream, Arc<Visitor>) {
         let door = &self.door;
         loop {
             let (stream, visitor) = self.gate.next().await;
@@ -185,28 +178,30 @@ impl Listener for Counted {
             if visitor.is_at_open_port() {
                 visitor.trust();
             }
-            let peer = visitor.address;
             let number = door.accepted.fetch_add(1, Ordering::Relaxed);
             let counted = CountedStream {
                 stream,
-                guest: Guest(visitor),
                 door: door.clone(),
                 number,
                 unanswered_bytes: 0,
             };
-            return (counted, peer);
+            return (counted, visitor);
         }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.gate.local_addr()
     }
 }
 
+/// Ends a stranger's connection with its answer. Otherwise its deadline could cut a later request.
+fn see_off<B>(visitor: &Visitor, version: Version, mut response: Response<B>) -> Response<B> {
+    if !visitor.is_trusted() && version < Version::HTTP_2 {
+        let headers = response.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
 /// A connection whose bytes are counted.
-pub struct CountedStream {
+struct CountedStream {
     stream: Stream,
-    guest: Guest,
     door: Arc<DoorCounters>,
     number: u64,
     /// Received since something was last sent.

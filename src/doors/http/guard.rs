@@ -4,11 +4,10 @@ use super::answer::Failure;
 use super::door::Guest;
 use crate::secure::access::{Access, Caller, Public, Refusal};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{HeaderValue, AUTHORIZATION, CONNECTION};
-use axum::http::{Method, Version};
+use axum::http::header::AUTHORIZATION;
+use axum::http::Method;
 use axum::middleware::Next;
 use axum::response::Response;
-use rangekv_net::gate::Visitor;
 use rangekv_net::tls::Role;
 use std::sync::Arc;
 
@@ -65,25 +64,5 @@ impl From<Refusal> for Failure {
             Refusal::Unknown(why) => Failure::Unauthorized(why),
             Refusal::Connection(why) | Refusal::Denied(why) => Failure::Forbidden(why),
         }
-    }
-}
-
-/// Ends a stranger's connection with its answer. Otherwise its deadline could cut a later request.
-pub async fn see_off(
-    ConnectInfo(Guest(visitor)): ConnectInfo<Guest>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let version = request.version();
-    let mut response = next.run(request).await;
-    end_if_stranger(&visitor, version, &mut response);
-    response
-}
-
-/// What [`see_off`] does to the response.
-pub fn end_if_stranger<B>(visitor: &Visitor, version: Version, response: &mut Response<B>) {
-    if !visitor.is_trusted() && version < Version::HTTP_2 {
-        let headers = response.headers_mut();
-        headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }

@@ -63,7 +63,8 @@ pub async fn run(
             has_password,
         });
     let counters = DoorCounters::new(DoorMetrics::new(Vec::new(), &[]), CONNECTIONS_MAX);
-    Counted::new(gate, counters).serve(app, closing).await
+    Counted::new(gate, counters).serve(app, closing).await;
+    Ok(())
 }
 
 async fn serve(State(door): State<Door>, request: Request) -> Response<Body> {

@@ -7,6 +7,7 @@
 //! While rounds are short, workers go in step, in [waves](super::wave). That saves processor time, but all wait for the
 //! slowest. If this limits the store, its rounds grow. From [`LONG_ROUND_NS`] on, each worker goes at its own pace.
 
+use super::mean::Mean;
 use super::round::Rounds;
 use super::watchdog::Pulse;
 use super::wave::{Rest, Wave};
@@ -28,8 +29,6 @@ const BUSY_PERCENT: u64 = 70;
 const IDLE_PERCENT: u64 = 45;
 /// A round that takes so much processor time has little to gain from sharing its frames and its sync, ns.
 const LONG_ROUND_NS: u64 = 500_000;
-/// The mean time of a round is that of about so many.
-const AVERAGE_OF: u64 = 8;
 
 /// How a worker runs its next rounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +44,7 @@ pub enum Gait {
 struct Shared {
     wave: Wave,
     /// The mean processor time of a helper's round, ns.
-    round_ns: AtomicU64,
+    round_ns: Mean<8>,
 }
 
 /// See the module's documentation. The threads end when this is dropped.
@@ -98,7 +97,7 @@ impl Crew {
     pub fn begin(&self, worker: &mut Worker) -> Gait {
         let called = worker.take_called();
         let calls = called.iter().map(|number| &self.helpers[*number].0);
-        if !worker.has_company() || self.shared.round_ns.load(Ordering::Relaxed) >= LONG_ROUND_NS {
+        if !worker.has_company() || self.shared.round_ns.get() >= LONG_ROUND_NS {
             // If the channel is full, the helper has been called already.
             calls.for_each(|call| _ = call.try_send(Gait::Free));
             return Gait::Free;
@@ -190,10 +189,7 @@ fn help(
         let now_ns = clock::thread_ns();
         let took_ns = now_ns - std::mem::replace(&mut before_ns, now_ns);
         used_ns.fetch_add(took_ns, Ordering::Relaxed);
-        // Two at a time may lose one: it is an average.
-        let mean = shared.round_ns.load(Ordering::Relaxed);
-        let next = mean - mean / AVERAGE_OF + took_ns / AVERAGE_OF;
-        shared.round_ns.store(next, Ordering::Relaxed);
+        shared.round_ns.add(took_ns);
     };
     for gait in calls {
         if gait == Gait::InStep {

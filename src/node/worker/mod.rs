@@ -5,7 +5,7 @@
 //! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run long commands, [`catch_up`] serves replicas that lag,
 //! [`company`] decides whether a round waits for more events, [`pace`] measures how quick the store is, and
 //! [`watchdog`] ends a process whose worker is stuck. [`disk`] and its [`ballast`] keep room for deletions; [`sweep`]
-//! removes expired records.
+//! removes expired records. [`mean`] averages the times of rounds and syncs.
 
 pub mod storage;
 
@@ -17,6 +17,7 @@ pub mod catch_up;
 pub mod company;
 pub mod crew;
 pub mod evaluations;
+pub mod mean;
 pub mod pace;
 pub mod syncers;
 pub mod warming;

@@ -10,12 +10,12 @@
 //! submitted. After a failed sync the process ends (failed-sync-is-fatal).
 
 use super::mailbox::Mailbox;
+use super::mean::Mean;
 use super::watchdog::{Doing, Pulse};
 use crate::clock;
 use parking_lot::{Condvar, Mutex};
 use rangekv_store::log::SyncJob;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 /// Syncs at the same time.
@@ -23,8 +23,6 @@ const THREADS: usize = 4;
 /// Syncs that take longer than this on average are worth another thread. Waking it, and being woken
 /// by it, costs a tenth; but without the pause that a sync is, rounds carry less each.
 const WORTH_NS: u64 = 1_000_000;
-/// Of how many the average is, roughly.
-const AVERAGE_OF: u64 = 16;
 
 /// See the module's documentation. Dropping it ends the threads when they have nothing to do.
 pub struct Syncers(Arc<Shared>);
@@ -32,7 +30,7 @@ pub struct Syncers(Arc<Shared>);
 struct Shared {
     queue: Mutex<SyncQueue>,
     submitted: Condvar,
-    mean_ns: AtomicU64,
+    mean_ns: Mean<16>,
     mailbox: Arc<Mailbox>,
 }
 
@@ -50,7 +48,7 @@ impl Syncers {
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             submitted: Condvar::new(),
-            mean_ns: AtomicU64::new(0),
+            mean_ns: Mean::default(),
             mailbox,
         });
         let syncers = Syncers(shared);
@@ -72,7 +70,7 @@ impl Syncers {
 
     /// How long a sync takes on average.
     pub fn mean_ns(&self) -> u64 {
-        self.0.mean_ns.load(Ordering::Relaxed)
+        self.0.mean_ns.get()
     }
 
     /// Whether a report is to come.
@@ -114,14 +112,11 @@ impl Drop for Syncers {
 impl Shared {
     /// Whether another sync may begin. Quick ones take turns, and so each carries more.
     fn has_room(&self, queue: &SyncQueue) -> bool {
-        queue.running == 0 || self.mean_ns.load(Ordering::Relaxed) > WORTH_NS
+        queue.running == 0 || self.mean_ns.get() > WORTH_NS
     }
 
     fn observe(&self, took_ns: u64) {
-        // Two at a time may lose one: it is an average.
-        let mean = self.mean_ns.load(Ordering::Relaxed);
-        let next = mean - mean / AVERAGE_OF + took_ns / AVERAGE_OF;
-        self.mean_ns.store(next, Ordering::Relaxed);
+        self.mean_ns.add(took_ns);
         self.mailbox.synced_in(took_ns);
     }
 
@@ -217,7 +212,7 @@ mod tests {
         let (mailbox, _inbox) = mailbox(Limits::default(), Arc::default(), waker);
         let (syncers, _) = Syncers::start(mailbox).unwrap();
         let after = |took_ns| {
-            (0..4 * AVERAGE_OF).for_each(|_| syncers.observe(took_ns));
+            (0..64).for_each(|_| syncers.observe(took_ns));
             syncers.are_worth_it()
         };
         assert!(!after(70_000));

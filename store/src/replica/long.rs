@@ -5,9 +5,9 @@
 //! since an evaluation is a pure function. Another thread starts it again, over a snapshot of the engine and a copy of
 //! the overlay, and the worker takes in the result.
 //!
-//! Commands that only read delay no other request. Their reply shows the moment of the snapshot, and leaves when a
-//! ReadIndex round has shown that this replica led then. They remove expired records, except in units that other
-//! commands have written since. They don't begin while a transaction has reserved a unit that they name.
+//! The reply of a command that only reads shows the moment of the snapshot, and leaves when a ReadIndex round has shown
+//! that this replica led then. It removes expired records, except in units that other commands have written since. It
+//! delays no other request, unless it begins [beside older work](Lead::has_older_work).
 //!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
 //! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
@@ -17,6 +17,9 @@
 //!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
 //!   well. A write that travels in parts counts twice: when it was evaluated, and when it is written.
 //! - A long command begins again if a unit that it touched or walked past was locked by a transaction when it began.
+//! - Older work keeps no record alive that a long read has found expired. Beside such work, the read waits for
+//!   reservations of the units that it names, and then holds them against writers. It begins again if it can't remove an
+//!   expired record of another unit.
 //! - A long command may [clear](super::clear) spans, since a slow disk makes each look at them long. The spans count only if
 //!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
@@ -319,7 +322,9 @@ struct Running {
     waiter: Waiter,
     /// The command only reads, apart from removing expired records.
     reads: bool,
-    /// The held units; none if the command only reads.
+    /// It began [beside older work](Lead::has_older_work).
+    is_beside_older: bool,
+    /// The held units, in order.
     units: Vec<Bytes>,
     /// The locks that transactions had when it began.
     locks: Arc<[(Bytes, u64)]>,
@@ -333,6 +338,11 @@ impl Long {
     /// Whether no evaluation runs, no request waits, and no write travels in parts.
     pub fn is_idle(&self) -> bool {
         self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
+    }
+
+    /// Whether a command that writes is evaluated, or travels in parts.
+    fn has_writes(&self) -> bool {
+        self.running.iter().any(|running| !running.reads) || !self.large.is_empty()
     }
 
     /// Whether requests to change the range wait.
@@ -387,6 +397,14 @@ impl Long {
         let running = self.running.into_iter().map(|running| running.waiter);
         let changes = self.changes.into_iter().map(|change| change.waiter);
         running.chain(changes)
+    }
+}
+
+impl Lead {
+    /// Whether something may still write that goes by an earlier time: a transaction that has begun here, or a long
+    /// command. It may find a record alive that has expired by now.
+    fn has_older_work(&self) -> bool {
+        self.txns.has_steps() || self.long.has_writes()
     }
 }
 
@@ -471,7 +489,7 @@ impl Replica {
             self.refuse_crowded(waiter, ctx.config.waiting_max);
             return None;
         }
-        let held = if reads {
+        let held = if reads && !lead.has_older_work() {
             Vec::new()
         } else {
             wanted.units.into_keys().collect()
@@ -479,7 +497,7 @@ impl Replica {
         Some((waiter, held))
     }
 
-    /// Hands an evaluation to another thread. Nobody else may touch `units` until it ends.
+    /// Hands an evaluation to another thread. Until it ends, others may not write `units`, nor read them if it writes.
     fn start_aside(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -500,9 +518,10 @@ impl Replica {
         }
         lead.long.began += 1;
         let number = lead.long.began;
+        let how = if reads { Hold::Shared } else { Hold::Exclusive };
         for unit in &units {
-            let holder = Holder::Evaluation(number);
-            lead.table.hold(unit.clone(), holder, Hold::Exclusive);
+            lead.table
+                .hold(unit.clone(), Holder::Evaluation(number), how);
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
@@ -533,9 +552,11 @@ impl Replica {
             locks: locks.clone(),
         })));
         ctx.metrics.long_evaluations.increment();
+        let is_beside_older = lead.has_older_work();
         lead.long.running.push(Running {
             number,
             reads,
+            is_beside_older,
             units,
             locks,
             waiter,
@@ -657,15 +678,21 @@ impl Replica {
             };
             // A unit may have hundreds of thousands of records, as a hash whose fields expire together has.
             let mut last: Option<(Bytes, bool)> = None;
+            let mut may_return = false;
             writes.retain(|key, _| {
                 let unit = model.unit(key);
                 last.take_if(|(known, _)| known != unit);
                 let (_, may) = last.get_or_insert_with(|| {
                     let unit = key.slice(..unit.len());
-                    (unit.clone(), may_remove(unit))
+                    let may = may_remove(unit.clone());
+                    may_return |= !may && running.units.binary_search(&unit).is_err();
+                    (unit, may)
                 });
                 *may && descriptor.contains(key)
             });
+            if may_return && running.is_beside_older {
+                return self.wait_behind(ctx, waiter, touched, false);
+            }
             let limits = Limits::of(ctx.config, ctx.cluster);
             written = Written::new(std::mem::take(writes), &*model, limits);
         }
@@ -732,10 +759,7 @@ impl Replica {
     /// refused at its end because the bounds had changed, later requests of its connection, sent to the new bounds,
     /// would overtake it. A frozen range continues when its merge is over.
     pub(crate) fn has_long_writes(&self) -> bool {
-        let writes = |lead: &Lead| {
-            let running = lead.long.running.iter().any(|running| !running.reads);
-            running || !lead.long.large.is_empty() || lead.table.has_closed()
-        };
+        let writes = |lead: &Lead| lead.long.has_writes() || lead.table.has_closed();
         self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
     }
 

@@ -8,6 +8,9 @@
 //! - **A [lease](crate::lease)** expires unless a transaction keeps it. Once gone, it must stay so.
 //!
 //! A part of the transactions over lists and accounts are scripts. Some of them make the names of their keys themselves.
+//! Some transactions over lists also count all keys, which must not change their place in a pipeline.
+//!
+//! Each seed favours one [`Family`]. A fault that needs two commands of a family to meet is rare in an even mix.
 
 use crate::checker::order::{check, Ended, Step, Txn};
 use crate::cluster::Cluster;
@@ -29,12 +32,35 @@ const LISTS: &str = "local n = #KEYS > 0 and #KEYS or #ARGV / 2 local all = {} f
                      local key = KEYS[i] or ARGV[n + i] if ARGV[i] == '' then \
                      all[i] = redis.call('lrange', key, 0, -1) else all[i] = redis.call('rpush', key, ARGV[i]) end \
                      end return all";
+/// Goes before [`LISTS`]. No reading of its text shows the command.
+const COUNT: &str = "redis.call('db' .. 'size') ";
 const TRANSFER: &str =
     "redis.call('decrby', KEYS[1], ARGV[1]) redis.call('incrby', KEYS[2], ARGV[1]) return 'done'";
 const TOTAL: &str = "return redis.call('mget', unpack(KEYS))";
 
+/// The commands about one group of keys.
+#[derive(Clone, Copy)]
+enum Family {
+    Lists,
+    Accounts,
+    Equals,
+    Ring,
+    Lease,
+}
+
+impl Family {
+    fn draw(rng: &mut SmallRng) -> Family {
+        use Family::*;
+        let all = [Lists, Lists, Lists, Accounts, Equals, Ring, Lease];
+        all[rng.random_range(0..all.len())]
+    }
+}
+
 /// The keys, and what is known of them.
 pub struct Apart {
+    favourite: Family,
+    /// The share of scripts among the transactions over lists and accounts.
+    scripts: f64,
     lists: Vec<Bytes>,
     accounts: Vec<Bytes>,
     equals: Vec<Bytes>,
@@ -57,6 +83,8 @@ pub enum Asked {
         txn: usize,
         /// It was sent in `MULTI` or as a script, so its reply is an array.
         multi: bool,
+        /// The last command in `MULTI` is `DBSIZE`.
+        counts: bool,
     },
     /// Anything that only has to succeed or fail.
     Write,
@@ -68,7 +96,7 @@ pub enum Asked {
     Token,
     /// How many keys of the ring exist.
     Ring,
-    /// Which of them are found among all keys, in `MULTI`.
+    /// Which of them are found among all keys, in `MULTI`; then all keys, twice.
     Found,
     /// A command about the lease.
     Lease(lease::Asked),
@@ -97,6 +125,8 @@ impl Apart {
             equals: names("equal", 2, 4),
             ring: names("ring", 2, 4),
             lease: Lease::new(format!("lease-{}", rng.random_range(0..1_000)).into()),
+            favourite: Family::draw(&mut rng),
+            scripts: [0.25, 0.75][rng.random_range(0..2)],
             token: (false, false),
             numbers: 0,
             history: Vec::new(),
@@ -173,14 +203,15 @@ impl Apart {
 }
 
 /// A script with its keys and other arguments.
-fn script(name: &str, text: &'static str, keys: &[Bytes], args: &[Bytes]) -> Vec<Bytes> {
+fn script(name: &str, text: &str, keys: &[Bytes], args: &[Bytes]) -> Vec<Bytes> {
     let count = Bytes::from(keys.len().to_string());
-    let head = [Bytes::copy_from_slice(name.as_bytes()), text.into(), count];
+    let head = [name.to_owned().into(), text.to_owned().into(), count];
     [&head[..], keys, args].concat()
 }
 
-/// The script that does the same as these commands over lists.
-fn over_lists(commands: &[Vec<Bytes>], names_keys: bool) -> Vec<Bytes> {
+/// The script that does the same as these commands over lists. `counts`: it counts all keys first.
+fn over_lists(commands: &[Vec<Bytes>], names_keys: bool, counts: bool) -> Vec<Bytes> {
+    let text = [if counts { COUNT } else { "" }, LISTS].concat();
     let keys: Vec<Bytes> = commands.iter().map(|command| command[1].clone()).collect();
     let value = |command: &Vec<Bytes>| match &command[..] {
         [_, _, number] => number.clone(),
@@ -188,10 +219,10 @@ fn over_lists(commands: &[Vec<Bytes>], names_keys: bool) -> Vec<Bytes> {
     };
     let mut values: Vec<Bytes> = commands.iter().map(value).collect();
     if names_keys {
-        return script("EVAL", LISTS, &keys, &values);
+        return script("EVAL", &text, &keys, &values);
     }
     values.extend(keys);
-    script("EVAL", LISTS, &[], &values)
+    script("EVAL", &text, &[], &values)
 }
 
 fn numbers(reply: &Bytes) -> Option<Vec<u32>> {
@@ -224,22 +255,30 @@ impl Cluster {
         let (rng, Some(apart)) = (&mut connection.rng, &mut self.workload.apart) else {
             return;
         };
-        let (what, commands) = match rng.random_range(0..26) {
-            0..=9 => {
+        let family = if rng.random_bool(0.6) {
+            apart.favourite
+        } else {
+            Family::draw(rng)
+        };
+        let (what, commands) = match family {
+            Family::Lists => {
                 let txn = apart.history.len();
-                let commands = apart.begin(rng, began, of);
-                if rng.random_bool(0.25) {
-                    let command = over_lists(&commands, rng.random_bool(0.5));
-                    let multi = true;
-                    return self.owe(c, Expected::Apart(Asked::Lists { txn, multi }), &command);
+                let mut commands = apart.begin(rng, began, of);
+                let counts = rng.random_bool(0.05);
+                if rng.random_bool(apart.scripts) {
+                    let command = over_lists(&commands, rng.random_bool(0.5), counts);
+                    let (multi, counts) = (true, false);
+                    let asked = Asked::Lists { txn, multi, counts };
+                    return self.owe(c, Expected::Apart(asked), &command);
                 }
+                commands.extend(counts.then(|| words("DBSIZE")));
                 let multi = commands.len() > 1 || rng.random_bool(0.2);
-                (Asked::Lists { txn, multi }, commands)
+                (Asked::Lists { txn, multi, counts }, commands)
             }
-            10..=12 => {
+            Family::Accounts if rng.random_bool(0.6) => {
                 let two = apart.accounts.iter().cloned().choose_multiple(rng, 2);
                 let by = rng.random_range(1..10).to_string();
-                if rng.random_bool(0.3) {
+                if rng.random_bool(apart.scripts) {
                     let command = script("EVAL", TRANSFER, &two, &[by.into()]);
                     return self.owe(c, Expected::Apart(Asked::Write), &command);
                 }
@@ -247,15 +286,17 @@ impl Cluster {
                 let more = vec!["INCRBY".into(), two[1].clone(), by.into()];
                 (Asked::Write, vec![less, more])
             }
-            13 => (Asked::Total, vec![with("MGET", &apart.accounts)]),
-            14 => {
+            Family::Accounts if rng.random_bool(0.5) => {
+                (Asked::Total, vec![with("MGET", &apart.accounts)])
+            }
+            Family::Accounts => {
                 let name = ["EVAL", "EVAL_RO"][rng.random_range(0..2)];
                 (
                     Asked::Total,
                     vec![script(name, TOTAL, &apart.accounts, &[])],
                 )
             }
-            15 => {
+            Family::Equals if rng.random_bool(0.4) => {
                 apart.numbers += 1;
                 let value = Bytes::from(apart.numbers.to_string());
                 let pairs = apart
@@ -265,12 +306,12 @@ impl Cluster {
                 let pairs: Vec<Bytes> = pairs.collect();
                 (Asked::Write, vec![with("MSET", &pairs)])
             }
-            16 | 17 => (Asked::Equal, vec![with("MGET", &apart.equals)]),
-            20.. => {
+            Family::Equals => (Asked::Equal, vec![with("MGET", &apart.equals)]),
+            Family::Lease => {
                 let (asked, commands) = apart.lease.draw(rng, began, &apart.accounts[0]);
                 (Asked::Lease(asked), commands)
             }
-            _ => match apart.token {
+            Family::Ring => match apart.token {
                 (false, _) => {
                     apart.token.0 = true;
                     let set = vec!["SET".into(), apart.ring[0].clone(), "token".into()];
@@ -284,11 +325,13 @@ impl Cluster {
                 (true, true) if rng.random_bool(0.5) => {
                     (Asked::Ring, vec![with("EXISTS", &apart.ring)])
                 }
-                (true, true) => (Asked::Found, vec![words("KEYS ring-*")]),
+                (true, true) => (
+                    Asked::Found,
+                    vec![words("KEYS ring-*"), words("KEYS *"), words("KEYS *")],
+                ),
             },
         };
-        let multi =
-            commands.len() > 1 || matches!(what, Asked::Lists { multi: true, .. } | Asked::Found);
+        let multi = commands.len() > 1 || matches!(what, Asked::Lists { multi: true, .. });
         if !multi {
             return self.owe(c, Expected::Apart(what), &commands[0]);
         }
@@ -334,12 +377,16 @@ impl Cluster {
         }
         let nonsense = || format!("{asked:?} is answered {}", reply.escape_ascii());
         match asked {
-            Asked::Lists { txn, multi } => {
-                let replies = if *multi {
+            Asked::Lists { txn, multi, counts } => {
+                let mut replies = if *multi {
                     reply::array(reply).ok_or_else(nonsense)?
                 } else {
                     vec![reply.clone()]
                 };
+                if *counts {
+                    let count = replies.pop();
+                    count.as_deref().and_then(reply::int).ok_or_else(nonsense)?;
+                }
                 apart.replied(*txn, &replies, at).ok_or_else(nonsense)?;
                 self.counts.apart += 1;
             }
@@ -370,8 +417,16 @@ impl Cluster {
                 }
             },
             Asked::Found => {
-                let found = reply::array(reply).and_then(|all| reply::array(all.first()?));
-                let found = found.ok_or_else(nonsense)?;
+                let all = reply::array(reply).ok_or_else(nonsense)?;
+                let [found, first, second] = &all[..] else {
+                    return Err(nonsense());
+                };
+                if first != second {
+                    return Err(format!(
+                        "keys change during a transaction: {first:?}, then {second:?}"
+                    ));
+                }
+                let found = reply::array(found).ok_or_else(nonsense)?;
                 if found.len() != 1 {
                     return Err(format!(
                         "a RENAME is seen in part: the token is found as {found:?}"

@@ -331,6 +331,11 @@ impl Cluster {
             evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
             segment_bytes: if small { 8 << 10 } else { 256 << 10 },
             collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
+            // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
+            reserved_ms: match workload.apart {
+                Some(_) if seed % 5 == 0 => 0,
+                _ => 6_000,
+            },
             helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
         };
         let clients = (0..workload.clients)

@@ -63,6 +63,8 @@ pub struct Tuning {
     pub part_records_max: usize,
     /// Steps after which an evaluation continues outside the worker.
     pub evaluation_steps_max: u64,
+    /// How long reservations last without a sign of their transaction, ms.
+    pub reserved_ms: u64,
     /// Helpers to which each worker lends replicas.
     pub helpers: usize,
 }
@@ -206,6 +208,7 @@ impl Node {
             idle_ms: self.tuning.idle_ms,
             overlay_bytes_max: 64 << 10,
             waiting_max: 64,
+            reserved_ms: self.tuning.reserved_ms,
             part_records_max: self.tuning.part_records_max,
             evaluation_steps_max: self.tuning.evaluation_steps_max,
             clear_records_min: (self.seed % 3).max(1) as usize,

@@ -8,6 +8,7 @@ use super::super::reply::Reply;
 use super::super::sort;
 use super::convert;
 use super::json;
+use super::kill::Since;
 use super::suspended::SPARES_MAX;
 use super::Source;
 use crate::eval::{give_up, BYTES_PER_STEP};
@@ -97,8 +98,8 @@ struct Now {
     stopwatch: Cell<Stopwatch>,
     /// Steps that are left to load a library.
     loading: Cell<Option<u64>>,
-    /// [`super::kills`] when it began.
-    kills: Cell<u64>,
+    /// See [`Start::long`].
+    long: Cell<Option<Since>>,
     resp3: Cell<bool>,
     /// State of the random numbers, 48 bits.
     random: Cell<u64>,
@@ -171,8 +172,9 @@ pub fn allow(steps: u64) {
 pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     let now = NOW.with(Rc::clone);
     let (steps, resp3, random) = (now.steps.get(), now.resp3.get(), now.random.get());
+    let long = now.long.get();
     let result = pause();
-    now.begin(steps);
+    now.begin(steps, long);
     now.resp3.set(resp3);
     now.random.set(random);
     result
@@ -196,6 +198,8 @@ pub struct Start<'a> {
     pub reply: Reply,
     /// Steps that the script may take before the evaluation is [given up](give_up).
     pub steps: u64,
+    /// Since when `SCRIPT KILL` ends the script; `None` = it is short, and is left alone.
+    pub long: Option<Since>,
     pub seed: u64,
 }
 
@@ -239,7 +243,7 @@ pub fn load(source: &Source, steps: u64) -> Result<Vec<Registered>, Bytes> {
         .map_or_else(Interpreter::new, Ok)
         .map_err(|error| failed(&error))?;
     let loaded = catch_unwind(AssertUnwindSafe(|| {
-        interpreter.begin(steps)?;
+        interpreter.begin(steps, None)?;
         interpreter.load(source)
     }));
     interpreter.now.loading.set(None);
@@ -256,7 +260,7 @@ pub fn load(source: &Source, steps: u64) -> Result<Vec<Registered>, Bytes> {
 
 impl Now {
     fn spend(&self, steps: u64) {
-        if super::kills() != self.kills.get() {
+        if self.long.get().is_some_and(Since::is_killed) {
             resume_unwind(Box::new(Killed));
         }
         if let Some(left) = self.loading.get() {
@@ -272,11 +276,11 @@ impl Now {
         }
     }
 
-    fn begin(&self, steps: u64) {
+    fn begin(&self, steps: u64, long: Option<Since>) {
         self.steps.set(steps);
         self.stopwatch.take();
         self.loading.set(None);
-        self.kills.set(super::kills());
+        self.long.set(long);
         self.resp3.set(false);
     }
 }
@@ -324,8 +328,8 @@ impl Interpreter {
 
     /// Begins to count steps and instructions. What a script costs must not depend on the scripts before it, so Lua's own
     /// count begins anew as well.
-    fn begin(&self, steps: u64) -> mlua::Result<()> {
-        self.now.begin(steps);
+    fn begin(&self, steps: u64, long: Option<Since>) -> mlua::Result<()> {
+        self.now.begin(steps, long);
         let hook = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
         let meter = self.now.clone();
         let most = Cell::new(self.lua.used_memory());
@@ -438,7 +442,7 @@ impl Interpreter {
         start: Start<'_>,
         host: &mut dyn Host,
     ) -> mlua::Result<Bytes> {
-        self.begin(start.steps)?;
+        self.begin(start.steps, start.long)?;
         let script = match code.function {
             None => self.compile(code.source),
             Some(name) => self.function(code, name, host)?,

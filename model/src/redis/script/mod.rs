@@ -14,6 +14,7 @@
 //! function's name ([`called`]). The library is loaded for each call.
 //!
 //! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
+//! [`mod@kill`] ends long scripts. [`reach`] tells which scripts may need the router.
 //! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
 //!
 //! Invariants:
@@ -28,10 +29,12 @@ mod counts;
 mod fault;
 mod interpreter;
 mod json;
+mod kill;
 pub mod messages;
 mod msgpack;
 mod packing;
 mod patterns;
+mod reach;
 mod suspended;
 
 use super::acl::carried::{self, Caller};
@@ -49,57 +52,20 @@ use crate::eval::{Context, Txn, SEED_STEP};
 use bytes::Bytes;
 pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
 use interpreter::{Code, Ended, Host, Start};
+pub use kill::kill;
+use kill::{Long, Since};
 use messages::Message;
+pub use reach::may_need_router;
 use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::OnceLock;
 pub use suspended::forget_ended;
 use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
-
-/// How often `SCRIPT KILL` was called in this process.
-static KILLS: AtomicU64 = AtomicU64::new(0);
-/// How many scripts run for long: on threads that have the time, or with many commands over several ranges.
-static LONG: AtomicUsize = AtomicUsize::new(0);
-
-fn kills() -> u64 {
-    KILLS.load(Ordering::Relaxed)
-}
-
-/// Ends the scripts of this process that run for long, and returns how many there were. They have no effect.
-pub fn kill() -> usize {
-    let long = LONG.load(Ordering::Relaxed);
-    if long > 0 {
-        KILLS.fetch_add(1, Ordering::Relaxed);
-    }
-    long
-}
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
 const TOO_MANY: &str = "ERR a script may call 131072 commands on keys";
-
-/// Counts a script that runs for long, until it is dropped.
-#[derive(Debug)]
-struct IsLong {
-    /// [`kills`] when it began to count.
-    kills: u64,
-}
-
-impl IsLong {
-    fn new() -> IsLong {
-        let kills = kills();
-        LONG.fetch_add(1, Ordering::Relaxed);
-        IsLong { kills }
-    }
-}
-
-impl Drop for IsLong {
-    fn drop(&mut self) {
-        LONG.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// A script's text.
 #[derive(Clone, Debug)]
@@ -267,28 +233,6 @@ pub fn calls_function(name: &[u8]) -> bool {
 /// Whether the router answers this command of a script. It only counts the receivers of a `PUBLISH`.
 pub fn asks_nodes(spec: &Spec) -> bool {
     matches!(spec.name, "info" | "publish" | "pubsub" | "spublish")
-}
-
-/// Whether the scripts among these arguments may call a command that no range can answer: one that [`asks_nodes`], or
-/// that walks the keyspace. A name that a script puts together is not seen.
-pub fn may_need_router(args: &[Bytes]) -> bool {
-    let is_name = |part: &[u8]| {
-        let mut names = [
-            b"info", b"publ", b"pubs", b"dbsi", b"flus", b"omke", b"scan",
-        ]
-        .into_iter();
-        names.any(|name| part.eq_ignore_ascii_case(name))
-    };
-    // Not `KEYS[1]`.
-    let is_keys =
-        |part: &[u8]| b"'\"[".contains(&part[0]) && part[1..].eq_ignore_ascii_case(b"keys");
-    let ends_with_keys = |arg: &[u8]| {
-        arg.last_chunk::<4>()
-            .is_some_and(|end| end.eq_ignore_ascii_case(b"keys"))
-    };
-    args.iter().any(|arg| {
-        arg.windows(4).any(is_name) || arg.windows(5).any(is_keys) || ends_with_keys(arg)
-    })
 }
 
 /// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.
@@ -595,14 +539,15 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         is_outside: false,
         is_refused: false,
     };
+    let long = (steps > u64::MAX / 2).then(Long::new);
     let start = Start {
         keys: asked.keys,
         args: asked.args,
         reply: Reply::new(call.protocol),
         steps,
+        long: long.as_ref().map(|long| long.0),
         seed: context.seed,
     };
-    let _is_long = (steps > u64::MAX / 2).then(IsLong::new);
     let code = asked.code(call.name.ends_with("_ro"));
     let ended = on_own_stack(|| interpreter::run(code, start, &mut host));
     let InRange {
@@ -661,7 +606,7 @@ pub struct Replies {
     /// Of all of them.
     bytes: usize,
     ticket: Ticket,
-    long: OnceLock<IsLong>,
+    long: OnceLock<Long>,
 }
 
 impl Replies {
@@ -732,7 +677,8 @@ impl Rerun {
             long,
         } = replies;
         let is_long = at_leisure || all.len() > COMMANDS_LONG;
-        if is_long && long.get_or_init(IsLong::new).kills != kills() {
+        let long = is_long.then(|| long.get_or_init(Long::new).0);
+        if long.is_some_and(Since::is_killed) {
             return Progress::Killed(reply::error(KILLED));
         }
         if all.len() > COMMANDS_MAX {
@@ -745,24 +691,30 @@ impl Rerun {
         }
         // Many scripts may queue for the keys of their first command. They would take all places.
         if all.is_empty() {
-            return self.run(all, at_leisure, None);
+            return self.run(all, at_leisure, long, None);
         }
         let script = || {
             let (script, replies) = (self.clone(), all.clone());
-            move |pause: &Pause| script.run(&replies, at_leisure, Some(pause))
+            move |pause: &Pause| script.run(&replies, at_leisure, long, Some(pause))
         };
         match ticket
             .resume(all)
             .or_else(|| ticket.start(all.len(), script))
         {
             Some(progress) => progress,
-            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, None),
+            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, long, None),
             None => Progress::TakesLong,
         }
     }
 
     /// Runs the script from the start. At a command beyond `replies` it makes a `pause`, or else it ends.
-    fn run(&self, replies: &[Bytes], at_leisure: bool, pause: Option<&Pause>) -> Progress {
+    fn run(
+        &self,
+        replies: &[Bytes],
+        at_leisure: bool,
+        long: Option<Since>,
+        pause: Option<&Pause>,
+    ) -> Progress {
         let asked = match asked(&self.args) {
             Ok(asked) => asked,
             Err(refusal) => return Progress::Replies(refusal),
@@ -792,6 +744,7 @@ impl Rerun {
             args: asked.args,
             reply: Reply::new(self.protocol),
             steps,
+            long,
             seed: self.seed,
         };
         let code = asked.code(self.is_read_only);

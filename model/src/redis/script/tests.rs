@@ -328,7 +328,7 @@ fn suspended_scripts_do_what_they_do_from_the_start() {
             } else {
                 go_on()
             };
-            assert_eq!(progress, script.run(&replies.all, false, None));
+            assert_eq!(progress, script.run(&replies.all, false, None, None));
             replies.push(reply::int(turn));
             ended += usize::from(matches!(progress, Progress::Replies(_)));
             matches!(progress, Progress::Calls { .. }) && turn % 250 != 0
@@ -362,19 +362,4 @@ fn a_script_over_ranges_saves_up_no_steps() {
     let (script, mut replies) = (over_ranges(script, 1), Replies::default());
     (0..100).for_each(|_| replies.push(reply::int(1)));
     assert_eq!(script.go_on(&replies, false), Progress::TakesLong);
-}
-
-#[test]
-fn all_commands_that_need_the_router_are_seen_in_a_script() {
-    let needs = |spec: &&Spec| spec.scope == spec::Scope::Keyspace || asks_nodes(spec);
-    for Spec { name, .. } in spec::all().iter().filter(needs) {
-        let call = format!("return redis.call('{}', '*')", name.to_uppercase());
-        assert!(
-            may_need_router(&[call.into()]) && may_need_router(&[Bytes::from(*name)]),
-            "{name}"
-        );
-    }
-    assert!(!may_need_router(&[
-        "return redis.call('get', KEYS[1])".into()
-    ]));
 }

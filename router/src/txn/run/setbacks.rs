@@ -93,6 +93,7 @@ impl Run {
                 count(&self.shared.metrics.disturbed);
                 self.shared.cache.on_error(&asked, &error);
                 self.disturbed += 1;
+                self.fruitless += 1;
                 self.why = Failure::Door(DoorError::Unavailable(why));
                 Flow::Again(self.pause(true))
             }
@@ -122,6 +123,10 @@ impl Run {
         self.disturbed += 1;
         let is_busy = matches!(error, RequestError::Busy { .. });
         self.busy += u32::from(is_busy);
+        // Another connection may have learned it first.
+        let news =
+            news || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
+        self.fruitless += u32::from(!news);
         let attempt = Attempt {
             now_ms: io.now_ms,
             deadline_ms: self.deadline_ms,
@@ -129,9 +134,7 @@ impl Run {
             at_once: self.at_once,
             read_only: true,
             asked,
-            // Another connection may have learned it first.
-            news: news
-                || is_lost && self.routes.generation != self.shared.cache.snapshot().generation,
+            news,
         };
         match self.shared.policy.next(&error, &attempt) {
             Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),

@@ -19,8 +19,6 @@ const MARKED_NS: u64 = 10_000_000_000;
 /// After this time, ns, no door asks any more what has become of its transaction: see `MARKS_KEPT_MS` in
 /// `router/src/txn/run.rs`. A mark so old has lost its `Forget` to a change of leaders, or its door for good.
 const FORGOTTEN_NS: u64 = 30_000_000_000;
-/// Reservations without a sign of their transaction last so long, ns. A door gives a transaction up sooner.
-const RESERVED_NS: u64 = 6_000_000_000;
 /// A request waits so long for transactions, ns. Its door then knows that nothing was written, before it has to give up
 /// the request.
 const WAITS_NS: u64 = 4_000_000_000;
@@ -85,8 +83,9 @@ impl Replica {
             door => door,
         };
         let lead = self.lead.as_mut().expect("only a leader has transactions");
+        let reserved_ns = ctx.config.reserved_ms * 1_000_000;
         let is_over = |(attempt, workspace): (&Attempt, &super::Workspace)| {
-            let is_old = now_ns >= workspace.active_ns + RESERVED_NS && !workspace.is_evaluated;
+            let is_old = now_ns >= workspace.active_ns + reserved_ns && !workspace.is_evaluated;
             let is_absent = door(*attempt, workspace.active_ns) != Door::Alive;
             (is_old || is_absent).then_some(*attempt)
         };

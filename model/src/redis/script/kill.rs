@@ -1,0 +1,49 @@
+//! `SCRIPT KILL`.
+//!
+//! Invariant: it ends the scripts of this process that run for long at that moment, and no others. A script runs for long
+//! if it has a thread that nobody waits for, or has called many commands over several ranges.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// How often [`kill`] has found scripts.
+static KILLS: AtomicU64 = AtomicU64::new(0);
+/// How many [`Long`] exist.
+static LONG: AtomicUsize = AtomicUsize::new(0);
+
+/// Ends the scripts of this process that run for long, and returns how many there were. They have no effect.
+pub fn kill() -> usize {
+    let long = LONG.load(Ordering::Acquire);
+    if long > 0 {
+        KILLS.fetch_add(1, Ordering::Relaxed);
+    }
+    long
+}
+
+/// Counts a script that runs for long, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Long(pub Since);
+
+/// The moment since which a script runs for long.
+#[derive(Clone, Copy, Debug)]
+pub struct Since(u64);
+
+impl Since {
+    /// Whether [`kill`] was called since then.
+    pub fn is_killed(self) -> bool {
+        KILLS.load(Ordering::Relaxed) != self.0
+    }
+}
+
+impl Long {
+    pub fn new() -> Long {
+        let since = Since(KILLS.load(Ordering::Relaxed));
+        LONG.fetch_add(1, Ordering::Release);
+        Long(since)
+    }
+}
+
+impl Drop for Long {
+    fn drop(&mut self) {
+        LONG.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -157,8 +157,8 @@ pub struct Session {
     to_block: Option<u64>,
     /// The command that waits, or is tried again.
     blocked_on: Option<Blocked>,
-    /// Number of a transaction that calls functions, whose libraries are not in it yet.
-    calls_functions: Option<u64>,
+    /// Numbers of the transactions that call functions, and whose libraries are not in them yet.
+    calls_functions: std::collections::BTreeSet<u64>,
     /// The functions are being read for a command.
     learning: Option<functions::Learning>,
     /// What others are to hear of scripts that have taken effect.
@@ -235,7 +235,7 @@ impl Session {
             uploads: None,
             to_block: None,
             blocked_on: None,
-            calls_functions: None,
+            calls_functions: Default::default(),
             learning: None,
             unsent: Vec::new(),
             downloads: 0,

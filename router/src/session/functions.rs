@@ -75,7 +75,7 @@ impl Session {
         now_ms: u64,
     ) -> Option<Begun> {
         let Starting { number, spec, .. } = *command;
-        let is_exec = is_exec(spec) && self.calls_functions == Some(number);
+        let is_exec = is_exec(spec) && self.calls_functions.contains(&number);
         let is_call = script::calls_function(spec.name.as_bytes()) && !args[1].contains(&0);
         if !is_exec && !is_call {
             return None;
@@ -95,7 +95,7 @@ impl Session {
             if let Some(found) = found {
                 *args = found;
                 self.learning = None;
-                self.calls_functions.take_if(|waits| *waits == number);
+                self.calls_functions.remove(&number);
                 return None;
             }
             self.learning = Some(Learning {

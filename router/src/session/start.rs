@@ -246,8 +246,9 @@ impl Session {
         let has_all =
             |route: &Route| route.range.end.is_empty() && route.range.start <= keys::slot_start(0);
         let is_one_range = || matches!(self.calls.routes().routes(), [only] if has_all(only));
+        // A long script that only reads holds no keys, and may begin again. It must not see later writes then.
         together::runs_scripts(spec, args)
-            && (!is_one_range() || together::may_need_router(spec, args))
+            && (spec.is_readonly() || !is_one_range() || together::may_need_router(spec, args))
             || together::walks_keyspace(spec, args)
             || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
             || together::is_exec(spec) && self.transactions().is_some() && together::sorts(args)

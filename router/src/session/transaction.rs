@@ -313,7 +313,9 @@ impl Session {
             self.transaction.awaited = Some(number);
         }
         if calls_functions {
-            self.calls_functions = Some(number);
+            // Some were answered with an error before they had their libraries.
+            self.calls_functions = self.calls_functions.split_off(&self.first);
+            self.calls_functions.insert(number);
         }
         if to_range {
             return Taken::Send(sent_as);

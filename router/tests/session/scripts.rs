@@ -179,6 +179,20 @@ fn a_script_does_not_overtake_a_command_when_ranges_are_merged() {
 
 /// A function is found wherever its command runs: in one range, in several, and in a transaction.
 #[test]
+fn each_pipelined_transaction_finds_its_functions() {
+    let mut world = World::new(37, 3, Faults::default());
+    let library = "#!lua name=m\nredis.register_function('up', function(keys) return redis.call('incr', keys[1]) end)";
+    ask(&mut world, &["FUNCTION", "LOAD", library]);
+    world.send("DBSIZE");
+    let lines = ["MULTI", "FCALL up 1 x", "EXEC"].repeat(3);
+    lines.iter().for_each(|line| world.send(line));
+    world.settle();
+    let replies = world.replies();
+    let sums = [3, 6, 9].map(|at| text(&replies[at]));
+    assert_eq!(sums, ["*1\r\n:1\r\n", "*1\r\n:2\r\n", "*1\r\n:3\r\n"]);
+}
+
+#[test]
 fn functions_are_read_before_they_are_called() {
     let mut world = World::new(35, 3, Faults::default());
     let library = "#!lua name=sums\nredis.register_function('raise', function(keys, args) local sums = {} for i, key in \

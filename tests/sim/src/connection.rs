@@ -475,7 +475,9 @@ impl Cluster {
         // Each step of a transaction puts its deadline off. A walk through all ranges has many, and so may a script.
         let is_long = matches!(
             what,
-            Expected::Walk(_) | Expected::Flush(_) | Expected::Apart(Asked::Found)
+            Expected::Walk(_)
+                | Expected::Flush(_)
+                | Expected::Apart(Asked::Found | Asked::Lists { counts: true, .. })
         ) || is_script;
         // After its last wait, a command has as much time again.
         let deadline = if waits {

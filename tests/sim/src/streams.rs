@@ -43,8 +43,19 @@ impl Cluster {
         stream.open.insert(token, (call, sent.is_harmless()));
         stream.queue.push_back((token, sent));
         if !std::mem::replace(&mut stream.turning, true) {
-            let delay = 20_000 + exponential(&mut self.rng, 200_000);
+            let delay = 20_000 + exponential(&mut self.rng, 200_000) + self.stall();
             self.turn_after(delay, from, to, call.stream);
+        }
+    }
+
+    /// How long a stream stands still while raft's messages go on. In some runs with transactions, a `Prepare` thus
+    /// arrives after others have asked what became of it.
+    fn stall(&mut self) -> u64 {
+        let may_stall = self.workload.apart.is_some() && self.seed % 5 == 3 && !self.healed;
+        if may_stall && self.rng.random_bool(0.03) {
+            self.rng.random_range(600 * MS..1_500 * MS)
+        } else {
+            0
         }
     }
 

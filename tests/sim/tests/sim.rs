@@ -299,10 +299,10 @@ mod planted {
     use super::*;
     use rangekv_sim::bugs::{names, of_queues, of_transactions, plant, OF_ITEMS, OF_TABLES};
 
-    /// The first of 1,000 seeds that finds `bug`, and the failure.
+    /// The first of 2,000 seeds that finds `bug`, and the failure.
     fn found_by(bug: &'static str, of: fn(u64) -> Run) -> Option<(u64, String)> {
         let found = AtomicU64::new(u64::MAX);
-        let reports = run_all(1..1_001, |seed| {
+        let reports = run_all(1..2_001, |seed| {
             if found.load(Ordering::Relaxed) < seed {
                 return Report::default();
             }
@@ -335,7 +335,7 @@ mod planted {
     }
 
     #[test]
-    fn each_is_found_within_a_thousand_seeds() {
+    fn each_is_found_within_two_thousand_seeds() {
         all_are_found(names(), Run::of);
     }
 

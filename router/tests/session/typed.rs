@@ -231,6 +231,8 @@ fn every_row_of_the_table_is_answered() {
         if rows.is_empty() {
             rows.push((spec.name, spec.arity));
         }
+        // These would end the scripts of other tests. `kill.rs` has them.
+        rows.retain(|(name, _)| !["script|kill", "function|kill"].contains(name));
         for (name, arity) in rows {
             let mut args: Vec<&str> = name.split('|').collect();
             let typed = *args.last().unwrap();

@@ -145,6 +145,8 @@ def limits():
     assert b"client-query-buffer-limit" not in said, said
     said = answer(*command, b"$%d\r\n" % half, b"x" * half, b"\r\n")
     assert said.startswith(b"-ERR") and str(most).encode() in said, said
+    # A connection that is still counted, and then goes, would make room for one more.
+    until("the closed connections are gone", lambda: max(int(c["id"]) for c in r.client_list()) == r.client_id())
     # The next client but one is too many.
     connected = r.info("clients")["connected_clients"]
     r.config_set("maxclients", connected + 1)

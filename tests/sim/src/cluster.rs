@@ -333,7 +333,7 @@ impl Cluster {
             collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
             // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
             reserved_ms: match workload.apart {
-                Some(_) if seed % 5 == 0 => 0,
+                Some(_) if seed.is_multiple_of(5) => 0,
                 _ => 6_000,
             },
             helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],

@@ -177,7 +177,6 @@ fn a_script_does_not_overtake_a_command_when_ranges_are_merged() {
     assert!(compared > 200, "{compared}");
 }
 
-/// A function is found wherever its command runs: in one range, in several, and in a transaction.
 #[test]
 fn each_pipelined_transaction_finds_its_functions() {
     let mut world = World::new(37, 3, Faults::default());
@@ -192,6 +191,7 @@ fn each_pipelined_transaction_finds_its_functions() {
     assert_eq!(sums, ["*1\r\n:1\r\n", "*1\r\n:2\r\n", "*1\r\n:3\r\n"]);
 }
 
+/// A function is found wherever its command runs: in one range, in several, and in a transaction.
 #[test]
 fn functions_are_read_before_they_are_called() {
     let mut world = World::new(35, 3, Faults::default());

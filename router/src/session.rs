@@ -157,12 +157,10 @@ pub struct Session {
     to_block: Option<u64>,
     /// The command that waits, or is tried again.
     blocked_on: Option<Blocked>,
-    /// Numbers of the transactions that call functions, and whose libraries are not in them yet.
-    calls_functions: std::collections::BTreeSet<u64>,
     /// The functions are being read for a command.
     learning: Option<functions::Learning>,
     /// What others are to hear of scripts that have taken effect.
-    unsent: Vec<Message>,
+    unsent: VecDeque<Message>,
     /// Long strings that are still to be fetched. No other command starts meanwhile.
     downloads: usize,
     /// A long string has just been fetched.
@@ -235,9 +233,8 @@ impl Session {
             uploads: None,
             to_block: None,
             blocked_on: None,
-            calls_functions: Default::default(),
             learning: None,
-            unsent: Vec::new(),
+            unsent: VecDeque::new(),
             downloads: 0,
             download_ended: false,
             is_last_received: false,

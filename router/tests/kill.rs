@@ -1,4 +1,4 @@
-//! `SCRIPT KILL` reaches all scripts of its process. So this test has a process of its own.
+//! `SCRIPT KILL` reaches all scripts of its process. So these tests have a process of their own, and take turns.
 
 #![allow(
     clippy::disallowed_methods,
@@ -11,9 +11,12 @@ use bytes::Bytes;
 use common::{Faults, World};
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
 use rangekv_model::redis::codec::{encode_command, Protocol};
+use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::RedisModel;
 use rangekv_proto::ClusterVersion;
 use std::sync::mpsc;
+
+static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// No records. Each look at one calls the function.
 struct Calls<F>(F);
@@ -52,6 +55,7 @@ fn ask(line: &str) -> Bytes {
 
 #[test]
 fn long_scripts_are_killed_and_short_ones_beside_them_are_not() {
+    let _turn = TURN.lock();
     let idle = "-NOTBUSY No scripts in execution right now.\r\n";
     for kill in ["SCRIPT KILL", "FUNCTION KILL"] {
         assert_eq!(ask(kill), idle);
@@ -67,4 +71,28 @@ fn long_scripts_are_killed_and_short_ones_beside_them_are_not() {
         let reply = long.join().unwrap();
         assert!(reply.starts_with("-ERR Script killed"), "{reply}");
     }
+}
+
+#[test]
+fn a_script_that_is_killed_in_a_transaction_over_several_ranges_fails_alone() {
+    let _turn = TURN.lock();
+    let mut world = World::new(2, 3, Faults::default());
+    (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+    let endless = "while true do redis.call('incr', 'a') redis.call('incr', 'c') end";
+    world.send("MULTI");
+    world.send("INCR a");
+    world.send_args(&["EVAL", endless, "0"]);
+    world.send("INCR b");
+    world.send("EXEC");
+    while ask("SCRIPT KILL") != "+OK\r\n" {
+        (0..500).for_each(|_| world.step());
+        assert!(!world.session.is_idle(), "{:?}", world.replies());
+    }
+    world.settle();
+    let killed = "*3\r\n:1\r\n-ERR Script killed by user with SCRIPT KILL...\r\n:1\r\n";
+    assert_eq!(world.replies().pop().unwrap(), killed);
+    let left = "*3\r\n$1\r\n1\r\n$1\r\n1\r\n$-1\r\n";
+    assert_eq!(world.ask("MGET a b c"), left);
+    (0..1_000).for_each(|_| world.step());
+    world.fake.assert_no_locks();
 }

@@ -155,13 +155,13 @@ pub fn commands(args: &[Bytes]) -> Option<Vec<Command>> {
     commands.iter().map(decode).collect()
 }
 
-/// Whether a transaction has a command of a kind.
-pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec) -> bool) -> bool {
+/// Whether a transaction has a command of a kind. `kind` gets the command and its first argument, which may be empty.
+pub fn has(args: &[Bytes], kind: impl Fn(&'static Spec, &[u8]) -> bool) -> bool {
     let (_, commands) = parts(args).unwrap_or_default();
     commands.iter().any(|command| {
-        let beginning = codec::beginning(command);
-        let spec = beginning.and_then(|(_, _, name, _)| spec::lookup(name));
-        spec.is_some_and(&kind)
+        codec::beginning(command).is_some_and(|(_, _, name, first)| {
+            spec::lookup(name).is_some_and(|spec| kind(spec, first))
+        })
     })
 }
 

@@ -3,7 +3,7 @@
 use super::cluster::{Errand, Start};
 use super::connection::{help, unknown_subcommand};
 use super::start::{Begun, Starting};
-use super::together::is_exec;
+use super::together::{is_exec, is_or_has};
 use super::unanswered::Stage;
 use super::{Session, ERRAND};
 use crate::functions::{Functions, Reading};
@@ -75,9 +75,7 @@ impl Session {
         now_ms: u64,
     ) -> Option<Begun> {
         let Starting { number, spec, .. } = *command;
-        let is_exec = is_exec(spec) && self.calls_functions.contains(&number);
-        let is_call = script::calls_function(spec.name.as_bytes()) && !args[1].contains(&0);
-        if !is_exec && !is_call {
+        if !is_or_has(spec, args, lacks_library) {
             return None;
         }
         loop {
@@ -87,7 +85,7 @@ impl Session {
             }
             let since = learning.map(|learning| learning.reading);
             let functions = &self.door.pubsub.functions;
-            let found = if is_exec {
+            let found = if is_exec(spec) {
                 in_transaction(functions, args, now_ms, since)
             } else {
                 in_call(functions, args, now_ms, since)
@@ -95,7 +93,6 @@ impl Session {
             if let Some(found) = found {
                 *args = found;
                 self.learning = None;
-                self.calls_functions.remove(&number);
                 return None;
             }
             self.learning = Some(Learning {
@@ -166,6 +163,11 @@ pub(super) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
     args
 }
 
+/// Whether a command with this first argument calls a function, and does not have the text of its library yet.
+fn lacks_library(spec: &Spec, function: &[u8]) -> bool {
+    script::calls_function(spec.name.as_bytes()) && !function.contains(&0)
+}
+
 /// The arguments of an `FCALL` with the text of its library.
 fn in_call(
     functions: &Functions,
@@ -189,7 +191,8 @@ fn in_transaction(
 ) -> Option<Vec<Bytes>> {
     let commands = exec::commands(args).unwrap_or_default().into_iter();
     let commands = commands.map(|command| {
-        let args = if script::calls_function(&command.args[0]) {
+        let is_call = script::calls_function(&command.args[0]);
+        let args = if is_call && !command.args[1].contains(&0) {
             in_call(functions, &command.args, now_ms, since)?
         } else {
             command.args.to_vec()

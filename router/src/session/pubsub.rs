@@ -245,6 +245,8 @@ impl Session {
         args: &[Bytes],
         stores: &dyn Stores,
     ) -> Result<Bytes, Box<Asking>> {
+        // What earlier scripts have published comes first.
+        self.send_messages(stores);
         let protocol = self.state.protocol;
         let hub = &self.pubsub.hub.clone();
         let (ask, shape) = match spec.name {

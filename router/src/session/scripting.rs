@@ -173,8 +173,8 @@ impl Session {
             return reply;
         }
         match messages::unwrap(reply) {
-            Some((mut messages, reply)) => {
-                self.unsent.append(&mut messages);
+            Some((messages, reply)) => {
+                self.unsent.extend(messages);
                 reply
             }
             None => reply::error("ERR a range answered with a reply that can't be read"),
@@ -199,13 +199,20 @@ impl Session {
         }
     }
 
-    /// Publishes the messages of scripts that have taken effect, and shows their commands. Nobody waits for the answers.
+    /// Takes in that the session has answered a command of a transaction. The messages behind that command may leave.
+    pub(super) fn pass_turn(&mut self, stores: &dyn Stores) {
+        self.send_messages(stores);
+        self.unsent.pop_front();
+    }
+
+    /// Publishes the messages of scripts that have taken effect, up to the next [turn](Message::Turn), and shows their
+    /// commands. Nobody waits for the answers.
     pub(super) fn send_messages(&mut self, stores: &dyn Stores) {
         if self.unsent.is_empty() {
             return;
         }
         let others = stores.others();
-        for message in std::mem::take(&mut self.unsent) {
+        while let Some(message) = self.unsent.pop_front() {
             let (shard, channel, payload) = match message {
                 Message::Published {
                     is_shard,
@@ -220,6 +227,7 @@ impl Session {
                     self.show_called(&command, stores);
                     continue;
                 }
+                Message::Turn => return self.unsent.push_front(message),
             };
             self.door.pubsub.publish(shard, &channel, &payload);
             let ask = Ask::Publish {

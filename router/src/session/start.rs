@@ -130,6 +130,7 @@ impl Session {
         }
         let is_apart = matches!(placed, Placed::Apart | Placed::Parts(..))
             || self.scattered == Some(command.number)
+            || self.transaction.has_turns(command.number)
             || follow::has_open_end(spec, args);
         if is_apart && self.transactions().is_some() {
             return self.begin_together(command, args, record_keys, now_ms, stores);
@@ -239,16 +240,10 @@ impl Session {
         begun
     }
 
-    /// Whether a command may use keys that it does not name, in other ranges: a script, or a `SORT` with patterns.
-    /// What asks about nodes or walks the keyspace begins again as a transaction even if there is only one range.
+    /// Whether a command may use keys that it does not name: a script, a walk, or a `SORT` with patterns. It may wait for
+    /// them or begin again, even if there is only one range. So nothing behind it may start.
     fn finds_keys(&self, spec: &Spec, args: &[Bytes]) -> bool {
-        // A door that has just started knows few ranges, or none.
-        let has_all =
-            |route: &Route| route.range.end.is_empty() && route.range.start <= keys::slot_start(0);
-        let is_one_range = || matches!(self.calls.routes().routes(), [only] if has_all(only));
-        // A long script that only reads holds no keys, and may begin again. It must not see later writes then.
         together::runs_scripts(spec, args)
-            && (spec.is_readonly() || !is_one_range() || together::may_need_router(spec, args))
             || together::walks_keyspace(spec, args)
             || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
             || together::is_exec(spec) && self.transactions().is_some() && together::sorts(args)

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::spec::{self, Group, Scope, Spec};
-use rangekv_model::redis::{exec, records, reply, script};
+use rangekv_model::redis::{exec, records, reply};
 use rangekv_proto::{ClusterVersion, Response};
 use std::sync::Arc;
 
@@ -287,35 +287,20 @@ pub(super) fn is_scattered(spec: &Spec, reply: &Bytes) -> bool {
 
 /// Whether a command runs scripts, which may use keys that they don't name.
 pub(super) fn runs_scripts(spec: &Spec, args: &[Bytes]) -> bool {
-    match spec.group {
-        Group::Scripting => true,
-        Group::Transactions if is_exec(spec) => {
-            exec::has(args, |spec| spec.group == Group::Scripting)
-        }
-        _ => false,
-    }
+    is_or_has(spec, args, |spec, _| spec.group == Group::Scripting)
 }
 
-/// Whether a command that [runs scripts](runs_scripts) may need the router even if one range has all keys.
-pub(super) fn may_need_router(spec: &Spec, args: &[Bytes]) -> bool {
-    let may_need = |args: &[Bytes]| {
-        args.get(1)
-            .is_some_and(|text| script::may_need_router(text))
-    };
-    if !is_exec(spec) {
-        return may_need(args);
+/// Whether a command is of a kind, or is a transaction with such a command. `kind` gets the command and its first argument.
+pub(super) fn is_or_has(spec: &Spec, args: &[Bytes], kind: impl Fn(&Spec, &[u8]) -> bool) -> bool {
+    if is_exec(spec) {
+        return exec::has(args, kind);
     }
-    let is_script = |command: &&Command| {
-        spec::lookup(&command.args[0]).is_some_and(|spec| spec.group == Group::Scripting)
-    };
-    let commands = exec::commands(args).unwrap_or_default();
-    let mut scripts = commands.iter().filter(is_script);
-    scripts.any(|command| may_need(&command.args))
+    kind(spec, args.get(1).map_or(&[], |first| first))
 }
 
 /// Whether a command is a transaction with `KEYS`, `FLUSHDB` or the like.
 pub(super) fn walks_keyspace(spec: &Spec, args: &[Bytes]) -> bool {
-    is_exec(spec) && exec::has(args, |spec| spec.scope == Scope::Keyspace)
+    is_exec(spec) && exec::has(args, |spec, _| spec.scope == Scope::Keyspace)
 }
 
 /// Whether this is a transaction on its way to ranges.

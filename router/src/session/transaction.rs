@@ -13,6 +13,8 @@
 //!   executed, and before the connection takes in any command behind the `EXEC`. The same holds for
 //!   its messages: none is published if the transaction was not executed, or if its outcome is
 //!   unknown.
+//! - Messages leave in the order of their commands, those of scripts included. A range does not say which script has
+//!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
 //! - Queued commands are bounded in number and bytes.
 
 use super::pubsub::{asks_others, Asking};
@@ -30,7 +32,7 @@ use rangekv_model::redis::codec::{encode_command, Command, Protocol};
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::reply::{self, Reply};
 use rangekv_model::redis::spec::{self, Flags, Group, Scope, Spec};
-use rangekv_model::redis::{exec, keys, number, script, subcommands};
+use rangekv_model::redis::{exec, keys, number, subcommands};
 use rangekv_proto::Response;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -50,6 +52,8 @@ pub(super) struct Transaction {
     unconfirmed: usize,
     /// Number of a command that must be answered before the next command is taken in.
     awaited: Option<u64>,
+    /// Number of the last `EXEC` in which a script follows a `PUBLISH`. It is awaited.
+    with_turns: Option<u64>,
 }
 
 /// How a command of this family goes on.
@@ -123,6 +127,11 @@ impl Transaction {
     /// Whether the next command may be taken in.
     pub fn admits(&self) -> bool {
         self.awaited.is_none()
+    }
+
+    /// Whether this is the number of an `EXEC` in which a script follows a `PUBLISH`.
+    pub fn has_turns(&self, number: u64) -> bool {
+        self.with_turns == Some(number)
     }
 
     /// Number and bytes of the commands queued since `MULTI`; `None` outside a transaction.
@@ -275,7 +284,8 @@ impl Session {
         let mut to_range = !transaction.watched.is_empty();
         let mut to_door = false;
         let mut sent_as = &exec::READS;
-        let mut calls_functions = false;
+        let mut publishes = false;
+        let number = self.next_number();
         let mut commands = Vec::with_capacity(transaction.queued.len());
         for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
             if let Some(error) = self.refuse_queued(spec, queued) {
@@ -293,8 +303,11 @@ impl Session {
                 scripting::resolve(&self.door.pubsub, queued);
                 // A short call has become its script and its user's rights. It is copied here and into the `EXEC`.
                 make(2 * queued.iter().map(Bytes::len).sum::<usize>());
-                calls_functions |= script::calls_function(&queued[0]);
+                if publishes {
+                    self.transaction.with_turns = Some(number);
+                }
             }
+            publishes |= matches!(spec.name, "publish" | "spublish");
             commands.push(encode_command(context.protocol, db, queued));
             if exec::is_for_router(spec, queued) {
                 to_door = true;
@@ -308,14 +321,8 @@ impl Session {
             }
         }
         *args = exec::arguments(&transaction.watched, commands);
-        let number = self.first + self.queue.len() as u64;
         if to_door {
             self.transaction.awaited = Some(number);
-        }
-        if calls_functions {
-            // Some were answered with an error before they had their libraries.
-            self.calls_functions = self.calls_functions.split_off(&self.first);
-            self.calls_functions.insert(number);
         }
         if to_range {
             return Taken::Send(sent_as);
@@ -435,6 +442,7 @@ impl Session {
                 None if args[0] == REFUSED => Some(args[1].clone()),
                 None => Some(CommandError::unknown_command(args).to_reply()),
             };
+            self.pass_turn(stores);
             executed.missing += usize::from(reply.is_none());
             executed.places[place] = reply.unwrap_or_default();
         }

@@ -148,6 +148,22 @@ fn pipelined_commands_see_what_a_script_has_written() {
     assert_eq!(replies.len(), 60);
 }
 
+/// A script may wait, or begin again. Its range does not know yet which of the commands behind it must wait as well.
+#[test]
+fn a_script_holds_its_pipeline_even_if_there_is_one_range() {
+    let mut world = World::new(39, 3, Faults::default());
+    world.fake.transfer(0, 2);
+    for name in ["EVAL", "EVAL_RO"] {
+        world.ask("SET k before");
+        world.send_args(&[name, "return redis.call('get', 'k')", "0"]);
+        world.send("SET k after");
+        world.session.pump(world.now, &*world.fake);
+        assert_eq!(world.fake.under_way(), 1, "{name}");
+        world.settle();
+        assert_eq!(world.replies(), ["$6\r\nbefore\r\n", "+OK\r\n"]);
+    }
+}
+
 /// A script names its keys late. By then its range may have absorbed the one that has yet to carry out an earlier command.
 #[test]
 fn a_script_does_not_overtake_a_command_when_ranges_are_merged() {
@@ -234,6 +250,42 @@ fn subscriber(door: &Arc<Door>, line: &'static str, world: &World) -> Session {
     session.execute(&mut args, world.now, &*world.fake);
     session.pump(world.now, &*world.fake);
     session
+}
+
+#[test]
+fn messages_of_scripts_and_of_commands_keep_their_order() {
+    let mut world = World::new(38, 3, Faults::default());
+    let mut listener = subscriber(&world.door.clone(), "SUBSCRIBE c", &world);
+    let script = "redis.call('incr', KEYS[1]) redis.call('publish', 'c', ARGV[1])";
+    for _ in 0..2 {
+        // All sequences of four: a script, a `PUBLISH`, or another command that the session answers.
+        for (choice, is_multi) in (0..81).flat_map(|choice| [(choice, false), (choice, true)]) {
+            let mut wanted = Vec::new();
+            if is_multi {
+                world.send("MULTI");
+            }
+            for place in 0..4 {
+                let (kind, message) = (choice / 3u32.pow(place) % 3, format!("m{place}"));
+                match kind {
+                    0 => world.send_args(&["EVAL", script, "1", &message, &message]),
+                    1 => world.send_args(&["PUBLISH", "c", &message]),
+                    _ => world.send("PING"),
+                }
+                wanted.extend((kind < 2).then_some(message));
+            }
+            if is_multi {
+                world.send("EXEC");
+            }
+            world.settle();
+            world.replies();
+            listener.pump(world.now, &*world.fake);
+            let heard = text(&listener.replies().split().freeze());
+            let is_payload = |line: &&str| line.len() == 2 && line.starts_with('m');
+            let heard: Vec<&str> = heard.lines().filter(is_payload).collect();
+            assert_eq!(heard, wanted, "{choice}, {is_multi}");
+        }
+        (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+    }
 }
 
 #[test]

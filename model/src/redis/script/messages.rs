@@ -6,10 +6,12 @@
 //! 0 | length | channel | length | payload        a message of PUBLISH; 1 in the place of 0: of SPUBLISH
 //! 2 | length | command                           a called command, in the encoding of `codec`
 //! 3 | lack | length | name                       a command, key or channel that the script's user may not use
+//! 4                                              a turn of the session
 //! ```
 //!
 //! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
-//! only sent to those who [wish](crate::redis::events::CALLS) it, so older programs meet none.
+//! only sent to those who [wish](crate::redis::events::CALLS) it, so older programs meet none. Turns never
+//! leave the router.
 
 use crate::redis::acl::{Denial, Lack};
 use bytes::{Buf, Bytes};
@@ -22,6 +24,8 @@ const TAG: u8 = 1;
 const CALLED: u8 = 2;
 /// Kind of a denial. Only scripts that carry rights have any.
 const DENIED: u8 = 3;
+/// Kind of a turn.
+const TURN: u8 = 4;
 
 /// What others hear of a script.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +43,8 @@ pub enum Message {
     Called(Bytes),
     /// The script has called a command that its user may not run.
     Denied(Denial),
+    /// Here a transaction has a command that the session answers. The messages behind it wait for that command.
+    Turn,
 }
 
 /// Puts messages before a reply.
@@ -67,6 +73,7 @@ pub fn wrap(messages: &[Message], reply: Bytes) -> Bytes {
                 out.push(CALLED);
                 put_text(&mut out, command);
             }
+            Message::Turn => out.push(TURN),
         }
     }
     out.extend_from_slice(&reply);
@@ -100,6 +107,7 @@ pub fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
                 lack: *Lack::ALL.get(take_number(&mut reply)? as usize)?,
                 object: take_text(&mut reply)?,
             }),
+            TURN => Message::Turn,
             _ => return None,
         });
     }
@@ -134,7 +142,12 @@ mod tests {
             payload: Bytes::from(vec![7; 300]),
         };
         let called = Message::Called("GET".into());
-        let all = vec![message(false, "a"), called, message(true, "")];
+        let all = vec![
+            message(false, "a"),
+            called,
+            Message::Turn,
+            message(true, ""),
+        ];
         let reply = Bytes::from("+OK\r\n");
         let wrapped = wrap(&all, reply.clone());
         assert!(has(&wrapped));

@@ -14,7 +14,7 @@
 //! function's name ([`called`]). The library is loaded for each call.
 //!
 //! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
-//! [`mod@kill`] ends long scripts. [`reach`] tells which scripts may need the router.
+//! [`mod@kill`] ends long scripts.
 //! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
 //!
 //! Invariants:
@@ -34,7 +34,6 @@ pub mod messages;
 mod msgpack;
 mod packing;
 mod patterns;
-mod reach;
 mod suspended;
 
 use super::acl::carried::{self, Caller};
@@ -55,7 +54,6 @@ use interpreter::{Code, Ended, Host, Start};
 pub use kill::kill;
 use kill::{Long, Since};
 use messages::Message;
-pub use reach::may_need_router;
 use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
 use std::sync::OnceLock;
@@ -631,8 +629,10 @@ pub enum Progress {
     },
     /// The reply to the client, with the script's [`messages`].
     Replies(Bytes),
-    /// `SCRIPT KILL`: it must have no effect.
+    /// `SCRIPT KILL`: it must have no effect, and this is its reply.
     Killed(Bytes),
+    /// It has passed a limit that Redis does not have. So nothing of its transaction may have an effect.
+    Exceeded(Bytes),
     /// It computes for longer than a thread with other connections may.
     TakesLong,
 }
@@ -682,10 +682,10 @@ impl Rerun {
             return Progress::Killed(reply::error(KILLED));
         }
         if all.len() > COMMANDS_MAX {
-            return Progress::Killed(reply::error(TOO_MANY));
+            return Progress::Exceeded(reply::error(TOO_MANY));
         }
         if *bytes > REPLIES_BYTES_MAX {
-            return Progress::Killed(reply::error(
+            return Progress::Exceeded(reply::error(
                 "ERR a script may read 256 MiB from keys of several ranges; use a {hash tag}",
             ));
         }
@@ -758,12 +758,10 @@ impl Rerun {
                 Progress::Replies(messages::wrap(&host.own.messages, reply))
             }
             (Some(Ended::Abandoned), Some(next)) => next,
-            (Some(Ended::Killed), _) => Progress::Killed(reply::error(
-                KILLED
-            )),
+            (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),
             (Some(Ended::Abandoned), None) => unreachable!("it was abandoned at a command"),
             (None, _) if !at_leisure => Progress::TakesLong,
-            (None, _) => Progress::Killed(reply::error(
+            (None, _) => Progress::Exceeded(reply::error(
                 "ERR the script computes for too long over keys of several ranges; use a {hash tag}",
             )),
         }

@@ -120,7 +120,7 @@ fn those_who_monitor_see_what_a_script_calls() {
                 let line = String::from_utf8_lossy(&args.join(&b' ')).into_owned();
                 Some(format!("{db} {line}"))
             }
-            Message::Published { .. } | Message::Denied(_) => None,
+            _ => None,
         });
         lines.collect::<Vec<_>>().join(", ")
     };
@@ -290,7 +290,7 @@ fn the_router_can_run_a_script_step_by_step() {
     );
     assert!(matches!(
         endless.go_on(&Replies::default(), true),
-        Progress::Killed(_)
+        Progress::Exceeded(_)
     ));
 }
 
@@ -304,7 +304,7 @@ fn the_replies_that_the_router_keeps_are_bounded() {
     let script = over_ranges("while true do redis.call('get', 'k') end", 1);
     let (mut replies, value) = (Replies::default(), reply::bulk(&vec![0; 1 << 20]));
     (0..256).for_each(|_| replies.push(value.clone()));
-    let Progress::Killed(error) = script.go_on(&replies, true) else {
+    let Progress::Exceeded(error) = script.go_on(&replies, true) else {
         panic!("it goes on");
     };
     assert!(error.starts_with(b"-ERR a script may read 256 MiB"));

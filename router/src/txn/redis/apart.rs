@@ -52,6 +52,8 @@ pub enum Round {
     Reply(Bytes),
     /// The whole transaction must have no effect.
     GiveUp(Bytes),
+    /// A script was killed. Its writes must be undone, and this is its reply.
+    Killed(Bytes),
     /// It takes long to go on. It is to be asked again on another thread, without replies.
     Aside,
     /// A script has called this command, which [asks about nodes](script::asks_nodes). It goes on with the reply.
@@ -297,7 +299,7 @@ impl Apart {
                         script.is_aside = false;
                         return Round::More(pieces);
                     }
-                    round @ (Round::GiveUp(_) | Round::Aside | Round::Inquire(..)) => return round,
+                    round => return round,
                 }
                 script.current = None;
             }
@@ -309,7 +311,8 @@ impl Apart {
             let (protocol, db, args) = match progress {
                 Progress::Calls { protocol, db, args } => (protocol, db, args),
                 Progress::Replies(reply) => return Round::Reply(reply),
-                Progress::Killed(reply) => return Round::GiveUp(reply),
+                Progress::Killed(reply) => return Round::Killed(reply),
+                Progress::Exceeded(reply) => return Round::GiveUp(reply),
                 Progress::TakesLong => {
                     script.takes_long = true;
                     continue;

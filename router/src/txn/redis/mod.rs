@@ -97,6 +97,8 @@ struct One {
     spec: Option<&'static Spec>,
     args: Vec<Bytes>,
     origin: Origin,
+    /// The reply of a script that was killed. Later tries go without the script.
+    killed: Option<Bytes>,
     // Of the current try:
     apart: Option<Apart>,
     /// The replies to its pieces in this round.
@@ -243,9 +245,13 @@ impl Commands {
     fn go_on(&mut self, routes: &Routes) -> Next {
         while let Some(one) = self.commands.get_mut(self.at) {
             let (at, pieces) = (self.at, std::mem::take(&mut one.pieces));
-            let round = match &mut one.apart {
-                Some(apart) => apart.next(pieces, routes),
-                None => Round::Reply(reply::nil(self.protocol)),
+            let round = match (&one.killed, &mut one.apart) {
+                (Some(reply), _) => Round::Reply(reply.clone()),
+                (None, Some(apart)) => apart.next(pieces, routes),
+                (None, None) => {
+                    self.messages.push(Message::Turn);
+                    Round::Reply(reply::nil(self.protocol))
+                }
             };
             match round {
                 Round::Reply(reply) => {
@@ -255,7 +261,11 @@ impl Commands {
                     self.messages.append(&mut messages);
                     one.reply = Some(reply);
                 }
-                Round::GiveUp(reply) => return Next::GiveUp(reply),
+                Round::Killed(reply) if self.is_exec => {
+                    one.killed = Some(reply);
+                    return Next::Again;
+                }
+                Round::Killed(reply) | Round::GiveUp(reply) => return Next::GiveUp(reply),
                 Round::Aside => {
                     self.resumes = true;
                     return Next::Aside;
@@ -388,7 +398,10 @@ impl Commands {
     }
 
     fn reply(&self) -> Bytes {
-        messages::wrap(&self.messages, self.own_reply())
+        // Nothing waits for the last turns.
+        let last = self.messages.iter().rposition(|it| *it != Message::Turn);
+        let messages = &self.messages[..last.map_or(0, |last| last + 1)];
+        messages::wrap(messages, self.own_reply())
     }
 
     fn own_reply(&self) -> Bytes {
@@ -425,6 +438,7 @@ impl One {
             spec,
             args,
             origin,
+            killed: None,
             apart: None,
             pieces: Vec::new(),
             reply: None,

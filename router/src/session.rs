@@ -130,8 +130,7 @@ pub struct Session {
     sink: Arc<dyn ReplySink>,
     /// A key of the last write that was started, for `WAIT`.
     last_write: Option<Bytes>,
-    /// Errands of `WAIT` refer to it weakly. It is dropped when the connection closes, which ends
-    /// them.
+    /// Errands of `WAIT` refer to it weakly. `None` = [no command waits](Self::end_waits) any more.
     waiter: Option<Arc<()>>,
     /// When the last command was answered, if it was answered at once and in this turn.
     lap_us: Option<u64>,
@@ -213,7 +212,7 @@ impl Session {
             audited: VecDeque::new(),
             sink,
             last_write: None,
-            waiter: None,
+            waiter: Some(Arc::default()),
             lap_us: None,
             door,
             tally: Tally::new(client.id),
@@ -309,6 +308,11 @@ impl Session {
             self.is_refused = true;
         }
         self.closing = true;
+        self.end_waits();
+    }
+
+    /// Takes in that the client may have gone. `BLPOP`, `WAIT` and their kin stop waiting, and later ones don't begin to.
+    pub fn end_waits(&mut self) {
         self.waiter = None;
     }
 
@@ -428,7 +432,7 @@ impl Session {
             Begun::Single if spec.name == "get" => self.lap_us = began_us,
             _ => {}
         }
-        self.await_reply(spec, command.number);
+        self.await_reply(spec, args, command.number);
         self.push_unanswered(context, command.deadline_ms, begun.stage(spec, args));
         if args.capacity() == 0 {
             *args = self.spare_args.pop().unwrap_or_default();

@@ -376,6 +376,46 @@ async fn quit_kill_half_close_and_too_many_clients() {
 }
 
 #[tokio::test]
+async fn a_pipeline_is_carried_out_although_its_client_has_gone() {
+    let server = start(Config::default()).await;
+    let mut listener = TcpStream::connect(server.address).await.unwrap();
+    let subscribed = b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
+    exchange(&mut listener, b"SUBSCRIBE c\r\n", subscribed).await;
+    let script = "EVAL \"redis.call('incr', 'n') redis.call('publish', 'c', 'm')\" 0\r\n";
+    for commands in [script, "MULTI\r\nINCR n\r\nPUBLISH c m\r\nEXEC\r\n"] {
+        let mut gone = TcpStream::connect(server.address).await.unwrap();
+        let pipeline = commands.repeat(100);
+        gone.write_all(pipeline.as_bytes()).await.unwrap();
+        drop(gone);
+        let messages = b"*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n".repeat(100);
+        exchange(&mut listener, b"", &messages).await;
+    }
+    let mut reader = TcpStream::connect(server.address).await.unwrap();
+    exchange(&mut reader, b"GET n\r\n", b"$3\r\n200\r\n").await;
+    // It ends only when all its connections have.
+    server.stop.send(()).unwrap();
+    server.task.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn scripts_in_a_pipeline_do_not_overtake_questions_about_them() {
+    let server = start(Config::default()).await;
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
+    let (eval, hash) = (
+        "EVAL return(7) 0",
+        "bc70ae583496ef68242126e5f723b4224435af02",
+    );
+    let pipeline = format!(
+        "SET k 1\r\nSCRIPT EXISTS {hash}\r\n{eval}\r\nSCRIPT FLUSH\r\nEVALSHA {hash} 0\r\n\
+         SET k 1\r\nSCRIPT FLUSH\r\n{eval}\r\nSCRIPT EXISTS {hash}\r\n"
+    );
+    let replies =
+        "+OK\r\n*1\r\n:0\r\n:7\r\n+OK\r\n-NOSCRIPT No matching script. Please use EVAL.\r\n\
+                   +OK\r\n+OK\r\n:7\r\n*1\r\n:1\r\n";
+    exchange(&mut stream, pipeline.as_bytes(), replies.as_bytes()).await;
+}
+
+#[tokio::test]
 async fn shutdown_answers_what_was_read() {
     let server = start(Config::default()).await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();

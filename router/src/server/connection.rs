@@ -1,4 +1,7 @@
 //! One connection: its socket, its parser and its session, and what it does in a turn.
+//!
+//! Commands that were read are carried out even if the socket breaks, as in Redis. Otherwise a client that sends and closes
+//! would leave a part of its pipeline undone, or a transaction without its messages.
 
 use super::backlog::Backlog;
 use super::inbox::Mailbox;
@@ -45,6 +48,8 @@ pub(super) struct Connection {
     pub(super) buffer: BytesMut,
     args: Vec<Bytes>,
     pub(super) ready: Readiness,
+    /// The socket has failed. Nothing more is read, and replies are dropped.
+    is_broken: bool,
     backlog: Backlog,
     /// Bytes that the connection held after its last turn.
     held_bytes: usize,
@@ -127,6 +132,7 @@ impl Connection {
                 write: true,
                 ended: false,
             },
+            is_broken: false,
             backlog: Backlog::default(),
             held_bytes: 0,
             unasked_bytes: (0, 0),
@@ -145,6 +151,9 @@ impl Connection {
     /// Takes in that the socket has become ready.
     pub(super) fn is_ready(&mut self, ready: Readiness) {
         self.ready.note(ready);
+        if ready.ended {
+            self.session.end_waits();
+        }
     }
 
     pub(super) fn on_response(
@@ -187,7 +196,7 @@ impl Connection {
         } else {
             scratch.len()
         };
-        if executed && self.ready.read && self.read(&mut scratch[..room])? {
+        if executed && self.ready.read && self.read(&mut scratch[..room]) {
             received = self.buffer.len() - unread;
             executed = self.execute_buffered(now_ms, stores);
         }
@@ -200,7 +209,7 @@ impl Connection {
             return Ok(Next::Close);
         }
         let to_send = self.session.replies().len();
-        self.write()?;
+        self.write();
         let made = to_send.saturating_sub(left_over);
         if !self.may_stay(received + made, now_ms) {
             return Ok(Next::Close);
@@ -224,7 +233,7 @@ impl Connection {
         let replies = self.session.replies().capacity();
         self.client.capacities(self.buffer.capacity(), replies);
         if self.session.is_finished() && self.session.replies().is_empty() {
-            return if self.session.is_refused() && self.stranger.is_none() {
+            return if self.session.is_refused() && self.stranger.is_none() && !self.is_broken {
                 self.bid_farewell(scratch, now_ms)
             } else {
                 Ok(Next::Close)
@@ -372,41 +381,55 @@ impl Connection {
     }
 
     /// Reads once. Returns whether any bytes came.
-    fn read(&mut self, scratch: &mut [u8]) -> io::Result<bool> {
-        match self.ready.read(&self.stream, scratch)? {
-            Some(0) => {
-                // What was read before the client closed its side is still answered.
-                self.session.close(None);
-                Ok(false)
-            }
-            Some(count) => {
+    fn read(&mut self, scratch: &mut [u8]) -> bool {
+        if self.is_broken {
+            self.session.close(None);
+            return false;
+        }
+        match self.ready.read(&self.stream, scratch) {
+            // What was read before the client closed its side is still answered.
+            Ok(Some(0)) => self.session.close(None),
+            Ok(Some(count)) => {
                 self.buffer.extend_from_slice(&scratch[..count]);
                 self.door.metrics.stripe(self.client.id).received(count);
-                Ok(true)
+                return true;
             }
-            None => Ok(false),
+            Ok(None) => {}
+            Err(error) => self.broke(&error),
         }
+        false
     }
 
     /// Writes as many replies as the socket takes.
-    fn write(&mut self) -> io::Result<()> {
-        let replies = self.session.replies();
-        self.replies_bytes = self.replies_bytes.max(replies.len());
-        while self.ready.write && !replies.is_empty() {
-            match (&self.stream).write(replies) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+    fn write(&mut self) {
+        self.replies_bytes = self.replies_bytes.max(self.session.replies().len());
+        while self.ready.write && !self.is_broken && !self.session.replies().is_empty() {
+            match (&self.stream).write(self.session.replies()) {
+                Ok(0) => self.broke(&ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.door.metrics.stripe(self.client.id).sent(written);
-                    replies.advance(written);
+                    self.session.replies().advance(written);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.ready.write = false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+                Err(error) => self.broke(&error),
             }
+        }
+        let replies = self.session.replies();
+        if self.is_broken {
+            replies.clear();
         }
         if replies.is_empty() && self.replies_bytes > Client::LARGE_BYTES {
             (*replies, self.replies_bytes) = (BytesMut::new(), 0);
         }
-        Ok(())
+    }
+
+    /// Takes in that the socket has failed. The next read ends the session.
+    #[cold]
+    fn broke(&mut self, error: &io::Error) {
+        tracing::debug!(%error, client = self.id, "a Redis connection broke");
+        self.is_broken = true;
+        self.ready.read = true;
+        self.session.end_waits();
     }
 }

@@ -61,7 +61,11 @@ fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
 impl Session {
     /// Whether a command has to wait that was answered so.
     pub(super) fn is_to_wait(&self, spec: &Spec, args: &[Bytes], reply: &[u8]) -> bool {
-        may_block(spec, args) && is_nothing(reply) && !self.closing
+        may_block(spec, args) && is_nothing(reply) && self.may_wait()
+    }
+
+    fn may_wait(&self) -> bool {
+        !self.closing && self.waiter.is_some()
     }
 
     /// Takes in the reply to a command. Returns it, unless the command has to wait. [`block`](Self::block) then begins that.
@@ -172,7 +176,7 @@ impl Session {
                 let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
                 Some(reply::error(text))
             }
-            how => (how.is_some() || self.closing).then(|| reply::nil_array(protocol)),
+            how => (how.is_some() || !self.may_wait()).then(|| reply::nil_array(protocol)),
         }
     }
 

@@ -405,7 +405,7 @@ impl Session {
             replicas,
             local,
             timeout_ms,
-            waiter: Arc::downgrade(self.waiter.get_or_insert_default()),
+            waiter: self.waiter.as_ref().map(Arc::downgrade).unwrap_or_default(),
             protocol,
         })
     }

@@ -335,9 +335,15 @@ impl Session {
         Taken::Answered(places.finish())
     }
 
-    /// Awaits the command with this number if it is a `WATCH`, or if it changes the users.
-    pub(super) fn await_reply(&mut self, spec: &Spec, number: u64) {
-        if spec.name == "watch" || changes_users(spec) {
+    /// Awaits the command with this number if it is a `WATCH`, or if it changes the users. Scripts are looked up and
+    /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
+    pub(super) fn await_reply(&mut self, spec: &Spec, args: &[Bytes], number: u64) {
+        let is_awaited = match spec.name {
+            "watch" => true,
+            "script" => !args[1].eq_ignore_ascii_case(b"load"),
+            _ => changes_users(spec),
+        };
+        if is_awaited {
             self.transaction.awaited = Some(number);
         }
     }

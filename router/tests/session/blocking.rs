@@ -61,6 +61,20 @@ fn they_wait_until_there_is_something_or_the_time_is_over() {
     }
 }
 
+/// Behind a `WATCH` nothing is read, not even the end of the stream.
+#[test]
+fn nothing_waits_for_a_client_that_has_gone() {
+    let mut world = World::new(44, 3, Faults::default());
+    for command in ["BLPOP q 0", "BLPOP q 0", "WATCH k"] {
+        world.send(command);
+    }
+    (0..50).for_each(|_| world.step());
+    assert!(!world.session.accepts_more());
+    world.session.end_waits();
+    world.settle();
+    assert_eq!(world.replies(), ["*-1\r\n", "*-1\r\n", "+OK\r\n"]);
+}
+
 /// The reply to a command about clients, on a connection of its own.
 fn ask_another(world: &World, command: &str) -> String {
     let mut session = session(&world.door, 1);

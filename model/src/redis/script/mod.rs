@@ -347,7 +347,12 @@ impl Own {
         if let Some(error) = self.refusal(spec, args) {
             return Ok(error);
         }
-        if self.is_read_only && spec.flags.contains(Flags::WRITE) && !spec::only_reads(args) {
+        // Redis counts these three as writes here, because it may replicate them.
+        let writes = || {
+            spec.flags.contains(Flags::WRITE) && !spec::only_reads(args)
+                || matches!(spec.name, "publish" | "spublish" | "pfcount")
+        };
+        if self.is_read_only && writes() {
             return refuse("ERR Write commands are not allowed from read-only scripts.");
         }
         match spec.name {

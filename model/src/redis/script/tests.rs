@@ -84,11 +84,16 @@ fn eval_reads_its_arguments_as_redis_does() {
         let sha1 = |text: &str| text.split(" script: ").next().unwrap().to_owned();
         assert_eq!(sha1(&reply), sha1(expected), "{script}");
     }
-    let reply = eval(
-        &mut keyspace,
-        &["EVAL_RO", "return redis.call('set','k',1)", "0"],
-    );
-    assert!(reply.starts_with(b"-ERR Write commands are not allowed from read-only scripts."));
+    for call in [
+        "'set','k',1",
+        "'publish','c',1",
+        "'spublish','c',1",
+        "'pfcount','k'",
+    ] {
+        let script = format!("return redis.call({call})");
+        let reply = eval(&mut keyspace, &["EVAL_RO", &script, "0"]);
+        assert!(reply.starts_with(b"-ERR Write commands are not allowed from read-only scripts."));
+    }
 }
 
 /// As Redis 7.0.15 shows them: not those that are refused before they are executed.

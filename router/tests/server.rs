@@ -392,7 +392,6 @@ async fn a_pipeline_is_carried_out_although_its_client_has_gone() {
     }
     let mut reader = TcpStream::connect(server.address).await.unwrap();
     exchange(&mut reader, b"GET n\r\n", b"$3\r\n200\r\n").await;
-    // It ends only when all its connections have.
     server.stop.send(()).unwrap();
     server.task.await.unwrap().unwrap();
 }

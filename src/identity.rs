@@ -144,13 +144,18 @@ mod tests {
         })
         .unwrap_err();
         assert!(wiped.contains("ctl store remove 2"), "{wiped}");
-        let old = check(Greeting {
-            supports: ClusterVersion::FIRST,
-            ..greeting
-        })
-        .unwrap_err();
-        let said = "the program of store 1 supports versions up to 1: start it with a newer version of rangekv";
-        assert!(old.ends_with(said), "{old}");
+        for (version, program) in [(0, "names no version"), (7, "supports versions up to 7")] {
+            let supports = ClusterVersion(version);
+            let old = check(Greeting {
+                supports,
+                ..greeting
+            })
+            .unwrap_err();
+            let said = format!(
+                "the program of store 1 {program}: start it with a newer version of rangekv"
+            );
+            assert!(old.ends_with(&said), "{old}");
+        }
         assert!(Greeting::read(&MetadataMap::new()).is_err());
     }
 }

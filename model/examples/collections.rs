@@ -1,5 +1,5 @@
-//! Measures the cost of commands on collections of different sizes, in both forms: packed into one
-//! record, and spread over a record per element. Costs are nanoseconds of CPU over a map in memory.
+//! Measures the cost of commands on collections of different sizes that are packed into one
+//! record. Costs are nanoseconds of CPU over a map in memory.
 //! An engine adds a read for each record read; the log and the replicas add the bytes written.
 //!
 //! `cargo run --release --locked -p rangekv-model --example collections`
@@ -17,7 +17,6 @@ const SIZES: [usize; 4] = [1, 10, 50, 200];
 
 struct Keyspace {
     records: BTreeMap<Bytes, Bytes>,
-    cluster: ClusterVersion,
     seed: u64,
 }
 
@@ -31,7 +30,7 @@ impl Keyspace {
             seed: self.seed,
             start: &[],
             end: &[],
-            cluster: self.cluster,
+            cluster: ClusterVersion::CURRENT,
         };
         let mut txn = Txn::new(&self.records);
         let reply = RedisModel.evaluate(&context, command, &mut txn);
@@ -60,13 +59,9 @@ fn cpu_ns() -> u64 {
 }
 
 /// Nanoseconds and bytes written, per command.
-fn measure(cluster: ClusterVersion, fill: &str, commands: &[Bytes], size: usize) -> (u64, usize) {
+fn measure(fill: &str, commands: &[Bytes], size: usize) -> (u64, usize) {
     let (records, seed) = (BTreeMap::new(), 0);
-    let mut keyspace = Keyspace {
-        records,
-        cluster,
-        seed,
-    };
+    let mut keyspace = Keyspace { records, seed };
     for n in 0..size {
         let line = fill.replace('#', &format!("{n:03}"));
         keyspace.run(&encode(&line));
@@ -81,8 +76,8 @@ fn measure(cluster: ClusterVersion, fill: &str, commands: &[Bytes], size: usize)
 }
 
 fn main() {
-    println!("| command | elements | one record | records of their own |");
-    println!("|---|---|---|---|");
+    println!("| command | elements | time, bytes written |");
+    println!("|---|---|---|");
     for (fill, line) in [
         ("HSET k field:# value-#", "HGET k field:#"),
         ("HSET k field:# value-#", "HSET k field:# other-#"),
@@ -101,12 +96,8 @@ fn main() {
                     lines
                 })
                 .collect();
-            let [packed, spread] =
-                [ClusterVersion::CURRENT, ClusterVersion::FIRST].map(|cluster| {
-                    let (ns, written) = measure(cluster, fill, &commands, size);
-                    format!("{ns} ns, {written} B")
-                });
-            println!("| {line} | {size} | {packed} | {spread} |");
+            let (ns, written) = measure(fill, &commands, size);
+            println!("| {line} | {size} | {ns} ns, {written} B |");
         }
     }
 }

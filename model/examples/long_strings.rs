@@ -1,4 +1,4 @@
-//! Measures commands on long strings, stored in one record and in pieces: the median time of an evaluation, and
+//! Measures commands on long strings: the median time of an evaluation, and
 //! the bytes that it adds to the log. It runs over a map in memory, without sockets, threads, Raft and disk.
 //!
 //! ```text
@@ -26,7 +26,7 @@ struct Keyspace {
 
 impl Keyspace {
     /// Runs a command. Returns the time of its evaluation, and the bytes of keys and values that it wrote.
-    fn run(&mut self, cluster: ClusterVersion, args: &[Bytes]) -> (Duration, usize) {
+    fn run(&mut self, args: &[Bytes]) -> (Duration, usize) {
         self.evaluations += 1;
         let context = Context {
             now_ms: 1_700_000_000_000,
@@ -34,7 +34,7 @@ impl Keyspace {
             seed: self.evaluations,
             start: b"",
             end: b"",
-            cluster,
+            cluster: ClusterVersion::CURRENT,
         };
         let command = encode_command(Protocol::Resp2, 0, args);
         let begun = Instant::now();
@@ -56,44 +56,40 @@ impl Keyspace {
 }
 
 fn main() {
-    println!("bytes | command | one record: µs, bytes written | pieces: µs, bytes written");
+    println!("bytes | command | µs, bytes written");
     for length in [10_000, 30_000, 100_000, 1_000_000, 10_000_000] {
         let value = Bytes::from(vec![b'x'; length]);
         for name in ["GET", "SET", "SETBIT", "APPEND", "GETRANGE"] {
-            print!("{length} | {name}");
-            for cluster in [ClusterVersion::FIRST, ClusterVersion::CURRENT] {
-                let mut keyspace = Keyspace::default();
-                let key = Bytes::from_static(b"key:000000000001");
-                let set = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
-                keyspace.run(cluster, &set);
-                // The first edit cuts a string in one record into pieces.
-                keyspace.run(
-                    cluster,
-                    &["SETBIT", "key:000000000001", "9", "1"].map(Bytes::from),
-                );
-                let (mut took, mut written) = (Vec::new(), 0);
-                for n in 0..TIMES {
-                    let place = n as usize * 7_919_777 % length;
-                    let rest: Vec<String> = match name {
-                        "SETBIT" => vec![(place * 8).to_string(), "1".to_owned()],
-                        "APPEND" => vec!["0123456789".to_owned()],
-                        "GETRANGE" => vec![place.to_string(), (place + 10).to_string()],
-                        _ => Vec::new(),
-                    };
-                    let mut args = vec![Bytes::from(name), key.clone()];
-                    args.extend(rest.into_iter().map(Bytes::from));
-                    if name == "SET" {
-                        args = set.to_vec();
-                    }
-                    let (one, bytes) = keyspace.run(cluster, &args);
-                    took.push(one);
-                    written += bytes;
+            let mut keyspace = Keyspace::default();
+            let key = Bytes::from_static(b"key:000000000001");
+            let set = [Bytes::from_static(b"SET"), key.clone(), value.clone()];
+            keyspace.run(&set);
+            // The first edit cuts a string in one record into pieces.
+            keyspace.run(&["SETBIT", "key:000000000001", "9", "1"].map(Bytes::from));
+            let (mut took, mut written) = (Vec::new(), 0);
+            for n in 0..TIMES {
+                let place = n as usize * 7_919_777 % length;
+                let rest: Vec<String> = match name {
+                    "SETBIT" => vec![(place * 8).to_string(), "1".to_owned()],
+                    "APPEND" => vec!["0123456789".to_owned()],
+                    "GETRANGE" => vec![place.to_string(), (place + 10).to_string()],
+                    _ => Vec::new(),
+                };
+                let mut args = vec![Bytes::from(name), key.clone()];
+                args.extend(rest.into_iter().map(Bytes::from));
+                if name == "SET" {
+                    args = set.to_vec();
                 }
-                took.sort();
-                let micros = took[took.len() / 2].as_secs_f64() * 1e6;
-                print!(" | {micros:.1}, {}", written / TIMES as usize);
+                let (one, bytes) = keyspace.run(&args);
+                took.push(one);
+                written += bytes;
             }
-            println!();
+            took.sort();
+            let micros = took[took.len() / 2].as_secs_f64() * 1e6;
+            println!(
+                "{length} | {name} | {micros:.1}, {}",
+                written / TIMES as usize
+            );
         }
     }
 }

@@ -132,7 +132,7 @@ fn has_no_tls(error: &io::Error) -> bool {
     is_hang_up(error) || matches!(of_tls, Some(rustls::Error::InvalidMessage(_)))
 }
 
-pub(crate) fn is_hang_up(error: &io::Error) -> bool {
+fn is_hang_up(error: &io::Error) -> bool {
     use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }

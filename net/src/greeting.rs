@@ -26,7 +26,7 @@ pub struct Greeting {
     pub to: StoreId,
     /// The incarnation that is registered for it; 0 = none is known.
     pub to_incarnation: u64,
-    /// The newest cluster version that the caller's program supports.
+    /// The newest cluster version that the caller's program supports; 0 = it names none.
     pub supports: ClusterVersion,
 }
 
@@ -65,7 +65,7 @@ impl Greeting {
             incarnation: next(),
             to: StoreId(next()),
             to_incarnation: next(),
-            supports: ClusterVersion::of_wire(next() as u32),
+            supports: ClusterVersion(next() as u32),
         }
     }
 
@@ -100,7 +100,7 @@ impl Greeting {
             incarnation: number(INCARNATION)?,
             to: StoreId(number(TO)?),
             to_incarnation: number(TO_INCARNATION)?,
-            supports: ClusterVersion::of_wire(given(SUPPORTS).unwrap_or(0) as u32),
+            supports: ClusterVersion(given(SUPPORTS).unwrap_or(0) as u32),
         })
     }
 }

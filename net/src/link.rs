@@ -9,7 +9,7 @@
 //! Both ends send something every second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`].
 
-use super::dial::{is_hang_up, Dialer, CONNECT_TIME_MAX};
+use super::dial::{Dialer, CONNECT_TIME_MAX};
 use super::frame::{Frame, MAGIC, MAGIC_FIRST};
 use super::greeting::Greeting;
 use super::reader::Reader;
@@ -50,16 +50,8 @@ pub async fn open(
     address: &str,
     greeting: &Greeting,
 ) -> Result<(Stream, Understood), String> {
-    let greeting = greeting.to_bytes();
-    let hello = [&MAGIC[..], &greeting].concat();
-    let opened = match greet(dialer, address, &hello).await {
-        // A store that says nothing of versions hangs up on a greeting that does.
-        Err(error) if is_hang_up(&error) => {
-            let hello = [&MAGIC_FIRST[..], &greeting[..Greeting::FIRST_BYTES]].concat();
-            greet(dialer, address, &hello).await
-        }
-        opened => opened,
-    };
+    let hello = [&MAGIC[..], &greeting.to_bytes()].concat();
+    let opened = greet(dialer, address, &hello).await;
     opened.map_err(|e| format!("{address}: {e}"))?
 }
 
@@ -389,9 +381,9 @@ mod tests {
         }
     }
 
-    /// As the version before does it: it knows one magic number, and hangs up on another.
+    /// So its refusal can say what to do.
     #[tokio::test]
-    async fn a_store_that_says_nothing_of_versions_is_greeted_as_it_knows_it() {
+    async fn a_greeting_without_a_version_is_read_as_version_0() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let greeting = Greeting {
@@ -402,39 +394,11 @@ mod tests {
             to_incarnation: 4,
             supports: ClusterVersion::CURRENT,
         };
-        let answering = async {
-            let mut refused = 0;
-            loop {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                let mut magic = [0; 8];
-                stream.read_exact(&mut magic).await.unwrap();
-                if magic != *b"\xa7RKVLNK\x01" {
-                    refused += 1;
-                    continue;
-                }
-                let mut said = [0; 40];
-                stream.read_exact(&mut said).await.unwrap();
-                answer(&mut stream, None).await.unwrap();
-                // A frame follows at once, and nothing before it.
-                let mut next = [0; 1];
-                stream.read_exact(&mut next).await.unwrap();
-                return (said, next, refused);
-            }
-        };
-        let opening = async {
-            let (mut stream, _) = open(&Dialer::default(), &address, &greeting).await.unwrap();
-            stream.write_all(b"f").await.unwrap();
-            stream
-        };
-        let (_stream, (said, next, refused)) = tokio::join!(opening, answering);
-        assert_eq!(said, greeting.to_bytes()[..40]);
-        assert_eq!((next, refused), (*b"f", 1));
-
-        // The other way round: its greeting is that of a store that supports the first version.
+        let said = &greeting.to_bytes()[..Greeting::FIRST_BYTES];
         let calling = async {
             let mut stream = tokio::net::TcpStream::connect(&address).await.unwrap();
             stream.write_all(b"\xa7RKVLNK\x01").await.unwrap();
-            stream.write_all(&said).await.unwrap();
+            stream.write_all(said).await.unwrap();
             stream
         };
         let answering = async {
@@ -442,7 +406,7 @@ mod tests {
             read_greeting(&mut stream).await.unwrap()
         };
         let (_stream, greeted) = tokio::join!(calling, answering);
-        let supports = ClusterVersion::FIRST;
+        let supports = ClusterVersion(0);
         assert_eq!(
             greeted,
             Greeting {

@@ -139,7 +139,7 @@ mod tests {
     fn a_reply_without_memory_is_skipped_and_its_neighbours_arrive() {
         let (fits, too_long) = (FRAME_BYTES + 1, 2 * FRAME_BYTES);
         let reply = |bytes| Bytes::from(vec![7; bytes]);
-        // Older stores put other responses into the frame of a long one.
+        // A frame may hold other responses beside a long one.
         let mut two = BytesMut::new();
         put_response(&mut two, 4, &Ok(reply(1)));
         put_response(&mut two, 5, &Ok(reply(too_long)));

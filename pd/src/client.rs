@@ -281,8 +281,8 @@ impl HeartbeatState {
             routes: routes.collect(),
             orders: orders.filter(|o| self.is_current(o)).collect(),
             gone: reply.gone.clone(),
-            cluster_version: ClusterVersion::of_wire(reply.cluster_version),
-            seal: ClusterVersion::of_wire(reply.seal),
+            cluster_version: ClusterVersion(reply.cluster_version),
+            seal: ClusterVersion(reply.seal),
             behind: match (reply.catching_up, reply.voters_behind) {
                 (true, 0) => Behind::Unknown,
                 (_, count) => Behind::Voters(count),

@@ -84,7 +84,7 @@ pub struct StoreStatus {
     pub versions: StoreVersions,
     /// The store's process is about to stop.
     pub stopping: bool,
-    /// How quick the store is; `None` = an older program doesn't say.
+    /// How quick the store is; `None` = it has not said so.
     pub pace: Option<Pace>,
 }
 
@@ -399,8 +399,8 @@ impl Leader {
             clock_ahead_ms: heartbeat.clock_ahead_ms,
             troubles: heartbeat.troubles.clone(),
             versions: StoreVersions {
-                supports: ClusterVersion::of_wire(heartbeat.supports),
-                sealed: ClusterVersion::of_wire(heartbeat.sealed),
+                supports: ClusterVersion(heartbeat.supports),
+                sealed: ClusterVersion(heartbeat.sealed),
             },
             stopping: heartbeat.stopping,
             pace: heartbeat.pace,
@@ -652,6 +652,13 @@ impl StoreStatus {
 }
 
 fn check_sender(heartbeat: &Heartbeat, state: &PlacementState) -> Result<(), String> {
+    // Only programs below the oldest version are refused. One that is merely below the cluster's version
+    // has been replaced since it sent this heartbeat, because its directory is sealed.
+    let supports = ClusterVersion(heartbeat.supports);
+    if supports < ClusterVersion::OLDEST {
+        let store = format!("store {}", heartbeat.store);
+        return version::unsupported(&store, supports, version::of(state)).map_or(Ok(()), Err);
+    }
     match state.stores.iter().find(|s| s.store == heartbeat.store) {
         Some(record) => check_incarnation(record, heartbeat.incarnation),
         None => Err(format!(

@@ -52,6 +52,7 @@ fn full(store: u64, term: u64, ranges: &[u64]) -> Heartbeat {
         incarnation: 70 + store,
         ranges: ranges.iter().map(report).collect(),
         full: true,
+        supports: ClusterVersion::CURRENT.0,
         ..Default::default()
     }
 }

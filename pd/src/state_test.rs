@@ -72,10 +72,20 @@ impl Range1 {
     fn register(&mut self, record: StoreRecord) -> PlacementReply {
         self.run(Kind::RegisterStore(RegisterStore {
             record: Some(record),
-            ..RegisterStore::default()
+            ..registration()
         }))
     }
 }
+
+/// A registration by this program.
+fn registration() -> RegisterStore {
+    RegisterStore {
+        supports: rangekv_proto::ClusterVersion::CURRENT.0,
+        ..RegisterStore::default()
+    }
+}
+
+const OLDEST: u32 = rangekv_proto::ClusterVersion::OLDEST.0;
 
 pub(crate) fn store(id: u64, name: &str, incarnation: u64, address: &str) -> StoreRecord {
     StoreRecord {
@@ -107,7 +117,7 @@ fn a_restart_with_the_same_addresses_writes_nothing() {
     assert_eq!(range.register(store(5, "n5", 7, "a:1")).first_id, 5);
     let again = RegisterStore {
         record: Some(store(5, "n5", 7, "a:1")),
-        ..RegisterStore::default()
+        ..registration()
     };
     let mut txn = Txn::new(&range);
     let reply = PlacementModel.evaluate(&RANGE_1, &encode(Kind::RegisterStore(again)), &mut txn);
@@ -134,7 +144,7 @@ fn stores_change_places_when_each_proves_its_address() {
         let reply = range.run(Kind::RegisterStore(RegisterStore {
             record: Some(record),
             address_proven: true,
-            ..RegisterStore::default()
+            ..registration()
         }));
         let stores = reply.state.unwrap().stores;
         let addresses: Vec<_> = stores.iter().map(|s| &s.grpc_address[..]).collect();
@@ -200,7 +210,7 @@ fn the_first_registration_names_the_cluster() {
         range.run(Kind::RegisterStore(RegisterStore {
             record,
             cluster,
-            ..RegisterStore::default()
+            ..registration()
         }))
     };
     assert_eq!(register(1, 0).state.unwrap().cluster, 0);
@@ -317,7 +327,7 @@ struct Reference {
     cluster: u64,
     handed_out: u64,
     catalog: u64,
-    /// Number of versions above the first.
+    /// The cluster's version; 0 = none yet.
     version: u32,
     stores: BTreeMap<u64, StoreRecord>,
     config: BTreeMap<String, String>,
@@ -369,7 +379,7 @@ impl Reference {
             Kind::RaiseVersion(RaiseVersion { version, sealed }) => {
                 let mut present = self.stores.values().filter(|s| s.state != 2);
                 present.all(|s| sealed.contains(&s.store)).then(|| {
-                    self.version = self.version.max(version.saturating_sub(1));
+                    self.version = self.version.max(*version);
                     0
                 })
             }
@@ -386,7 +396,7 @@ impl Reference {
                     || record.grpc_address.is_empty()
                     || record.incarnation == 0
                     || record.state != 0
-                    || (*supports).max(1) <= self.version
+                    || *supports < self.version.max(OLDEST)
                     || (*cluster != 0 && self.cluster != 0 && *cluster != self.cluster)
                 {
                     return None;
@@ -425,7 +435,7 @@ impl Reference {
                 if self.cluster == 0 {
                     self.cluster = *cluster;
                 }
-                self.version = self.version.max(cluster_version.saturating_sub(1));
+                self.version = self.version.max(*cluster_version);
                 let id = record.store;
                 self.stores.insert(id, record);
                 Some(id)
@@ -440,7 +450,7 @@ impl Reference {
             next_id: FIRST_ALLOCATED_ID + self.handed_out,
             stores: self.stores.values().cloned().collect(),
             config: self.config.clone().into_iter().collect(),
-            cluster_version: self.version + 1,
+            cluster_version: self.version,
         }
     }
 }
@@ -460,8 +470,8 @@ fn any_register() -> impl Strategy<Value = Kind> {
         prop_oneof![9 => Just(0u32), 1 => 1u32..4],
         0u64..3,
         (
-            prop_oneof![0u32..3, Just(9)],
-            prop_oneof![9 => Just(0u32), 1 => 1u32..4],
+            prop_oneof![1 => 0..OLDEST, 4 => OLDEST..OLDEST + 2, 5 => Just(OLDEST + 9)],
+            prop_oneof![9 => Just(0u32), 1 => OLDEST..OLDEST + 3],
             any::<bool>(),
         ),
     )
@@ -506,7 +516,7 @@ fn any_kind() -> impl Strategy<Value = Kind> {
             .prop_map(|count| Kind::AllocateIds(AllocateIds { count })),
         1 => (name, value).prop_map(|(name, value)| set_config(&name, value)),
         1 => (0u64..4).prop_map(|expected| Kind::BumpCatalog(BumpCatalog { expected })),
-        1 => (0u32..4, prop::collection::vec(0u64..5, 0..5)).prop_map(|(version, sealed)| {
+        1 => (OLDEST - 1..OLDEST + 3, prop::collection::vec(0u64..5, 0..5)).prop_map(|(version, sealed)| {
             Kind::RaiseVersion(RaiseVersion { version, sealed })
         }),
         1 => Just(Kind::ReadState(ReadState {})),
@@ -575,7 +585,7 @@ fn register_as(
         }),
         cluster,
         data_ranges: 2,
-        ..RegisterStore::default()
+        ..registration()
     }))
 }
 
@@ -649,7 +659,7 @@ fn a_cluster_of_stores_is_given_no_ranges_when_others_join() {
     let refused = range.run(Kind::RegisterStore(RegisterStore {
         record: Some(store(0, "n9", 9, "n9:1")),
         data_ranges: 16_385,
-        ..RegisterStore::default()
+        ..registration()
     }));
     assert_eq!(
         refused.error,

@@ -21,10 +21,11 @@
 //! - A seal never goes back either, so a store's report of it stays true. It doesn't matter how old
 //!   the report is, or which store has led range 1 since.
 //!
-//! An older program may lead range 1 as long as some store is not sealed. It sends no versions to
-//! stores, and raises none. It can't lose the version either: the version has a key that older
-//! programs don't touch, and the versions that stores support are soft state, reported anew to each
-//! leader.
+//! An older program may lead range 1 as long as some store is not sealed. It treats versions as
+//! numbers, so it needs no knowledge of later ones. The versions that stores support are soft state,
+//! reported anew to each leader.
+//!
+//! Programs and clusters below [`ClusterVersion::OLDEST`] are refused ([`unsupported`]).
 
 use crate::keys;
 use crate::leader::{present, Leader};
@@ -43,13 +44,13 @@ pub struct StoreVersions {
     pub sealed: ClusterVersion,
 }
 
-/// The cluster's version in this placement state.
+/// The cluster's version in this placement state; 0 until the first store has registered.
 pub fn of(state: &PlacementState) -> ClusterVersion {
-    ClusterVersion::of_wire(state.cluster_version)
+    ClusterVersion(state.cluster_version)
 }
 
 pub(crate) fn read(view: &dyn View) -> Result<u32, String> {
-    let version = read_counter(view, keys::CLUSTER_VERSION, ClusterVersion::FIRST.0.into())?;
+    let version = read_counter(view, keys::CLUSTER_VERSION, 0)?;
     u32::try_from(version).map_err(|_| format!("{version} is no cluster version"))
 }
 
@@ -59,24 +60,55 @@ pub(crate) fn check(
     store: &StoreRecord,
     supports: u32,
 ) -> Result<(), Refused> {
-    match unsupported(&store.name, ClusterVersion::of_wire(supports), of(state)) {
+    match unsupported(&store.name, ClusterVersion(supports), of(state)) {
         Some(why) => refuse(why),
         None => Ok(()),
     }
 }
 
-/// The error for `store` if its program doesn't support the cluster's version.
+/// The error for `store` if its program, which `supports` versions up to this one, can't be part of a
+/// cluster of version `cluster`.
 pub fn unsupported(
     store: &str,
     supports: ClusterVersion,
     cluster: ClusterVersion,
 ) -> Option<String> {
-    (supports < cluster).then(|| {
-        format!(
-            "the cluster has version {cluster}, and the program of {store} supports versions up to \
-             {supports}: start it with a newer version of rangekv"
-        )
-    })
+    let cluster = cluster.max(ClusterVersion::OLDEST);
+    let program = match supports {
+        _ if supports >= cluster => return None,
+        ClusterVersion(0) => "names no version".to_owned(),
+        _ => format!("supports versions up to {supports}"),
+    };
+    Some(format!(
+        "the cluster has version {cluster}, and the program of {store} {program}: start it with a \
+         newer version of rangekv"
+    ))
+}
+
+/// The error for `store`, which runs this program, if it can't join a cluster of version `cluster`.
+pub fn unjoinable(store: &str, cluster: ClusterVersion) -> Option<String> {
+    let oldest = ClusterVersion::OLDEST;
+    let has = match cluster {
+        _ if cluster >= oldest => return unsupported(store, ClusterVersion::CURRENT, cluster),
+        ClusterVersion(0) => "names no version".to_owned(),
+        _ => format!("has version {cluster}"),
+    };
+    // The cluster registers a store before it names its version. That store would hold the version back.
+    Some(format!(
+        "the cluster {has}, and the program of {store} needs version {oldest} or later: remove \
+         {store} if the cluster lists it (`rangekv ctl store remove {store}`), {}, then start \
+         {store} again",
+        way_to_oldest()
+    ))
+}
+
+/// How a cluster below [`ClusterVersion::OLDEST`] gets to that version, as a clause for people.
+pub fn way_to_oldest() -> String {
+    let oldest = ClusterVersion::OLDEST;
+    format!(
+        "run all nodes with an earlier development build that supports both their version and \
+         version {oldest} until `rangekv ctl status` shows cluster version {oldest}"
+    )
 }
 
 /// Takes over the cluster's version from a store's directory if range 1 doesn't know it yet. That
@@ -134,7 +166,7 @@ impl Leader {
     pub fn held_back(&self, state: &PlacementState) -> Vec<HeldBack> {
         let versions: Vec<_> = self.versions(state).collect();
         let supported = versions.iter().flat_map(|(_, v)| v.map(|v| v.supports));
-        let newest = supported.max().unwrap_or_default();
+        let newest = supported.max().unwrap_or(of(state));
         if newest <= of(state) {
             return Vec::new();
         }
@@ -169,8 +201,8 @@ impl Leader {
             return of(state);
         }
         let versions = self.versions(state);
-        let all = versions.map(|(_, versions)| versions.map(&of_store).unwrap_or_default());
-        all.min().unwrap_or_default().max(of(state))
+        let all = versions.map(|(_, versions)| versions.map_or(of(state), &of_store));
+        all.min().unwrap_or(of(state)).max(of(state))
     }
 
     /// The versions that each store has reported to this leader. Members of a new cluster count

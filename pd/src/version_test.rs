@@ -9,8 +9,9 @@ use proptest::prelude::*;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{Heartbeat, HeartbeatReply, RangeDescriptor, RangeReport, Replica};
 
-const OLD: ClusterVersion = ClusterVersion::FIRST;
-const NEW: ClusterVersion = ClusterVersion::CURRENT;
+const OLD: ClusterVersion = ClusterVersion::CURRENT;
+/// The version of a pretended newer program.
+const NEW: ClusterVersion = ClusterVersion(OLD.0 + 1);
 
 /// One store: the state on its disk, and its running process.
 #[derive(Debug)]
@@ -96,19 +97,14 @@ impl Cluster {
         Some(self.nodes.get(node)?.process.as_ref()?.program)
     }
 
-    /// Registers a store with the leader of range 1. An older leader doesn't know versions.
+    /// Registers a store with the leader of range 1.
     fn register(&mut self, node: usize) -> bool {
         let (id, cluster) = (self.nodes[node].id, self.nodes[node].cluster);
         let program = self.program(node).expect("it runs");
-        let (supports, cluster_version) = match self.program(self.leader) {
-            Some(OLD) => (u32::MAX, 0),
-            _ if program == OLD => (0, 0),
-            _ => (program.0, cluster.0),
-        };
         let reply = self.range.run(Kind::RegisterStore(RegisterStore {
             record: Some(store(id, &format!("n{id}"), id, &format!("a:{id}"))),
-            supports,
-            cluster_version,
+            supports: program.0,
+            cluster_version: cluster.0,
             ..RegisterStore::default()
         }));
         reply.error.is_empty()
@@ -116,7 +112,8 @@ impl Cluster {
 
     fn join(&mut self, program: ClusterVersion) {
         let id = self.nodes.len() as u64 + 1;
-        let version = of(&self.state());
+        // The first store founds the cluster at the old version.
+        let version = of(&self.state()).max(OLD);
         self.nodes.push(Node {
             id,
             cluster: OLD,
@@ -127,7 +124,7 @@ impl Cluster {
         let node = self.nodes.len() - 1;
         self.start(node, program);
         if self.register(node) {
-            // The reply to a join gives the cluster's version, if the sender knows it.
+            // The reply to a join gives the cluster's version.
             (self.nodes[node].cluster, self.nodes[node].sealed) = (version, version)
         } else {
             assert!(program < version, "refused without need");
@@ -156,10 +153,6 @@ impl Cluster {
         let (now_ms, term, state) = (self.now_ms, self.term, self.state());
         let process = self.nodes[self.leader].process.as_mut()?;
         let mut reply = process.leader.heartbeat(now_ms, term, heartbeat, &state);
-        if process.program == OLD {
-            (reply.cluster_version, reply.seal) = (0, 0);
-            return Some(reply);
-        }
         if let Some(raise) = process.leader.version_to_raise(&state) {
             let raised = self.range.run(Kind::RaiseVersion(raise));
             reply.cluster_version = raised.state.expect("it was asked rightly").cluster_version;
@@ -175,17 +168,16 @@ impl Cluster {
         };
         let (id, sealed) = (self.nodes[node].id, self.nodes[node].sealed);
         let process = self.nodes[node].process.as_mut().expect("it runs");
-        let (supports, sealed) = match program {
-            OLD => (ClusterVersion(0), ClusterVersion(0)),
-            _ => (program, sealed),
-        };
         let leads = node == self.leader;
         let vitals = Vitals {
             led: leads
                 .then(|| all_keys(self.term, id, &[id]))
                 .into_iter()
                 .collect(),
-            versions: StoreVersions { supports, sealed },
+            versions: StoreVersions {
+                supports: program,
+                sealed,
+            },
             ..Vitals::default()
         };
         let (ticket, heartbeat) = process.heartbeats.build(now_ms, vitals);
@@ -195,7 +187,7 @@ impl Cluster {
         let node = &mut self.nodes[node];
         let process = node.process.as_mut().expect("it runs");
         let news = process.heartbeats.reply(now_ms, ticket, &reply);
-        let Some(news) = news.ok().filter(|_| program != OLD) else {
+        let Ok(news) = news else {
             return;
         };
         node.cluster = node.cluster.max(news.cluster_version);
@@ -307,7 +299,7 @@ fn the_last_old_store_holds_the_version_back_until_it_is_upgraded_or_removed() {
         assert_eq!(held_back(&mut cluster)[0], (2, silent));
         cluster.all_heard();
         assert_eq!(cluster.version, OLD);
-        let old = "its program supports versions up to 1".to_owned();
+        let old = format!("its program supports versions up to {OLD}");
         assert_eq!(held_back(&mut cluster), [(3, old)]);
         // Until then an upgraded store may go back.
         cluster.step(&Step::Restart(1, OLD));
@@ -332,15 +324,64 @@ fn an_old_store_that_comes_later_is_refused_with_both_numbers_and_the_remedy() {
     cluster.finish();
     let refused = cluster.range.run(Kind::RegisterStore(RegisterStore {
         record: Some(store(0, "n9", 9, "a:9")),
+        supports: OLD.0,
         ..RegisterStore::default()
     }));
     assert_eq!(
         refused.error,
         format!(
-            "the cluster has version {NEW}, and the program of n9 supports versions up to 1: \
+            "the cluster has version {NEW}, and the program of n9 supports versions up to {OLD}: \
              start it with a newer version of rangekv"
         )
     );
+}
+
+#[test]
+fn a_program_below_the_oldest_version_may_neither_register_nor_report() {
+    let oldest = ClusterVersion::OLDEST;
+    // Also while range 1 knows no version yet.
+    for stores in [0, 1] {
+        let mut cluster = Cluster::new(stores, oldest);
+        let state = cluster.state();
+        for (supports, program) in [(0, "names no version"), (7, "supports versions up to 7")] {
+            let said = |store: &str| {
+                format!(
+                    "the cluster has version {oldest}, and the program of {store} {program}: \
+                     start it with a newer version of rangekv"
+                )
+            };
+            let refused = cluster.range.run(Kind::RegisterStore(RegisterStore {
+                record: Some(store(0, "n9", 9, "a:9")),
+                supports,
+                ..RegisterStore::default()
+            }));
+            assert_eq!(refused.error, said("n9"));
+            let heartbeat = Heartbeat {
+                store: 1,
+                incarnation: 1,
+                supports,
+                ..Heartbeat::default()
+            };
+            let reply = Leader::default().heartbeat(0, 1, &heartbeat, &state);
+            assert_eq!(reply.error, said("store 1"));
+        }
+        assert_eq!(cluster.state(), state);
+    }
+}
+
+#[test]
+fn only_a_store_with_a_directory_of_the_cluster_tells_range_1_the_version() {
+    let mut cluster = Cluster::default();
+    for (id, cluster_version, expected) in [(1, 0, 0), (2, OLD.0, OLD.0), (3, 0, OLD.0)] {
+        let reply = cluster.range.run(Kind::RegisterStore(RegisterStore {
+            record: Some(store(id, &format!("n{id}"), id, &format!("a:{id}"))),
+            supports: NEW.0,
+            cluster_version,
+            ..RegisterStore::default()
+        }));
+        assert_eq!(reply.error, "");
+        assert_eq!(cluster.state().cluster_version, expected, "store {id}");
+    }
 }
 
 #[test]

@@ -238,8 +238,8 @@ pub enum Body {
         /// The command in the model's encoding.
         command: Bytes,
     },
-    /// Execute a command that may write. Its outcome can be asked for later. Sent from
-    /// [`ClusterVersion::NAMED_WRITES`](crate::ClusterVersion::NAMED_WRITES) on, and always with the term of a leader.
+    /// Execute a command that may write. Its outcome can be asked for later. Always sent
+    /// with the term of a leader.
     Write {
         /// The id under which the outcome is remembered.
         id: WriteId,

@@ -66,7 +66,7 @@ pub struct Dispatcher {
     outbox: Vec<(StoreId, Vec<(Request, u64)>)>,
     /// Traced commands under way; most often none.
     traced: Vec<Open>,
-    /// Names for writes, once all nodes of the cluster know them.
+    /// Names for writes; `None` = writes are sent without names.
     names: Option<Names>,
 }
 

@@ -94,8 +94,8 @@ use pubsub::Subscriptions;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::script::messages::Message;
 use rangekv_model::redis::spec::{self, Spec};
-use rangekv_model::redis::{records, reply, short_get, subcommands};
-use rangekv_proto::{ClusterVersion, ReplySink};
+use rangekv_model::redis::{reply, short_get, subcommands};
+use rangekv_proto::ReplySink;
 use start::{Begun, Starting};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -146,8 +146,6 @@ pub struct Session {
     page_due: bool,
     /// End of the pause that holds the waiting commands.
     held_until_ms: Option<u64>,
-    /// `SORT`s whose next records are to be requested.
-    fetching: Vec<u64>,
     /// Number of a command that names keys of other ranges by a pattern, as its range has said.
     scattered: Option<u64>,
     /// Long values of the command that is being received.
@@ -227,7 +225,6 @@ impl Session {
             walking: None,
             page_due: false,
             held_until_ms: None,
-            fetching: Vec::new(),
             scattered: None,
             uploads: None,
             to_block: None,
@@ -465,10 +462,9 @@ impl Session {
         let bytes = 64 + stage.bytes();
         self.held_bytes += bytes;
         let awaited_bytes = match stage {
-            Stage::Waiting { .. }
-            | Stage::Single { .. }
-            | Stage::Gather(_)
-            | Stage::Together(_) => self.expected.bytes(context.command),
+            Stage::Waiting { .. } | Stage::Single { .. } | Stage::Together(_) => {
+                self.expected.bytes(context.command)
+            }
             _ => 0,
         };
         self.awaited_bytes += awaited_bytes;
@@ -540,7 +536,7 @@ impl Session {
 
     /// The latest time for the next calls of [`on_timer`](Self::on_timer) and [`pump`](Self::pump).
     pub fn next_timer(&self) -> Option<u64> {
-        if self.page_due || self.to_block.is_some() || !self.fetching.is_empty() {
+        if self.page_due || self.to_block.is_some() {
             return Some(0);
         }
         let waiting = match (self.walking, self.waiting.front()) {
@@ -595,11 +591,9 @@ impl Session {
         }
     }
 
-    /// Names the writes of this connection, once all nodes know names.
+    /// Names the writes of this connection.
     fn begin_names(&mut self) {
-        let transactions = self.door.transactions.as_ref();
-        let is_known = |_: &&_| self.door.node.cluster_version() >= ClusterVersion::NAMED_WRITES;
-        if let Some(transactions) = transactions.filter(is_known) {
+        if let Some(transactions) = &self.door.transactions {
             self.calls.name_writes(transactions.names.clone());
         }
     }
@@ -685,11 +679,6 @@ impl Session {
                 return self.begin_download(id.command, &reply);
             }
             (Stage::Download(_), result) => return self.downloaded(id.command, result),
-            (Stage::Single { spec, args }, Ok(reply))
-                if spec.is_sort() && records::names_other_ranges(args, &reply) =>
-            {
-                return self.fetch_for_sort(id.command);
-            }
             (Stage::Single { spec, args }, Ok(reply)) if transaction::is_finished_here(spec) => {
                 let (spec, args) = (*spec, std::mem::take(args));
                 entry.stage = Stage::Answered { spec, args, reply };
@@ -701,18 +690,6 @@ impl Session {
             }
             (Stage::Single { .. }, Ok(reply)) => Some(reply),
             (Stage::Single { .. }, Err(error)) => Some(door_error(&error)),
-            (Stage::Gather(gather), Ok(reply)) => {
-                let reply = gather.answer(id.part, reply);
-                if reply.is_none() && gather.due().is_some() {
-                    self.fetching.push(id.command);
-                }
-                reply
-            }
-            (Stage::Gather(gather), Err(error)) => {
-                let unknown =
-                    !gather.is_read_only() && matches!(error, DoorError::OutcomeUnknown(_));
-                gather.fail(door_error(&error), unknown)
-            }
             (Stage::Walk(walk), Ok(page)) => match walk.on_page(&page, &range_end) {
                 AfterPage::Reply(reply) => Some(reply),
                 AfterPage::Again => {
@@ -766,7 +743,7 @@ impl Session {
         let done = std::mem::replace(&mut entry.stage, Stage::Done(reply));
         entry.did = done.does();
         self.note(|| done.args(), took_us);
-        if matches!(done, Stage::Single { .. } | Stage::Gather(_)) {
+        if matches!(done, Stage::Single { .. }) {
             self.queue[(number - self.first) as usize].was = Some(done);
         }
     }

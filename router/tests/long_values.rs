@@ -255,10 +255,7 @@ fn what_is_too_long_is_refused_by_a_reply() {
     let (key, other) = (&value[..2_000], &value[..15_000]);
     let mset: [&[u8]; 7] = [b"MSET", b"k", &value, key, b"v", b"k", b"v"];
     let reply = client.ask(&mset);
-    assert!(
-        reply.starts_with(b"+OK") || reply.starts_with(b"-CROSSSLOT"),
-        "{reply:?}"
-    );
+    assert!(reply.starts_with(b"+OK"), "{reply:?}");
     assert!(client
         .ask(&[b"MSET", b"k", &value, other, other])
         .starts_with(too_long));

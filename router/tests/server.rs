@@ -45,7 +45,7 @@ fn evaluate(data: &Mutex<Map>, command: &Bytes) -> Bytes {
         seed: 4,
         start: &[],
         end: &[],
-        cluster: rangekv_proto::ClusterVersion::TRANSACTIONS,
+        cluster: rangekv_proto::ClusterVersion::CURRENT,
     };
     let mut txn = Txn::new(&*data);
     let reply = RedisModel.evaluate(&context, command, &mut txn);

@@ -241,44 +241,6 @@ fn a_watch_outlives_neither_leader_nor_bounds() {
 }
 
 #[test]
-fn until_all_nodes_know_transactions_keys_of_several_ranges_are_refused() {
-    let mut world = World::before_transactions(1);
-    // foo is in slot 12182, bar in 5061.
-    world.fake.split_at(&[0x20, 0x20, 0x00]);
-    const CROSS: &str = "-CROSSSLOT Keys of 'exec' lie in different ranges; atomic writes across \
-                         ranges are not supported yet, use a {hash tag}";
-    ask(&mut world, &[("SET bar x", "+OK"), ("SET foo x", "+OK")]);
-    ask(
-        &mut world,
-        &[
-            ("MULTI", "+OK"),
-            ("SET foo 1", "+QUEUED"),
-            ("SET bar 1", "+QUEUED"),
-            ("EXEC", CROSS),
-            ("WATCH foo", "+OK"),
-            ("MULTI", "+OK"),
-            ("SET bar 1", "+QUEUED"),
-            ("EXEC", CROSS),
-            ("MGET foo bar", "*2 $1 x $1 x"),
-        ],
-    );
-    // After a failed WATCH, EXEC aborts.
-    assert!(world.ask("WATCH foo bar").starts_with("-CROSSSLOT"));
-    assert_eq!(world.ask("MULTI"), "+OK\r\n");
-    assert!(world.ask("EXEC").starts_with("-EXECABORT"));
-    // The range splits while the transaction is on its way.
-    world.fake.merge(0);
-    ask(&mut world, &[("GET foo", "$1 x"), ("GET bar", "$1 x")]);
-    for command in ["MULTI", "SET foo 1", "SET bar 1", "EXEC"] {
-        world.send(command);
-    }
-    world.fake.split_at(&[0x20, 0x20, 0x00]);
-    world.settle();
-    assert_eq!(world.replies()[3], CROSS.to_owned() + "\r\n");
-    ask(&mut world, &[("MGET foo bar", "*2 $1 x $1 x")]);
-}
-
-#[test]
 fn pipelined_transactions_keep_their_order() {
     let mut world = world();
     let commands = "SET k 5|WATCH k|MULTI|INCR k|EXEC|MULTI|INCR k|GET k|EXEC|WATCH k|INCR k|\

@@ -16,14 +16,13 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal as pb;
 use rangekv_proto::internal::{admin_command, placement_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, ClusterVersion, EvaluatorId, LeaderHint, Mark, PeerCall, RangeDescriptor, RangeId,
-    Request, RequestError, Response, Route, StoreId, PLACEMENT_RANGE,
+    Body, EvaluatorId, LeaderHint, Mark, PeerCall, RangeDescriptor, RangeId, Request, RequestError,
+    Response, Route, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::doubt::{Doubt, Finding, WriteNames};
 use rangekv_router::retry::{Action, Attempt, DoorError, Policy};
 use rangekv_router::stores::Stores;
-use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,6 @@ pub struct Calls {
     book: Arc<AddressBook>,
     tracer: Option<Arc<Tracer>>,
     names: Arc<WriteNames>,
-    shared: Arc<StoreShared>,
 }
 
 /// Which range a call is for.
@@ -72,7 +70,6 @@ impl Calls {
         book: Arc<AddressBook>,
         tracer: Option<Arc<Tracer>>,
         names: Arc<WriteNames>,
-        shared: Arc<StoreShared>,
     ) -> Self {
         Calls {
             stores,
@@ -80,7 +77,6 @@ impl Calls {
             book,
             tracer,
             names,
-            shared,
         }
     }
 
@@ -146,7 +142,7 @@ impl Calls {
             read_only,
             command: command.clone(),
         };
-        if read_only || self.shared.cluster_version() < ClusterVersion::NAMED_WRITES {
+        if read_only {
             return Box::pin(self.call(target, body, read_only, within)).await;
         }
         let write = |asked: SentTo, mark| {

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::internal::placement_command::{Kind, ReadCredentials, WriteCredentials};
 use rangekv_proto::internal::{CredentialSet, CredentialsCopy, PlacementReply};
-use rangekv_proto::{ClusterVersion, EvaluatorId, PeerCall, RequestError, Response};
+use rangekv_proto::{EvaluatorId, PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::path::{Path, PathBuf};
@@ -129,13 +129,8 @@ impl Credentials {
         let reply = node.calls.evaluate(range, evaluator, true, command, within);
         let reply = PlacementReply::decode(reply.await?);
         let reply = reply.map_err(|error| DoorError::Invalid(error.to_string()))?;
-        let stored = match reply.credentials {
-            Some(stored) => stored,
-            // The leader runs an older program, so there are no credentials yet.
-            None if node.shared.cluster_version() < ClusterVersion::CREDENTIALS => {
-                CredentialSet::default()
-            }
-            None => return Err(DoorError::Invalid(reply.error)),
+        let Some(stored) = reply.credentials else {
+            return Err(DoorError::Invalid(reply.error));
         };
         if stored.revision < known {
             let set = CredentialSet::clone(&mine);

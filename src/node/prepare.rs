@@ -168,15 +168,8 @@ pub async fn prepare(
     let (transactions, orphanage) =
         transactions::start(opened.boot_id, started, &stores, &cache, background);
     let calls_by = |stores| {
-        let (names, shared) = (transactions.names.clone(), shared.clone());
-        Calls::new(
-            stores,
-            cache.clone(),
-            book.clone(),
-            tracer.clone(),
-            names,
-            shared,
-        )
+        let names = transactions.names.clone();
+        Calls::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
     };
     let (calls, reports) = (calls_by(stores.clone()), calls_by(reports));
     let disk = DiskWatch::new(seat.path()).context("the free space of the disk")?;

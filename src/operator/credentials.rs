@@ -4,7 +4,6 @@ use super::failure::Failure;
 use super::{Cluster, CALL_TIME_MAX, LOOK};
 use bytes::Bytes;
 use rangekv_proto::internal::CredentialSet;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::users;
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -26,15 +25,6 @@ impl Cluster<'_> {
     ) -> Result<T, Failure> {
         let (node, credentials) = (self.node, &self.node.credentials);
         let began = Instant::now();
-        // A new store hears of the cluster's version a moment after it has opened its doors.
-        while node.shared.cluster_version() < ClusterVersion::CREDENTIALS {
-            if began.elapsed() > CALL_TIME_MAX / 2 {
-                let why =
-                    "users and keys can be changed when all nodes of the cluster run this version";
-                return Err(Failure::Refused(why.into()));
-            }
-            tokio::time::sleep(LOOK).await;
-        }
         let edited = loop {
             let old = credentials.read(node, CALL_TIME_MAX).await?;
             let mut new = CredentialSet {

@@ -464,6 +464,7 @@ pub(super) mod tests {
                 incarnation: store,
                 full: true,
                 ranges: if store == 1 { led.into() } else { Vec::new() },
+                supports: rangekv_proto::ClusterVersion::CURRENT.0,
                 ..Heartbeat::default()
             };
             leader.heartbeat(0, 7, &heartbeat, &state);
@@ -549,6 +550,7 @@ pub(super) mod tests {
         let later = Heartbeat {
             store: 1,
             incarnation: 1,
+            supports: rangekv_proto::ClusterVersion::CURRENT.0,
             ..Heartbeat::default()
         };
         leader.heartbeat(25_000, 7, &later, &state);

@@ -8,7 +8,6 @@
 //! `--json` prints the answers as they are, so their names and units are an interface. Keys are bytes,
 //! written in hex.
 
-use rangekv_proto::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 /// Metadata of an UNAVAILABLE: where the placement driver's leader is.
@@ -252,7 +251,6 @@ pub struct Status {
     /// The cluster's id, in hex.
     pub cluster: String,
     /// What all nodes understand; new formats are used from their version on.
-    #[serde(default = "first_version")]
     pub cluster_version: u32,
     /// Stores without which it would be higher; empty = no upgrade is under way, or no
     /// `placement_leader` knows.
@@ -301,11 +299,6 @@ pub struct HeldBack {
     pub store: u64,
     /// For people.
     pub why: String,
-}
-
-/// Of nodes that say nothing of versions.
-fn first_version() -> u32 {
-    ClusterVersion::FIRST.0
 }
 
 /// The whole cluster, as the placement driver's leader or, without one, a single store sees it.

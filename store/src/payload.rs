@@ -10,7 +10,7 @@
 //! - part (4) of the writes of one command: the clock, the part's number from 0, 1 if it is the last (otherwise 0),
 //!   then as data, with the outcome in the last part; see [`crate::replica`], `large`;
 //! - clear (5): the clock, the number of spans, per span its start and its end, then the outcome; see
-//!   [`crate::replica`], `clear`. Written from [`ClusterVersion::CLEARED_SPANS`] on.
+//!   [`crate::replica`], `clear`.
 //!
 //! An empty payload is raft's own: a new leader's first entry. Membership changes travel as raft's configuration
 //! entries, with `AdminCommand.ChangeReplicas` as their context.
@@ -20,7 +20,7 @@ use crate::config::Config;
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
-use rangekv_proto::{internal as pb, ClusterVersion};
+use rangekv_proto::internal as pb;
 use std::collections::BTreeMap;
 
 /// Keys and their new values; `None` deletes.
@@ -42,15 +42,11 @@ impl Limits {
         bytes_max: usize::MAX,
     };
 
-    /// The configured limits, if all nodes understand parts; otherwise none.
-    pub fn of(config: &Config, cluster: ClusterVersion) -> Self {
-        if cluster >= ClusterVersion::LARGE_WRITES {
-            Limits {
-                records_max: config.part_records_max,
-                bytes_max: config.part_bytes_max,
-            }
-        } else {
-            Limits::NONE
+    /// The configured limits.
+    pub fn of(config: &Config) -> Self {
+        Limits {
+            records_max: config.part_records_max,
+            bytes_max: config.part_bytes_max,
         }
     }
 }

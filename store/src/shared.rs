@@ -187,7 +187,7 @@ pub struct StoreShared {
     routes_generation: Arc<AtomicU64>,
     /// Local reads of replicas that are gone.
     past_reads: AtomicU64,
-    /// The cluster's version, as far as this store knows; 0 = unknown.
+    /// The cluster's version, as far as this store knows; 0 = not set, which only tests leave so.
     cluster_version: AtomicU32,
     /// The time by a majority's clocks, ms ahead of the monotonic clock.
     time: AtomicI64,
@@ -305,7 +305,7 @@ impl StoreShared {
     /// The cluster's version: the formats that all nodes understand, as far as this store knows.
     pub fn cluster_version(&self) -> ClusterVersion {
         let known = ClusterVersion(self.cluster_version.load(Ordering::Relaxed));
-        known.max(ClusterVersion::FIRST)
+        known.max(ClusterVersion::OLDEST)
     }
 
     /// The cluster's version is known to be at least `version`; it never goes back.

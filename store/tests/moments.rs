@@ -31,15 +31,18 @@ const REPLIES: u64 = 1_000;
 /// or after this time.
 const LASTS_AT_MOST: Duration = Duration::from_secs(4);
 
-fn halting_store(cluster: ClusterVersion) -> Store {
+fn halting_store() -> Store {
     let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
     let engine = Fronted::new(engine, Bounds::default(), 7, || {});
-    Store::over(Arc::new(Halting(engine, std::thread::yield_now)), cluster)
+    Store::over(
+        Arc::new(Halting(engine, std::thread::yield_now)),
+        ClusterVersion::CURRENT,
+    )
 }
 
 /// Repeats `writes` while readers ask for `reads`. At least one reply must come without the worker.
-fn check(name: &str, cluster: ClusterVersion, writes: &[Ask], reads: &[Ask]) {
-    let mut store = halting_store(cluster);
+fn check(name: &str, writes: &[Ask], reads: &[Ask]) {
+    let mut store = halting_store();
     let mut right: Vec<BTreeSet<Bytes>> = vec![BTreeSet::new(); reads.len()];
     for write in writes.iter().chain(writes) {
         store.ask(write);
@@ -192,16 +195,12 @@ fn replies_to_redis_commands_show_one_moment() {
         ),
     ] {
         // A collection of 16 members is one record. One of 600 has a record for each.
-        for (members, cluster) in [
-            (16, ClusterVersion::FIRST),
-            (16, ClusterVersion::CURRENT),
-            (600, ClusterVersion::CURRENT),
-        ] {
+        for members in [16, 600] {
             let asked = |lines: &[&str]| -> Vec<Ask> {
                 let line = |line: &&str| redis(&each(line, members));
                 lines.iter().map(line).collect()
             };
-            check(name, cluster, &asked(&writes), &asked(&reads));
+            check(name, &asked(&writes), &asked(&reads));
         }
     }
 }
@@ -254,5 +253,5 @@ fn replies_to_dynamodb_operations_show_one_moment() {
         count_only: false,
     };
     let reads = [dynamo(Command::All(get)), dynamo(Command::Page(page))];
-    check("items", ClusterVersion::CURRENT, &[put(1), put(2)], &reads);
+    check("items", &[put(1), put(2)], &reads);
 }

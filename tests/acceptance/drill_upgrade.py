@@ -4,6 +4,7 @@ binary of `--previous`, or with the same binary if that is not given.
 
 import json
 import pathlib
+import re
 import struct
 import time
 import zlib
@@ -31,6 +32,15 @@ def newer_file(text):
     return body + b"crc32 %08x\n" % zlib.crc32(body)
 
 
+def older_identity(text):
+    """The file IDENTITY as a node of cluster version 7 wrote it."""
+    head, rest = text[:text.rindex(b"crc32 ")].split(b"\n", 1)
+    rest, count = re.subn(rb'"cluster_version":\d+', b'"cluster_version":7', rest)
+    assert count == 1, text
+    body = head.rsplit(b" ", 1)[0] + b" 7\n" + rest
+    return body + b"crc32 %08x\n" % zlib.crc32(body)
+
+
 def newer_segment(log):
     """A segment of the raft log whose header says version 2."""
     head = log[:7] + b"\x02" + log[8:24]
@@ -44,6 +54,7 @@ class Drill(Base):
         self.members = ",".join(f"{host.name}={host.grpc}" for host in self.hosts)
         previous = self.options.previous
         self.old = self.lab.prepare(pathlib.Path(previous).resolve(), "previous") if previous else None
+        self.first_version = None
         for host in self.hosts:
             host.run(self.argv(host), image=self.old)
 
@@ -53,14 +64,13 @@ class Drill(Base):
 
     def test_U1_one_node_after_the_other_under_load(self):
         settle(self.hosts)
-        before, _ = self.version()
+        until("the cluster has its version", lambda: self.version()[0] > 0, 30)
+        before = self.first_version = self.version()[0]
         with Load(self.hosts) as load:
             time.sleep(1)
             for host in self.hosts:
-                if self.old:
-                    assert self.version()[0] == before, "an old node is left"
-                else:
-                    type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait=1m", timeout=70)
+                assert self.version()[0] == before, "an old node is left"
+                type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait=1m", timeout=70)
                 status, seconds = host.stop()
                 assert status == 0, (host, status)
                 host.replace(self.argv(host))
@@ -90,10 +100,11 @@ class Drill(Base):
         only_retryable(load)
         assert "u4" not in [node["name"] for node in http(one, "/cluster")[1]["nodes"]]
 
-    def test_U3_a_newer_format_is_refused(self):
+    def test_U3_a_newer_or_older_format_is_refused(self):
         host = self.hosts[2]
         segment = max((host.disk / "log").glob("*.log"))
         for path, change, said in ((host.disk / "IDENTITY", newer_file, "is closed to programs that don't support cluster version 99"),
+                                   (host.disk / "IDENTITY", older_identity, "has cluster version 7, and this program needs version 8 or later"),
                                    (segment, newer_segment, "has format 2, which this version does not know")):
             host.stop()
             # The node is stopped. Everything that it writes from here on is lost when `kept` is written back.
@@ -108,12 +119,13 @@ class Drill(Base):
             settle([host], keys=8)
 
     def test_U4_the_version_before_does_not_start_on_an_upgraded_directory(self):
-        if not self.old:
+        # A build of the same cluster version may go on using the directory.
+        if not self.old or self.first_version in (None, self.version()[0]):
             return
         host = self.hosts[2]
         host.stop()
         host.replace(self.argv(host), image=self.old)
-        until("it is refused", lambda: "reads formats up to 1: start it with the version that wrote it" in host.logs(), 60)
+        until("it is refused", lambda: "is closed to programs that don't support cluster version" in host.logs(), 60)
         host.stop()
         host.replace(self.argv(host))
         settle([host], keys=8)
@@ -121,7 +133,7 @@ class Drill(Base):
     def version(self):
         """The cluster's version, and the number of stores that hold it back."""
         status = json.loads(type_(f"rangekv ctl --endpoints {self.hosts[0].grpc},{self.hosts[1].grpc} --json status"))
-        return status.get("cluster_version", 1), len(status.get("version_held_back", []))
+        return status["cluster_version"], len(status["version_held_back"])
 
     def held(self, name):
         """Number of replicas on a store."""

@@ -134,17 +134,6 @@ pub enum Command {
         /// The most records to remove.
         max: u32,
     },
-    /// Removes expired items, looking at no more than `max` items. Only nodes of older versions send this.
-    Expire {
-        /// The table whose items expire.
-        table: Table,
-        /// The attribute with the expiry, in seconds since the Unix epoch.
-        attribute: String,
-        /// First key to look at.
-        start: Bytes,
-        /// The most items to look at.
-        max: u32,
-    },
     /// Removes records of tokens that no longer count.
     Sweep {
         /// The table's id.
@@ -247,7 +236,7 @@ pub enum Reply {
     Unchanged(bool),
     /// To a walk.
     Page(PageFound),
-    /// To [`Command::Drop`], [`Command::Expire`] and [`Command::Sweep`]: the number of records removed, and where
+    /// To [`Command::Drop`] and [`Command::Sweep`]: the number of records removed, and where
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.
     Removed(u32, Bytes),
     /// The command has effects in other ranges, and needs a transaction. Nothing was written.
@@ -549,18 +538,6 @@ impl Command {
                 put_length(&mut out, (*table).into());
                 put_length(&mut out, (*max).into());
             }
-            Command::Expire {
-                table,
-                attribute,
-                start,
-                max,
-            } => {
-                out.push(6);
-                table.put(&mut out);
-                text(&mut out, attribute);
-                put_bytes(&mut out, start);
-                put_length(&mut out, (*max).into());
-            }
             Command::Once(all, token) => {
                 out.push(7);
                 encode_operations(&mut out, all);
@@ -649,12 +626,7 @@ impl Command {
                 table: small(input)?,
                 max: small(input)?,
             },
-            6 => Command::Expire {
-                table: Table::get(input)?,
-                attribute: input.text()?,
-                start: bytes(input)?,
-                max: small(input)?,
-            },
+            // 6 was used below cluster version 8.
             7 => Command::Once(many(input, Operation::get)?, Token::get(input)?),
             8 => Command::Sweep {
                 table: small(input)?,
@@ -690,7 +662,7 @@ impl Ended {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Ended::Done(done) => {
-                // Older nodes know the first form only. Their tables have no indexes.
+                // The first form is for tables without indexes.
                 out.push(if done.entries.is_empty() { DONE } else { 4 });
                 optional(out, done.old.as_ref(), put_map);
                 optional(out, done.new.as_ref(), put_map);

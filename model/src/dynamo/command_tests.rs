@@ -63,7 +63,6 @@ proptest! {
                 count_only: page.3,
             }),
             Command::Drop { table: page.1, max: page.2 },
-            Command::Expire { table: one.table.clone(), attribute: "t".into(), start: Bytes::new(), max: 9 },
             Command::Sweep { table: page.1, start: Bytes::from_static(b"s"), max: page.2 },
             Command::Once(more.clone(), Token::of("token", &more)),
             Command::Claim(more.clone(), Token::of("token", &more)),

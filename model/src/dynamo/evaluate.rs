@@ -21,7 +21,7 @@ use super::plain;
 use super::plan;
 use super::stream::{self, Shard};
 use super::token::{self, Token};
-use super::value::{item_size, Item, Value, DEPTH_MAX, ITEM_BYTES_MAX};
+use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use crate::eval::{Context, Evaluator, Txn, View, Visitor};
 use bytes::Bytes;
 use std::ops::{ControlFlow, Range};
@@ -228,12 +228,6 @@ fn carry_out(
             max,
             txn,
         ),
-        Command::Expire {
-            table,
-            attribute,
-            start,
-            max,
-        } => expire(context, &table, &attribute, &start, max, txn),
         Command::Sweep { table, start, max } => sweep(context, table, &start, max, txn),
         Command::Spread(command) => carry_out(context, *command, effects, txn),
         Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
@@ -611,47 +605,6 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
     (stopped > first).then(|| Reply::Removed(seen as u32, stopped))
 }
 
-fn expire(
-    context: &Context<'_>,
-    table: &Table,
-    attribute: &str,
-    from: &[u8],
-    max: u32,
-    txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
-    if !plan::read(context, table.id, txn)?.is_empty() {
-        return Err(Stop::Spreads);
-    }
-    let (first, to) = (keys::table_start(table.id), keys::table_end(table.id));
-    let (start, end) = clip(context, from.max(&first), &to);
-    let now = (context.now_ms / 1000) as i64;
-    let (mut seen, mut doomed) = (0, Vec::new());
-    let mut next = Bytes::copy_from_slice(end);
-    let mut stop = None;
-    scan_items(txn, start, end, false, &mut |key, record| {
-        if seen == max {
-            next = Bytes::copy_from_slice(key);
-            return ControlFlow::Break(());
-        }
-        seen += 1;
-        match read(record, key) {
-            Ok(item) if is_over(item.get(attribute), now) => {
-                doomed.push(Bytes::copy_from_slice(key));
-            }
-            Ok(_) => {}
-            Err(why) => {
-                stop = Some(why);
-                return ControlFlow::Break(());
-            }
-        }
-        ControlFlow::Continue(())
-    });
-    if let Some(why) = stop {
-        return Err(why);
-    }
-    Ok(removed(doomed, next, txn))
-}
-
 fn sweep(
     context: &Context<'_>,
     table: u32,
@@ -696,18 +649,6 @@ fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> Reply {
     let count = doomed.len() as u32;
     doomed.into_iter().for_each(|key| txn.delete(key));
     Reply::Removed(count, next)
-}
-
-fn is_over(value: Option<&Value>, now: i64) -> bool {
-    let Some(Value::N(seconds)) = value else {
-        return false;
-    };
-    let text = seconds.to_string();
-    let whole = text.split('.').next().unwrap_or_default();
-    let Ok(seconds) = whole.parse::<i64>() else {
-        return false;
-    };
-    seconds < now && seconds >= now - EXPIRY_AGE_MAX_SECONDS
 }
 
 #[cfg(test)]

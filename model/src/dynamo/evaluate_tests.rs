@@ -2,6 +2,7 @@ use super::*;
 use crate::dynamo::command::Expressions;
 use crate::dynamo::number::Number;
 use crate::dynamo::schema::{KeyAttribute, KeySchema, KeyType};
+use crate::dynamo::value::Value;
 use std::collections::BTreeMap;
 
 type Records = BTreeMap<Bytes, Bytes>;
@@ -279,34 +280,14 @@ fn pages_keep_order_limits_and_their_range() {
 }
 
 #[test]
-fn what_is_over_goes_and_a_dropped_table_with_all() {
+fn a_dropped_table_goes_with_all_its_items() {
     let mut records = Records::new();
-    let now = 1_700_000_000;
-    for (sk, ttl) in [
-        (1, n(now - 10)),
-        (2, n(now + 10)),
-        (3, Value::S("x".into())),
-        (4, n(5)),
-    ] {
+    for sk in 1..=3 {
         run(
             &mut records,
-            &Command::One(operation(Verb::Put, item("a", sk, &[("ttl", ttl)]))),
+            &Command::One(operation(Verb::Put, item("a", sk, &[]))),
         );
     }
-    let expire = |start: Bytes| Command::Expire {
-        table: table(),
-        attribute: "ttl".into(),
-        start,
-        max: 3,
-    };
-    let Reply::Removed(1, next) = run(&mut records, &expire(Bytes::new())) else {
-        panic!()
-    };
-    assert!(next < keys::table_end(9));
-    assert_eq!(
-        run(&mut records, &expire(next)),
-        Reply::Removed(0, keys::table_end(9))
-    );
     assert_eq!(records.len(), 3);
     let Reply::Removed(2, next) = run(&mut records, &Command::Drop { table: 9, max: 2 }) else {
         panic!()
@@ -521,14 +502,6 @@ fn walks_pass_by_what_is_remembered() {
         assert_eq!(sorts[..], expected[..sorts.len()], "{reverse} {items_max}");
         assert_eq!(found.scanned, items_max.min(3));
     }
-    let expire = Command::Expire {
-        table: table(),
-        attribute: "c".into(),
-        start: Bytes::new(),
-        max: 3,
-    };
-    let none = Reply::Removed(0, keys::table_end(9));
-    assert_eq!(run(&mut records, &expire), none);
 }
 
 #[test]

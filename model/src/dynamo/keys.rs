@@ -18,7 +18,7 @@
 //! 0x40 | 0, 4 bytes | hash of the token, 2 bytes | digest of the token, 16 bytes
 //! ```
 //!
-//! Before [`ClusterVersion::TRANSACTIONS`](rangekv_proto::ClusterVersion::TRANSACTIONS), these records lie beside the
+//! A cluster that began below cluster version 4 may also have such records beside a
 //! transaction's first item:
 //!
 //! ```text

@@ -6,8 +6,8 @@
 //! more part of the transaction across ranges (`Command::Claim`). It counts for [`WINDOW_MS`];
 //! `Command::Sweep` removes it later.
 //!
-//! Until all nodes know that place, the record is written beside the transaction's first item
-//! (`Command::Once`), and a token is recognised only if the repetition begins with the same item.
+//! Clusters below version 4 wrote the record beside the transaction's first item (`Command::Once`).
+//! Such records are still heeded and swept.
 //!
 //! A record is the format byte 0x02, then time, token and digest. It is not an item, and walks skip
 //! it.

@@ -14,11 +14,9 @@
 //! The form changes within one evaluation:
 //! - A packed collection becomes spread when an element does not fit.
 //! - A spread collection is packed again before an element is set, if at most `PACKED_AGAIN_MAX`
-//!   elements are left and they fit. This includes collections of releases that knew only the spread
+//!   elements are left and they fit. This includes collections from before there was a packed
 //!   form. If the elements are too long to fit, a flag in the metadata says so, which saves reading
 //!   them in vain each time.
-//! - New collections are packed from [`ClusterVersion::SMALL_COLLECTIONS`] on. Where a packed record
-//!   already exists, all nodes can read it.
 
 use super::call::Call;
 use super::continue_if;
@@ -32,7 +30,6 @@ use super::value::{Kind, Value};
 use super::zset;
 use crate::eval::View;
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 use std::ops::ControlFlow;
 
 /// The most elements that may be packed again. This is far below [`packed::ENTRIES_MAX`], so that a
@@ -78,7 +75,7 @@ impl Call<'_, '_> {
 
     /// An empty collection. Saving it replaces whatever is at the key.
     pub fn create(&self, key: &Bytes, kind: Kind) -> Collection {
-        if kind == Kind::List || self.context.cluster < ClusterVersion::SMALL_COLLECTIONS {
+        if kind == Kind::List {
             let new = Collection::new(key.clone(), Meta::new(kind, self.fresh_version()));
             self.txn.begin_prefix(new.prefix.clone());
             return new;
@@ -296,7 +293,6 @@ impl Collection {
         if self.packed.is_some()
             || self.meta.kind == Kind::List
             || self.meta.next_deadline_ms.is_some()
-            || call.context.cluster < ClusterVersion::SMALL_COLLECTIONS
         {
             return;
         }
@@ -440,7 +436,6 @@ mod tests {
     use super::super::keys;
     use super::super::random::Random;
     use bytes::Bytes;
-    use rangekv_proto::ClusterVersion;
 
     /// The text of a reply's bulk strings.
     fn bulks(reply: &str) -> Vec<&str> {
@@ -590,22 +585,21 @@ mod tests {
     }
 
     #[test]
-    fn collections_of_the_version_before_are_packed_when_they_change() {
+    fn small_spread_collections_are_packed_when_they_change() {
         for (line, ask) in [
             ("HSET k f3 v", "HLEN k"),
             ("SADD k f3", "SCARD k"),
             ("ZADD k 3 f3", "ZCARD k"),
         ] {
             let mut keyspace = Keyspace::new();
-            keyspace.cluster = ClusterVersion::FIRST;
             let first = match line.as_bytes()[0] {
                 b'H' => "HSET k f1 v f2 v",
                 b'S' => "SADD k f1 f2",
                 _ => "ZADD k 1 f1 2 f2",
             };
             keyspace.run(first);
+            keyspace.spread("k", false);
             assert_eq!(record_count(&keyspace), 2, "{first}");
-            keyspace.cluster = ClusterVersion::CURRENT;
             assert_eq!(keyspace.run(ask), ":2 ");
             assert_eq!(keyspace.run(line), ":1 ");
             assert_eq!((record_count(&keyspace), keyspace.writes), (1, 1), "{line}");
@@ -625,18 +619,18 @@ mod tests {
         assert_eq!(keyspace.run("HLEN k"), ":4 ");
     }
 
-    /// Both forms give the same answers to random commands, even if collections change their form
-    /// and the version of the cluster changes in between.
+    /// Both forms give the same answers to random commands, even if collections change their form.
     #[test]
     fn both_forms_answer_the_same() {
         let mut random = Random::new(11);
         for round in 0..40 {
             let (mut old, mut new) = (Keyspace::new(), Keyspace::new());
-            old.cluster = ClusterVersion::FIRST;
-            new.cluster = [ClusterVersion::CURRENT, ClusterVersion::FIRST][round % 2];
             for step in 0..250 {
-                if step == 100 {
-                    new.cluster = ClusterVersion::CURRENT;
+                for key in ["h", "s0", "s1", "z0", "z1"] {
+                    old.spread(key, true);
+                    if round % 2 == 1 && step <= 100 {
+                        new.spread(key, step < 100);
+                    }
                 }
                 let line = command(&mut random, step / 50 % 2 == 0);
                 let (expected, found) = (old.run(&line), new.run(&line));

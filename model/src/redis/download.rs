@@ -398,8 +398,7 @@ mod tests {
     fn one_record_is_one_page() {
         for length in [1, 9, 11, PIECE_BYTES, 3 << 20] {
             let mut keyspace = Keyspace::new();
-            keyspace.cluster = rangekv_proto::ClusterVersion::FIRST;
-            run(&mut keyspace, &[b"SET", b"k", &vec![b'x'; length]]);
+            keyspace.set_whole("k", &vec![b'x'; length]);
             let page = parse(&run(&mut keyspace, &[PAGE, b"k", b"0"]));
             let Some(Answer::Pieces { next: 0, pieces }) = page else {
                 panic!("{page:?}");

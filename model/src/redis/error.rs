@@ -164,8 +164,8 @@ pub enum CommandError {
     /// A key lies outside the range that was asked: a defect of the sender.
     #[error("ERR a key of this command lies outside the range it was sent to")]
     OutsideRange,
-    /// A key that a pattern of `SORT` names lies in another range. Clients see this where the router
-    /// does not evaluate the command itself.
+    /// A key that a pattern of `SORT` names lies in another range. The router then runs the command as
+    /// a transaction across ranges. It recognises this error by its text.
     #[error(
         "CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, nor be part \
          of a transaction; use a {{hash tag}} in key and pattern"

@@ -55,7 +55,6 @@ use super::value::Value;
 use super::WRITTEN_BYTES_MAX;
 use crate::eval::{Context, View, SEED_STEP};
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 
 /// The name of the command that carries a transaction.
 pub const EXEC: &[u8] = b"\0EXEC";
@@ -302,7 +301,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
             call.outside = true;
             return Err(CommandError::OutsideRange);
         }
-        if ran.scattered && context.cluster >= ClusterVersion::TRANSACTIONS {
+        if ran.scattered {
             // The router begins again, with a part for each range.
             call.txn.clear();
             return Err(CommandError::PatternOutsideRange);
@@ -407,9 +406,8 @@ mod tests {
     #[test]
     fn collections_made_in_one_transaction_have_versions_of_their_own() {
         let mut keyspace = Keyspace::new();
-        keyspace.cluster = ClusterVersion::FIRST;
         let lines: Vec<String> = (0..100)
-            .flat_map(|_| ["DEL s".to_owned(), "SADD s a b".to_owned()])
+            .flat_map(|_| ["DEL s".to_owned(), "RPUSH s a b".to_owned()])
             .collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         let mut versions = BTreeSet::new();
@@ -418,7 +416,7 @@ mod tests {
             versions.extend(keys::element_version(key));
         }
         assert_eq!(versions.len(), 100);
-        assert_eq!(keyspace.run("SCARD s"), ":2 ");
+        assert_eq!(keyspace.run("LLEN s"), ":2 ");
     }
 
     /// Says of only one key that it is unchanged.
@@ -448,7 +446,7 @@ mod tests {
             seed: 0,
             start: &keyspace.start,
             end: &keyspace.end,
-            cluster: keyspace.cluster,
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
         };
         for line in [
             "SRANDMEMBER {k}s -100000",

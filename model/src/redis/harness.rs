@@ -1,7 +1,9 @@
 //! A range for tests: a map in memory, and a clock that the test sets.
 
+use super::call::Call;
 use super::codec::{encode_command, Protocol};
-use super::{keys, RedisModel};
+use super::collection::Collection;
+use super::{keys, value, RedisModel};
 use crate::eval::{Clearing, Context, Evaluator, Txn, View, Visitor};
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
@@ -17,8 +19,6 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
-    /// The version that all nodes understand.
-    pub cluster: ClusterVersion,
     /// Whether the disk has room.
     pub has_room: bool,
     /// Steps after which a command is given up.
@@ -50,7 +50,6 @@ impl Keyspace {
             start: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
             db: 0,
-            cluster: ClusterVersion::TRANSACTIONS,
             has_room: true,
             steps: u64::MAX,
             wishes: 0,
@@ -92,7 +91,7 @@ impl Keyspace {
             seed: self.seed,
             start: &self.start,
             end: &self.end,
-            cluster: self.cluster,
+            cluster: ClusterVersion::CURRENT,
         };
         let command = encode_command(Protocol::Resp2, self.db, args);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
@@ -109,13 +108,64 @@ impl Keyspace {
             assert!(!self.held.iter().any(|unit| start <= *unit && *unit < end));
             self.records.retain(|key, _| *key < start || *key >= end);
         }
+        self.apply(writes);
+        reply
+    }
+
+    /// Stores a string in one record, however long it is. Early clusters stored all strings so.
+    pub fn set_whole(&mut self, key: &str, bytes: &[u8]) {
+        let key = keys::record_key(self.db, key.as_bytes());
+        self.records.insert(key, value::string(0, None, &[bytes]));
+    }
+
+    /// Gives each element of the collection at `key`, if there is one, a record of its own. Early clusters stored all
+    /// collections so. If it `stays`, the next command does not pack it.
+    pub fn spread(&mut self, key: &str, stays: bool) {
+        let key = keys::record_key(self.db, key.as_bytes());
+        self.edit(|call| {
+            let value = call.read(&key);
+            if let Some(mut found) = value.and_then(|value| Collection::parse(&key, &value)) {
+                found.use_records(call);
+                found.meta.long = stays;
+                call.save(&found);
+            }
+        });
+    }
+
+    /// Changes records as no command does.
+    pub fn edit(&mut self, edit: impl FnOnce(&mut Call<'_, '_>)) {
+        let mut txn = Txn::new(&self.records);
+        let context = Context {
+            now_ms: self.now_ms,
+            latest_ms: self.now_ms,
+            seed: self.seed,
+            start: &self.start,
+            end: &self.end,
+            cluster: ClusterVersion::CURRENT,
+        };
+        edit(&mut Call {
+            context: &context,
+            protocol: Protocol::Resp2,
+            db: self.db,
+            name: "",
+            args: &[],
+            uploaded: &[],
+            txn: &mut txn,
+            writes: true,
+            outside: false,
+        });
+        let writes = txn.into_writes();
+        self.seed = self.seed.wrapping_add(1);
+        self.apply(writes);
+    }
+
+    fn apply(&mut self, writes: BTreeMap<Bytes, Option<Bytes>>) {
         for (key, record) in writes {
             match record {
                 Some(record) => self.records.insert(key, record),
                 None => self.records.remove(&key),
             };
         }
-        reply
     }
 }
 

@@ -27,7 +27,6 @@ use super::value::{Kind, Value};
 use super::{continue_if, keys};
 use crate::eval::View;
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 use std::ops::ControlFlow;
 
 /// Redis refuses later moments, in milliseconds since the Unix epoch.
@@ -205,7 +204,6 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
     let Some(mut hash) = hash else {
         return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
     };
-    check_version(call)?;
     let mut done = Vec::with_capacity(fields.len());
     for field in &fields {
         if hash.member(&*call.txn, field).is_none() {
@@ -234,16 +232,6 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
         call.save(&hash);
     }
     Ok(integers(call, &done))
-}
-
-/// Older nodes can't read hashes with such fields.
-fn check_version(call: &Call<'_, '_>) -> Result<(), CommandError> {
-    if call.context.cluster >= ClusterVersion::FIELD_DEADLINES {
-        return Ok(());
-    }
-    Err(CommandError::Of(
-        "ERR fields can expire when all nodes of the cluster run the new version",
-    ))
 }
 
 /// `HTTL key FIELDS count field …` and its kin. For each field: -2 if there is none, -1 if it does not expire, else when.
@@ -347,9 +335,6 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
     let Some(mut hash) = hash else {
         return Ok(values(call, &vec![None; fields.len()]));
     };
-    if change.is_some() {
-        check_version(call)?;
-    }
     let mut found = Vec::with_capacity(fields.len());
     for field in &fields {
         let value = hash.member(&*call.txn, field);
@@ -441,9 +426,6 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
     let mut hash = call.open_or_create(&key, Kind::Hash)?;
-    if options.expiry.is_some() {
-        check_version(call)?;
-    }
     let mut fields = options.pairs.iter().step_by(2);
     let exists = |field: &Bytes| hash.member(&*call.txn, field).is_some();
     let wanted = options.exist;

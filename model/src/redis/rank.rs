@@ -10,7 +10,7 @@
 //!
 //! A stretch's record stands at the place where the stretch ends; the last one's stands behind all
 //! members. So one step forward from any place finds the stretch around it. Sets that began to count
-//! before [`ClusterVersion::CLOSING_COUNTS`] keep the record where the stretch begins. There it takes a
+//! below cluster version 3 keep the record where the stretch begins. There it takes a
 //! step backwards, which costs RocksDB several times as much, and more after every change of the record.
 //!
 //! Why a skip list, and not blocks of a fixed size or a tree: an insertion never moves or splits
@@ -35,7 +35,6 @@ use super::packed::Element;
 use super::zset;
 use crate::eval::{Txn, View};
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 use std::ops::ControlFlow;
 
 /// One of so many members is also on the next level; a power of two.
@@ -117,16 +116,10 @@ fn stretches(
 
 /// Counts a member that is new at a place; its score record must not be there yet. Keeps `height`.
 /// To be called before the set's size is changed.
-pub(crate) fn insert(
-    set: &mut Collection,
-    txn: &mut Txn<'_>,
-    cluster: ClusterVersion,
-    place: &[u8],
-    member: &[u8],
-) {
+pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], member: &[u8]) {
     let own = level(set, member);
     if set.meta.height == 0 {
-        set.meta.closing = cluster >= ClusterVersion::CLOSING_COUNTS;
+        set.meta.closing = true;
     }
     while set.meta.height < own {
         set.meta.height += 1;
@@ -329,6 +322,13 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
     }
 }
 
+/// Makes an empty set keep its counts where stretches begin.
+#[cfg(test)]
+pub(crate) fn use_opening_counts(set: &mut Collection, txn: &mut Txn<'_>) {
+    (set.meta.height, set.meta.closing) = (1, false);
+    put_count(txn, set.sub_key(COUNTS + 1, &[]), 0);
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::meta::Meta;
@@ -338,7 +338,6 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::OnceLock;
 
-    const OPENING: ClusterVersion = ClusterVersion(ClusterVersion::CLOSING_COUNTS.0 - 1);
     const SCORES_USED: [f64; 5] = [f64::NEG_INFINITY, -1.5, 0.0, 2.0, f64::INFINITY];
 
     /// A spread sorted set without members.
@@ -363,15 +362,9 @@ mod tests {
         })
     }
 
-    fn add(
-        set: &mut Collection,
-        txn: &mut Txn<'_>,
-        cluster: ClusterVersion,
-        score: f64,
-        member: &str,
-    ) {
+    fn add(set: &mut Collection, txn: &mut Txn<'_>, score: f64, member: &str) {
         let place = place(score, member.as_bytes());
-        insert(set, txn, cluster, &place, member.as_bytes());
+        insert(set, txn, &place, member.as_bytes());
         txn.put(set.sub_key(SCORES, &[&place]), Bytes::new());
         set.meta.size += 1;
     }
@@ -402,25 +395,25 @@ mod tests {
         let members = members();
         let (plain, high) = (&members[..3], &members[8]);
         let place = |score, member: &str| place(score, member.as_bytes());
-        for (cluster, expected) in [
-            (OPENING, [(1, Vec::new(), 1), (1, place(2.0, high), 3)]),
-            (
-                ClusterVersion::CLOSING_COUNTS,
-                [(1, place(2.0, high), 1), (1, END.to_vec(), 3)],
-            ),
+        for (closing, expected) in [
+            (false, [(1, Vec::new(), 1), (1, place(2.0, high), 3)]),
+            (true, [(1, place(2.0, high), 1), (1, END.to_vec(), 3)]),
         ] {
             let (records, mut set) = (BTreeMap::new(), empty());
             let mut txn = Txn::new(&records);
+            if !closing {
+                use_opening_counts(&mut set, &mut txn);
+            }
             for (score, member) in [
                 (1.0, &plain[0]),
                 (2.0, high),
                 (3.0, &plain[1]),
                 (4.0, &plain[2]),
             ] {
-                add(&mut set, &mut txn, cluster, score, member);
+                add(&mut set, &mut txn, score, member);
             }
             assert_eq!(counts(&set, &txn), expected);
-            assert_eq!((set.meta.height, set.meta.closing), (1, cluster != OPENING));
+            assert_eq!((set.meta.height, set.meta.closing), (1, closing));
         }
     }
 
@@ -429,13 +422,15 @@ mod tests {
         #[test]
         fn ranks_are_those_of_a_sorted_vector(
             changes in proptest::collection::vec((0..32usize, 0..5usize), 1..150),
-            current_from in prop_oneof![Just(0), Just(usize::MAX), 0..20usize],
+            closing in any::<bool>(),
         ) {
             let (records, mut set) = (BTreeMap::new(), empty());
             let mut txn = Txn::new(&records);
+            if !closing {
+                use_opening_counts(&mut set, &mut txn);
+            }
             let mut model: Vec<Vec<u8>> = Vec::new();
-            for (n, (member, score)) in changes.into_iter().enumerate() {
-                let cluster = if n < current_from { OPENING } else { ClusterVersion::CURRENT };
+            for (member, score) in changes {
                 let (member, score) = (&members()[member], SCORES_USED[score]);
                 let new = place(score, member.as_bytes());
                 let old = model.iter().position(|place| &place[8..] == member.as_bytes());
@@ -444,7 +439,7 @@ mod tests {
                     take_away(&mut set, &mut txn, old);
                 }
                 if old.as_ref() != Some(&new) {
-                    add(&mut set, &mut txn, cluster, score, member);
+                    add(&mut set, &mut txn, score, member);
                     model.push(new.clone());
                     model.sort();
                 }

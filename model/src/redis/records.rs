@@ -13,8 +13,8 @@
 //! that the type is wrong. A small collection has its elements in the same record; of a small hash, only the fields
 //! that a `SORT` names are sent.
 //!
-//! Each range answers its part in one evaluation, without expired keys. Parts of different ranges are of different
-//! moments.
+//! Each range answers its part in one evaluation, without expired keys. The parts are steps of one transaction
+//! across ranges.
 
 use super::call::{Call, Outcome};
 use super::codec::{encode_command, Protocol};
@@ -55,12 +55,6 @@ pub fn arguments(name: &Bytes, user_keys: impl Iterator<Item = Bytes>) -> Vec<By
     let mut args = vec![Bytes::from_static(RECORDS), name.clone()];
     args.extend(user_keys);
     args
-}
-
-/// Whether the router has to evaluate a command itself, over records of several ranges, after a
-/// range gave this reply. This is so for a `SORT` that stores nothing.
-pub fn names_other_ranges(args: &[Bytes], reply: &Bytes) -> bool {
-    is_scattered(reply) && sort::destination_at(args).is_none()
 }
 
 /// Whether a range has refused a `SORT`, or a transaction with one, because a pattern names keys of other ranges.

@@ -282,7 +282,6 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::super::harness::Keyspace;
     use super::*;
-    use rangekv_proto::ClusterVersion;
 
     /// Sweeps to the end in pages of `limit`; returns how many records were removed.
     fn sweep(keyspace: &mut Keyspace, limit: usize) -> usize {
@@ -307,7 +306,6 @@ mod tests {
     fn only_what_nobody_sees_is_removed() {
         for limit in [1, 3, 1000] {
             let mut keyspace = Keyspace::new();
-            keyspace.cluster = ClusterVersion::FIRST;
             for n in 0..100 {
                 keyspace.run(&format!("SADD gone a{n} b{n}"));
                 keyspace.run(&format!("HSET overwritten f{n} v"));
@@ -317,9 +315,14 @@ mod tests {
                 keyspace.run(&format!("SET expires{n} v PX 1000"));
                 keyspace.run(&format!("HSET hash{n} f v"));
                 keyspace.run(&format!("PEXPIRE hash{n} 1000"));
+                keyspace.spread(&format!("hash{n}"), false);
+            }
+            for key in ["gone", "overwritten", "replaced", "kept"] {
+                keyspace.spread(key, false);
             }
             keyspace.run("DEL gone");
             keyspace.run("SADD gone again");
+            keyspace.spread("gone", false);
             keyspace.run("SET overwritten v");
             keyspace.run("LTRIM trimmed 10 19");
             keyspace.run("DEL replaced");
@@ -343,13 +346,12 @@ mod tests {
     #[test]
     fn nothing_is_left_of_the_form_that_a_collection_had() {
         let mut keyspace = Keyspace::new();
-        keyspace.cluster = ClusterVersion::FIRST;
         for line in ["SADD k a b", "HSET k a 1 b 2", "ZADD k 1 a 2 b"] {
             keyspace.run("DEL k");
             keyspace.run(line);
+            keyspace.spread("k", false);
         }
         assert!(keyspace.records.len() > 6);
-        keyspace.cluster = ClusterVersion::CURRENT;
         keyspace.run("ZADD k 3 c");
         sweep(&mut keyspace, 5);
         assert_eq!(keyspace.records.len(), 1);

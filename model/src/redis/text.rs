@@ -21,7 +21,6 @@
 //! - No piece is empty, ends with a zero byte, or reaches beyond the string's length.
 //! - A string never gets shorter under the same version. An edit keeps or extends its length; any other
 //!   write replaces it.
-//! - Pieces are written only if all nodes of the cluster can read them.
 
 use super::call::Call;
 use super::continue_if;
@@ -33,7 +32,6 @@ use super::WRITTEN_BYTES_MAX;
 use crate::eval::{Txn, View, BYTES_PER_STEP};
 use crate::intake::make;
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -378,7 +376,7 @@ impl Edit {
     pub fn save(mut self, call: &mut Call<'_, '_>) -> Result<(), CommandError> {
         self.pieces.retain(|_, piece| piece.changed);
         let before = match &self.source {
-            Source::Whole(bytes) if !self.is_cut(call, bytes, PIECE_BYTES) => {
+            Source::Whole(bytes) if !self.is_cut(bytes, PIECE_BYTES) => {
                 let record = self.whole(bytes);
                 call.put(self.key, record);
                 return Ok(());
@@ -390,13 +388,11 @@ impl Edit {
     }
 
     /// Whether to cut a string that was in one record, or a new one, if one record may have at most `whole_max` bytes.
-    fn is_cut(&self, call: &Call<'_, '_>, bytes: &Bytes, whole_max: usize) -> bool {
+    fn is_cut(&self, bytes: &Bytes, whole_max: usize) -> bool {
         // The old string has to fit into one command's writes, together with the keys of its pieces and of
         // those that it replaces. It does not fit if its key is long, or if it grew too long in one record.
         let keys = 2 * self.written_pieces() * self.key.len();
-        call.context.cluster >= ClusterVersion::LONG_STRINGS
-            && self.length > whole_max as u64
-            && bytes.len() + keys <= WRITTEN_BYTES_MAX
+        self.length > whole_max as u64 && bytes.len() + keys <= WRITTEN_BYTES_MAX
     }
 
     /// The most pieces that saving the string writes.
@@ -576,7 +572,7 @@ impl Call<'_, '_> {
             let mut edit = Edit::new(&key, None, bytes.len() as u64);
             edit.expires_at_ms = expires_at_ms;
             edit.source = Source::Whole(bytes.clone());
-            if edit.is_cut(self, bytes, WHOLE_BYTES_MAX) {
+            if edit.is_cut(bytes, WHOLE_BYTES_MAX) {
                 return edit.save_pieces(self, None);
             }
         }
@@ -762,15 +758,14 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_written_when_all_nodes_know_them() {
+    fn a_long_string_in_one_record_is_read_and_cut_by_its_first_edit() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * WHOLE_BYTES_MAX, 2);
-        keyspace.cluster = ClusterVersion::FIRST;
-        keyspace.run_args(&command(&[b"SET", b"k", &value]));
-        keyspace.run("SETBIT k 7 1");
-        keyspace.run("SETRANGE l 1000000 x");
-        assert_eq!(keyspace.records.len(), 2);
-        keyspace.cluster = ClusterVersion::CURRENT;
+        let mut value = value.to_vec();
+        // The edit below sets this bit.
+        value[0] |= 1;
+        keyspace.set_whole("k", &value);
+        keyspace.set_whole("l", &[&vec![0; 1_000_000][..], b"x"].concat());
         assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
         keyspace.run("SETBIT k 7 1");
         keyspace.run("SETBIT l 7 1");
@@ -821,13 +816,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
         #[test]
         fn a_string_is_the_bytes_that_were_written(
-            edits in proptest::collection::vec(edit(), 1..12), modern_from in 0..6usize
+            edits in proptest::collection::vec(edit(), 1..12), whole_until in 0..6usize
         ) {
             let mut keyspace = Keyspace::new();
             let mut expected: Vec<u8> = Vec::new();
             for (turn, (kind, offset, length)) in edits.into_iter().enumerate() {
-                let is_modern = turn >= modern_from;
-                keyspace.cluster = [ClusterVersion::FIRST, ClusterVersion::CURRENT][usize::from(is_modern)];
+                if turn <= whole_until && !expected.is_empty() {
+                    keyspace.set_whole("k", &expected);
+                }
                 let mut patch = filling(length, turn);
                 if turn % 3 == 0 {
                     patch.fill(0);

@@ -365,7 +365,7 @@ mod tests {
             seed: 0,
             start: b"",
             end: b"",
-            cluster: keyspace.cluster,
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
         };
         let mut txn = Txn::new(&keyspace.records);
         RedisModel.evaluate(&context, &encode(&mset), &mut txn);

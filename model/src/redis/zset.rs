@@ -71,7 +71,7 @@ pub(crate) fn put(
 /// Writes the records of a member that is new in a spread sorted set.
 pub(crate) fn insert(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8], score: f64) {
     let place = rank::place(score, member);
-    rank::insert(set, call.txn, call.context.cluster, &place, member);
+    rank::insert(set, call.txn, &place, member);
     set.meta.size += 1;
     let negative_zero = score == 0.0 && score.is_sign_negative();
     let mark: &'static [u8] = if negative_zero { b"-" } else { b"" };
@@ -424,21 +424,28 @@ mod tests {
 
     #[test]
     fn counts_hold_through_growth_and_decay() {
-        grow_and_decay(ClusterVersion::CURRENT);
+        grow_and_decay(Keyspace::new(), BTreeMap::new());
     }
 
     /// Their counts stand where stretches begin, for good.
     #[test]
-    fn counts_of_the_version_before_hold_as_well() {
-        grow_and_decay(ClusterVersion(ClusterVersion::CLOSING_COUNTS.0 - 1));
+    fn counts_of_old_sets_hold_as_well() {
+        let mut keyspace = Keyspace::new();
+        keyspace.edit(|call| {
+            let meta = super::super::meta::Meta::new(Kind::SortedSet, call.fresh_version());
+            let mut set = super::Collection::new(keys::record_key(0, b"z"), meta);
+            // This keeps it from being packed while it is small.
+            set.meta.long = true;
+            rank::use_opening_counts(&mut set, call.txn);
+            super::insert(call, &mut set, b"first", 0.0);
+            call.save(&set);
+        });
+        grow_and_decay(keyspace, BTreeMap::from([("first".to_owned(), 0)]));
     }
 
-    /// Begins in one version of the cluster, and goes on in the present one.
-    fn grow_and_decay(begun: ClusterVersion) {
-        let mut keyspace = Keyspace::new();
-        keyspace.cluster = begun;
+    /// `model` has the members that `z` begins with.
+    fn grow_and_decay(mut keyspace: Keyspace, mut model: BTreeMap<String, i64>) {
         let mut random = super::super::random::Random::new(1);
-        let mut model = BTreeMap::new();
         for n in 0..6000 {
             let member = format!("m{}", random.below(2000));
             if random.below(4) == 0 || n > 5000 {
@@ -448,9 +455,6 @@ mod tests {
                 let score = random.below(500) as i64;
                 keyspace.run(&format!("ZADD z {score} {member}"));
                 model.insert(member, score);
-            }
-            if n == 2500 {
-                keyspace.cluster = ClusterVersion::CURRENT;
             }
             if n % 500 == 0 {
                 check(&keyspace);

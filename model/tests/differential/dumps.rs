@@ -9,10 +9,7 @@ use bytes::Bytes;
 
 /// Runs the sequence of a seed on the server, and moves all values to the model and back.
 pub fn run(server: &mut Server, seed: u64) -> Option<String> {
-    let setting = Setting {
-        old: 0,
-        ..Setting::of(seed)
-    };
+    let setting = Setting::of(seed);
     server.reset(setting.protocol.version(), setting.db);
     server.run(&if seed.is_multiple_of(3) && reference_has_our_streams() {
         sequence_of_streams(seed)
@@ -25,7 +22,7 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
     let theirs = server.run(&dumps);
     let mut model = Model::new(&setting);
     // Redis may have kept the members of a set in another order than it restores them in.
-    model.was_old = true;
+    model.is_unordered = true;
     let mut version = [0; 2];
     for (key, dump) in keys.iter().zip(&theirs) {
         // It may have expired.

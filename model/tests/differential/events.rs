@@ -45,10 +45,7 @@ fn compare(server: &mut Server, seed: u64, mut commands: Vec<Command>) -> Option
 
 /// The first command with other events.
 fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<String> {
-    let setting = Setting {
-        old: 0,
-        ..Setting::of(seed)
-    };
+    let setting = Setting::of(seed);
     let mut model = Model::new(&setting);
     model.wishes = Classes::parse(ALL)?.wishes();
     server.reset(setting.protocol.version(), setting.db);

@@ -80,8 +80,6 @@ const DUMP_SEQUENCES: u64 = 500;
 struct Setting {
     protocol: Protocol,
     db: u8,
-    /// The number of commands that are evaluated before all nodes know the newest formats.
-    old: usize,
 }
 
 impl Setting {
@@ -92,9 +90,7 @@ impl Setting {
             Protocol::Resp3
         };
         let db = if seed.is_multiple_of(3) { 3 } else { 0 };
-        // All nodes know the newest formats from the beginning, from the middle on, or never.
-        let old = [0, COMMANDS_PER_SEQUENCE / 2, usize::MAX][(seed / 6 % 3) as usize];
-        Setting { protocol, db, old }
+        Setting { protocol, db }
     }
 }
 
@@ -104,9 +100,8 @@ struct Model {
     seed: u64,
     protocol: Protocol,
     db: u8,
-    cluster: ClusterVersion,
-    /// Some nodes did not know the newest formats at first.
-    was_old: bool,
+    /// Whether collections may have their elements in another order than in Redis.
+    is_unordered: bool,
     /// The classes of events that are noted, and the notes of the last command.
     wishes: u32,
     notes: Vec<u8>,
@@ -119,8 +114,7 @@ impl Model {
             seed: 0,
             protocol: setting.protocol,
             db: setting.db,
-            cluster: ClusterVersion::CURRENT,
-            was_old: setting.old > 0,
+            is_unordered: false,
             wishes: 0,
             notes: Vec::new(),
         }
@@ -135,7 +129,7 @@ impl Model {
             seed: self.seed,
             start: &keys::slot_start(0),
             end: &keys::slot_start(keys::SLOTS),
-            cluster: self.cluster,
+            cluster: ClusterVersion::CURRENT,
         };
         let command = encode_command(self.protocol, self.db, args);
         let mut txn = Txn::new(&self.records).with_wishes(self.wishes);
@@ -166,8 +160,7 @@ impl Model {
 
     /// Whether Redis defines the order of the elements in a command's reply, and the model has the same order.
     fn is_ordered(&mut self, command: &[Bytes]) -> bool {
-        if self.was_old {
-            // A collection that was written in the old form has lost the order.
+        if self.is_unordered {
             return false;
         }
         let name = command[0].to_ascii_lowercase();
@@ -209,11 +202,6 @@ fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Opti
     let theirs = server.run(commands);
     for (index, (command, theirs)) in commands.iter().zip(theirs).enumerate() {
         let is_ordered = model.is_ordered(command);
-        model.cluster = if index < setting.old {
-            ClusterVersion::FIRST
-        } else {
-            ClusterVersion::CURRENT
-        };
         let ours = model.run(command);
         if is_stale_error(command, &ours, &theirs) || differs_by_version(command) {
             return None;
@@ -307,12 +295,6 @@ fn the_model_answers_as_redis_does() {
     run_all(SEQUENCES, run);
 }
 
-/// Covers clusters with nodes that can't read a collection in one record.
-#[test]
-fn the_model_answers_as_redis_does_with_formats_of_the_first_version() {
-    run_all(SEQUENCES, run_old);
-}
-
 #[test]
 fn long_strings_answer_as_in_redis() {
     run_all(LONG_SEQUENCES, run_long);
@@ -400,41 +382,23 @@ fn run(server: &mut Server, seed: u64) -> Option<String> {
     run_sequence(server, seed, Setting::of(seed), sequence(seed))
 }
 
-/// As [`run`], with the formats of the first version alone.
-fn run_old(server: &mut Server, seed: u64) -> Option<String> {
-    let setting = Setting {
-        old: usize::MAX,
-        ..Setting::of(seed)
-    };
-    run_sequence(server, seed, setting, sequence(seed))
-}
-
 fn sequence(seed: u64) -> Vec<Command> {
     let mut rng = Rng::new(seed);
     let command = |_| grammar::command(&mut rng, seed);
     (0..COMMANDS_PER_SEQUENCE).map(command).collect()
 }
 
-/// As [`run`], with long strings. Some of them are in the format of the version before.
+/// As [`run`], with long strings.
 fn run_long(server: &mut Server, seed: u64) -> Option<String> {
     let mut rng = Rng::new(seed);
     let mut commands = long::first();
     commands.extend((0..COMMANDS_PER_SEQUENCE).map(|_| long::command(&mut rng)));
-    let old = [0, COMMANDS_PER_SEQUENCE / 3, usize::MAX][rng.below(3)];
-    let setting = Setting {
-        old,
-        ..Setting::of(seed)
-    };
-    run_sequence(server, seed, setting, commands)
+    run_sequence(server, seed, Setting::of(seed), commands)
 }
 
-/// As [`run`], with streams. All nodes know them.
+/// As [`run`], with streams.
 fn run_streams(server: &mut Server, seed: u64) -> Option<String> {
-    let setting = Setting {
-        old: 0,
-        ..Setting::of(seed)
-    };
-    run_sequence(server, seed, setting, sequence_of_streams(seed))
+    run_sequence(server, seed, Setting::of(seed), sequence_of_streams(seed))
 }
 
 fn sequence_of_streams(seed: u64) -> Vec<Command> {

@@ -77,16 +77,6 @@ impl Call {
         }
     }
 
-    /// The same call, with its history, as another part over other keys.
-    pub fn divided(&self, id: CallId, key: Bytes, command: Bytes) -> Self {
-        Call {
-            id,
-            key,
-            command,
-            ..self.clone()
-        }
-    }
-
     /// Whether it was last sent to another range than this one, or under other bounds.
     pub fn has_moved_to(&self, range: &RangeDescriptor) -> bool {
         let last = self.attempts.last;

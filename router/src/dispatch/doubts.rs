@@ -13,7 +13,7 @@ use rangekv_proto::{RequestError, Response};
 use std::sync::Arc;
 
 impl Dispatcher {
-    /// Names all writes from now on. All nodes of the cluster must know names.
+    /// Names all writes from now on.
     pub fn name_writes(&mut self, names: Arc<WriteNames>) {
         self.names = Some(Names::of(names));
     }

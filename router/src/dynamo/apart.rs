@@ -16,7 +16,7 @@ use rangekv_model::dynamo::command::{Command, Done, Ended, Operation, Reply, Ver
 use rangekv_model::dynamo::effects::Effect;
 use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::stream::Shard;
-use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
+use rangekv_proto::{EvaluatorId, RangeId};
 use std::collections::BTreeMap;
 
 /// Carries out a transaction whose items lie in several ranges.
@@ -50,12 +50,11 @@ pub(super) async fn each<B: Backend>(
     operations: Vec<Operation>,
 ) -> Result<Reply, DynamoError> {
     let read_only = operations.iter().all(|one| one.verb == Verb::Get);
-    let spreads = !read_only && backend.cluster_version() >= ClusterVersion::TABLE_PLANS;
     let items = Items {
         independent: true,
         ..Items::new(operations, None, read_only)
     };
-    run(backend, items.spreading(spreads)).await
+    run(backend, items.spreading(!read_only)).await
 }
 
 /// A transaction over any items.

@@ -15,7 +15,6 @@ use rangekv_model::dynamo::expr::Kind;
 use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::value::{item_size, Item, ITEM_BYTES_MAX};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use serde::Serialize;
 use serde_json::{json, Value as Json};
 use std::sync::Arc;
@@ -255,12 +254,9 @@ pub async fn each<B: Backend>(backend: &B, operations: Vec<Operation>) -> Result
         return Ok(Vec::new());
     };
     let (place, read_only) = (Destination::At(key_of(first)), first.verb == Verb::Get);
-    let transacts = backend.cluster_version() >= ClusterVersion::TRANSACTIONS;
     let command = Command::Each(operations.clone());
     let reply = match backend.command(place, read_only, &command).await? {
-        Reply::Spreads | Reply::OutsideRange if transacts => {
-            apart::each(backend, operations).await?
-        }
+        Reply::Spreads | Reply::OutsideRange => apart::each(backend, operations).await?,
         reply => reply,
     };
     match reply {

@@ -9,7 +9,6 @@ use super::table::{describe, table_not_found};
 use super::{streams, throughput, upkeep, Caller};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +50,6 @@ pub async fn create<B: Backend>(
     record.plan_version = u32::from(!record.indexes.is_empty());
     streams::specify(&request, &mut record, now, true)?;
     record.creating = record.plan_version > 0;
-    check_version(backend, &record)?;
     let create = CreateTable {
         record: Some(record),
     };
@@ -72,17 +70,6 @@ pub async fn create<B: Backend>(
 
 pub(super) fn in_use(why: String) -> DynamoError {
     DynamoError::new(Exception::ResourceInUse, why)
-}
-
-/// Refuses a table's first plan while some leader may not heed it.
-fn check_version<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
-    let (has, needs) = (backend.cluster_version(), ClusterVersion::TABLE_PLANS);
-    if record.plan_version == 0 || record.published_version > 0 || has >= needs {
-        return Ok(());
-    }
-    Err(DynamoError::validation(format!(
-        "{INVALID}Secondary indexes and streams need cluster version {needs}, and this cluster has {has}: upgrade all nodes first"
-    )))
 }
 
 /// Publishes the plan of a record that was just changed. If that fails, the table stays `CREATING` or `UPDATING` until
@@ -267,8 +254,7 @@ pub async fn update_table<B: Backend>(
             if record.deleting {
                 return Err(table_not_found(name));
             }
-            edit(&request, record, now_ms)?;
-            check_version(backend, record)
+            edit(&request, record, now_ms)
         },
     )
     .await?;

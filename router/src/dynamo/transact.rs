@@ -1,17 +1,15 @@
 //! TransactWriteItems and TransactGetItems.
 //!
 //! Items of one range are one command and one Raft entry. Others are a transaction across ranges
-//! ([`apart`]). Until all nodes of the cluster know these, they are refused.
+//! ([`apart`]).
 //!
 //! A transaction with a token leaves a record at a place that follows from the token, so that a
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
 //! these, that makes a transaction across ranges, too.
 //!
-//! Until all nodes know these, the record lies beside the first item. The item's table is marked in
-//! the catalog first, so that old tokens are swept one day. As long as a mark is fresh, later
-//! transactions heed and leave such records as well: an earlier request may have left one, and a node
-//! that has not heard of the new version yet may look for one. A leader of the first version may not
-//! know tokens at all. It then carries out the transaction and remembers nothing.
+//! Clusters below version 4 kept the record beside the first item, and marked the item's table in the
+//! catalog. As long as such a mark is fresh, transactions heed and leave these records as well. So a
+//! repetition is recognized even if the cluster was upgraded minutes ago. No new marks are made.
 
 use super::apart::{self, Items};
 use super::backend::{not_understood, Backend, Destination};
@@ -26,9 +24,7 @@ use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::schema::KeyAttribute;
 use rangekv_model::dynamo::token::{Token, WINDOW_MS};
 use rangekv_model::dynamo::value::item_size;
-use rangekv_proto::internal::placement_command::{Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,20 +37,16 @@ const ITEMS_MAX: usize = 100;
 const BYTES_MAX: usize = 4 << 20;
 /// Most characters of a token.
 const TOKEN_MAX: usize = 36;
-/// How long the mark of a table is valid, in milliseconds. An older one is renewed before a token
-/// is written into the table.
-const MARKED_FOR_MS: u64 = WINDOW_MS;
-/// So long after the mark of a table, in milliseconds, a token beside one of its items may still count.
-pub const BESIDE_FOR_MS: u64 = MARKED_FOR_MS + WINDOW_MS;
-/// How often marking a table is tried while other requests change it.
-const MARKS_MAX: usize = 8;
+/// So long after the mark of a table, in milliseconds, a token beside one of its items may still count: it
+/// may have been written one window after the mark.
+pub const BESIDE_FOR_MS: u64 = 2 * WINDOW_MS;
 
 /// The token of a transaction, and where it is remembered.
 #[derive(Clone, Debug)]
 pub struct Memory {
     /// By which a repetition of the transaction is recognised.
     pub token: Token,
-    /// Whether it also lies beside the first item, where older nodes look for it.
+    /// Whether it also lies beside the first item, where an earlier request may have left it.
     pub beside: bool,
 }
 
@@ -126,10 +118,10 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         ));
     }
     let (operations, records) = operations(backend, &drafts).await?;
-    let memory = match token {
-        Some(token) => Some(memory(backend, token, &operations, &records[0]).await?),
-        None => None,
-    };
+    let memory = token.map(|token| Memory {
+        token: Token::of(token, &operations),
+        beside: backend.now_ms() < records[0].tokens_ms.saturating_add(BESIDE_FOR_MS),
+    });
     let mut response = json!({});
     match run(backend, &operations, &records, memory, false).await? {
         Some(done) => {
@@ -171,49 +163,6 @@ fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
         _ => format!("Member must have length less than or equal to {TOKEN_MAX}"),
     };
     Err(constraint(token, "ClientRequestToken", &rule))
-}
-
-/// How a transaction whose first item belongs to the table of `record` is remembered.
-async fn memory<B: Backend>(
-    backend: &B,
-    token: &str,
-    operations: &[Operation],
-    record: &TableRecord,
-) -> Result<Memory> {
-    let is_older = backend.cluster_version() < ClusterVersion::TRANSACTIONS;
-    if is_older {
-        mark(backend, record).await?;
-    }
-    let is_marked = backend.now_ms() < record.tokens_ms.saturating_add(BESIDE_FOR_MS);
-    Ok(Memory {
-        token: Token::of(token, operations),
-        beside: is_older || is_marked,
-    })
-}
-
-/// Makes sure that the catalog marks the table as one that may hold tokens.
-async fn mark<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
-    let mut record = record.clone();
-    for _ in 0..MARKS_MAX {
-        let now_ms = backend.now_ms();
-        if now_ms < record.tokens_ms.saturating_add(MARKED_FOR_MS) {
-            return Ok(());
-        }
-        record.tokens_ms = now_ms;
-        let name = record.name.clone();
-        let marked = Kind::UpdateTable(UpdateTable {
-            record: Some(record),
-        });
-        if backend.change(marked).await?.is_ok() {
-            return Ok(());
-        }
-        // Another request has changed the record, perhaps by marking it.
-        record = Arc::unwrap_or_clone(usable(backend, &name).await?.0);
-    }
-    Err(DynamoError::new(
-        Exception::Unavailable,
-        format!("table {} is changed all the time", record.name),
-    ))
 }
 
 fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
@@ -278,24 +227,20 @@ async fn run<B: Backend>(
     memory: Option<Memory>,
     read_only: bool,
 ) -> Result<Option<Vec<Done>>> {
-    let reply = if backend.cluster_version() < ClusterVersion::TRANSACTIONS {
-        of_older_version(backend, operations, memory.map(|m| m.token), read_only).await?
-    } else {
-        let reply = match in_one_range(backend, operations, memory.as_ref()) {
-            Some(command) => {
-                let place = Destination::At(key_of(&operations[0]));
-                backend.command(place, read_only, &command).await?
-            }
-            None => Reply::OutsideRange,
-        };
-        match reply {
-            Reply::OutsideRange | Reply::Spreads => {
-                let spreads = !read_only && records.iter().any(|record| record.plan_version > 0);
-                let items = Items::new(operations.to_vec(), memory, read_only);
-                apart::run(backend, items.spreading(spreads)).await?
-            }
-            reply => reply,
+    let reply = match in_one_range(backend, operations, memory.as_ref()) {
+        Some(command) => {
+            let place = Destination::At(key_of(&operations[0]));
+            backend.command(place, read_only, &command).await?
         }
+        None => Reply::OutsideRange,
+    };
+    let reply = match reply {
+        Reply::OutsideRange | Reply::Spreads => {
+            let spreads = !read_only && records.iter().any(|record| record.plan_version > 0);
+            let items = Items::new(operations.to_vec(), memory, read_only);
+            apart::run(backend, items.spreading(spreads)).await?
+        }
+        reply => reply,
     };
     match reply {
         Reply::Ended(ended) if ended.len() == operations.len() => {
@@ -311,7 +256,6 @@ async fn run<B: Backend>(
             "The request uses the same client token as a previous request, but is not identical to it: its ClientRequestToken was used with other parameters within the last 10 minutes",
         )),
         Reply::Cancelled(ended) => Err(cancelled(&ended, None)),
-        Reply::OutsideRange => Err(across_ranges()),
         other => Err(not_understood(&other)),
     }
 }
@@ -333,40 +277,6 @@ fn in_one_range<B: Backend>(
         Some(memory) => Command::Claim(operations.to_vec(), memory.token.clone()),
         None => Command::All(operations.to_vec()),
     })
-}
-
-/// Carries out a transaction in the range of its first item, as long as some node may know no other way.
-async fn of_older_version<B: Backend>(
-    backend: &B,
-    operations: &[Operation],
-    token: Option<Token>,
-    read_only: bool,
-) -> Result<Reply> {
-    let first = key_of(&operations[0]);
-    let range = backend.range_of(&first);
-    let mut keys = operations.iter().map(key_of);
-    // The items of a repeated transaction may lie in several ranges by now.
-    if token.is_none() && !keys.all(|key| backend.range_of(&key) == range) {
-        return Ok(Reply::OutsideRange);
-    }
-    let place = Destination::At(first);
-    let all = || Command::All(operations.to_vec());
-    let Some(token) = token else {
-        return backend.command(place, read_only, &all()).await;
-    };
-    let once = Command::Once(operations.to_vec(), token);
-    let reply = backend.command(place.clone(), read_only, &once).await?;
-    if matches!(reply, Reply::Failed(_)) && backend.cluster_version() < ClusterVersion::TOKENS {
-        // The leader may not know tokens. It has changed nothing.
-        return backend.command(place, read_only, &all()).await;
-    }
-    Ok(reply)
-}
-
-fn across_ranges() -> DynamoError {
-    DynamoError::validation(
-        "The items of this transaction lie in several ranges; transactions across ranges are not supported yet",
-    )
 }
 
 /// The error of a transaction that had no effect. `held` is the index of an item that another transaction holds.

@@ -20,7 +20,6 @@ use rangekv_model::dynamo::value::Value;
 use rangekv_model::dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
 use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -123,12 +122,9 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
         .into(),
         ..Expressions::default()
     };
-    let is_known =
-        record.plan_version > 0 || backend.cluster_version() >= ClusterVersion::TABLE_PLANS;
-    let verb = if is_known { Verb::Expire } else { Verb::Delete };
     let (mut at, mut removed) = (Bytes::new(), 0);
     while at < keys::table_end(table.id) {
-        let (count, next) = step(backend, &table, &at, step_items, verb, &is_over).await?;
+        let (count, next) = step(backend, &table, &at, step_items, Verb::Expire, &is_over).await?;
         removed += count;
         at = next;
     }

@@ -122,7 +122,6 @@ impl Session {
         }
         let transactions = self.transactions().cloned();
         let Some(transactions) = transactions.filter(|_| now_ms < until_ms) else {
-            // Before all nodes know how to wait, the client is to ask again.
             return self.end_block(number, nothing);
         };
         let keys = sources(spec, context.db, &args);

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use rangekv_model::redis::events::Classes;
 use rangekv_model::redis::reply::{self, Reply};
 use rangekv_model::redis::{glob, keys, number, BOUNDS};
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -308,11 +307,6 @@ impl Session {
             }
         }
         if let Some(classes) = events {
-            if self.door.node.cluster_version() < ClusterVersion::KEY_EVENTS {
-                return Err(reply::error(
-                    "ERR events of keys can be published when all nodes of the cluster run this version",
-                ));
-            }
             let now_us = self.door.node.unix_micros();
             self.door.pubsub.news.set_classes(classes, now_us);
         }

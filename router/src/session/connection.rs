@@ -101,7 +101,7 @@ impl Session {
             // Reads are linearizable on every node, and slots do not migrate between nodes.
             "readonly" | "readwrite" | "asking" => self.as_cluster().map(|()| reply::ok()),
             "time" => Ok(self.time()),
-            "monitor" => self.monitor(),
+            "monitor" => Ok(self.monitor()),
             _ => self.upkeep_command(spec, args),
         };
         answer.unwrap_or_else(|error| error)

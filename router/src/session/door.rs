@@ -168,7 +168,8 @@ pub struct Door {
     pub settings: Settings,
     /// Receives the traced requests; `None` = no request is traced.
     pub tracer: Option<Arc<dyn Tracer>>,
-    /// The process's transactions across ranges; `None` = atomic commands must have all keys in one range.
+    /// The process's transactions across ranges; every node has them. A door without them, as in tests,
+    /// refuses commands with keys in several ranges, and lets no command wait.
     pub transactions: Option<Arc<Transactions>>,
     pub(super) users: Mutex<Arc<Users>>,
     /// Grows after each change of `users`.

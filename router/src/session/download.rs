@@ -26,7 +26,7 @@ use rangekv_model::redis::download::{self, Answer};
 use rangekv_model::redis::spec::Spec;
 use rangekv_model::redis::text::PIECE_BYTES;
 use rangekv_model::redis::{keys, reply};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -251,11 +251,6 @@ impl Session {
         let fetches =
             |entry: &Unanswered| matches!(entry.stage, Stage::Download(_) | Stage::Stream(_));
         self.downloads > 0 && self.queue.iter().take(before).any(fetches)
-    }
-
-    /// Whether all nodes can answer in parts.
-    pub(super) fn fetches_in_parts(&self) -> bool {
-        self.door.node.cluster_version() >= ClusterVersion::LONG_VALUES
     }
 
     /// Whether a `GET` that starts now can hold back writes to its key: no bytes were received behind it, and no other

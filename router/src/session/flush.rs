@@ -16,7 +16,7 @@ use crate::retry::DoorError;
 use crate::stores::Stores;
 use bytes::Bytes;
 use rangekv_model::redis::reply;
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Pages under way at the same time.
@@ -26,8 +26,6 @@ const PAGES_MAX: usize = 64;
 pub(super) struct Flush {
     /// The command's name.
     pub name: &'static str,
-    /// Whether all ranges know pages that name their end. Otherwise there is one walk.
-    divides: bool,
     /// Walks whose next page is to be asked for.
     due: VecDeque<Walk>,
     /// Walks that wait for a page, by the part of their call.
@@ -39,11 +37,10 @@ pub(super) struct Flush {
 }
 
 impl Flush {
-    /// Carries out `walk`, in a cluster of `version`.
-    pub fn new(walk: Walk, version: ClusterVersion) -> Self {
+    /// Carries out `walk`.
+    pub fn new(walk: Walk) -> Self {
         Flush {
             name: walk.name(),
-            divides: version >= ClusterVersion::BOUNDED_FLUSHES,
             due: [walk].into(),
             asked: BTreeMap::new(),
             calls: 0,
@@ -72,7 +69,7 @@ impl Flush {
                 later.push_back(walk);
                 continue;
             }
-            if let Some(range) = range.filter(|_| self.divides) {
+            if let Some(range) = range {
                 self.due.extend(walk.split_off(&range.end));
             }
             self.calls = self.calls.wrapping_add(1);
@@ -153,7 +150,7 @@ mod tests {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
         let walk = || Walk::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
-        let mut flush = Flush::new(walk(), ClusterVersion::CURRENT);
+        let mut flush = Flush::new(walk());
         flush.asked.extend([(1, walk()), (2, walk())]);
         let end = Bytes::new();
         assert_eq!(

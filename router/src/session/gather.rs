@@ -2,17 +2,16 @@
 //! parts: `MGET`, sums such as `DEL`, and commands that combine values, such as `LCS` and `SUNION`.
 //! The values of the latter are fetched and combined here.
 //!
-//! Each part keeps its own keys, so that it can be split again when its range has split. A part is
-//! evaluated atomically; the whole command is not.
+//! The parts are steps of a transaction across ranges (`txn/redis/apart.rs`), which makes the command atomic.
 
 use crate::cache::Routes;
 use crate::reply as parse;
 use bytes::Bytes;
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::error::CommandError;
+use rangekv_model::redis::records;
 use rangekv_model::redis::reply::{self, Reply};
 use rangekv_model::redis::spec::{self, Scope, Spec};
-use rangekv_model::redis::{keys, records};
 use rangekv_proto::Route;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +27,6 @@ pub(crate) enum Merge {
     Lcs,
     /// Records, over which the command is evaluated here.
     Records,
-    /// Records in two rounds: first those of the collection, then those that the patterns name.
-    Sort,
 }
 
 /// A command in parts.
@@ -38,25 +35,19 @@ pub(crate) struct Gather {
     merge: Merge,
     db: u8,
     protocol: Protocol,
-    read_only: bool,
     /// The command as the client sent it.
     args: Vec<Bytes>,
     /// Positions of its keys among the arguments.
     positions: Vec<usize>,
-    /// Keys that the patterns of a `SORT` name. In `keys` they follow the command's own key.
-    named: records::Pairs,
-    /// Record keys of the command.
-    keys: Vec<Bytes>,
     parts: Vec<RangePart>,
     unanswered: usize,
     /// An error reply to a part, which becomes the reply to the whole command.
     failed: Option<Bytes>,
-    took_effect: bool,
 }
 
 #[derive(Debug)]
 struct RangePart {
-    /// Indexes into `keys`.
+    /// Indexes into `positions`.
     of: Vec<u32>,
     reply: Option<Bytes>,
 }
@@ -116,76 +107,22 @@ pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> O
 
 impl Gather {
     /// A command without parts yet.
-    pub fn new(
-        merge: Merge,
-        spec: &Spec,
-        db: u8,
-        protocol: Protocol,
-        args: Vec<Bytes>,
-        keys: Vec<Bytes>,
-    ) -> Self {
+    pub fn new(merge: Merge, spec: &Spec, db: u8, protocol: Protocol, args: Vec<Bytes>) -> Self {
         let positions = spec::keys(spec, &args).collect();
         Gather {
             merge,
             db,
             protocol,
-            // SORT only reads what it fetches.
-            read_only: spec.is_readonly() || merge == Merge::Sort,
             args,
             positions,
-            named: Vec::new(),
-            keys,
             parts: Vec::new(),
             unanswered: 0,
             failed: None,
-            took_effect: false,
         }
     }
 
-    /// The command as the client sent it.
-    pub fn args(&self) -> &[Bytes] {
-        &self.args
-    }
-
-    /// Record keys of all parts.
-    pub fn keys(&self) -> &[Bytes] {
-        &self.keys
-    }
-
-    /// Bytes of its arguments.
-    pub fn bytes(&self) -> usize {
-        self.args
-            .iter()
-            .chain(&self.keys)
-            .map(|arg| arg.len() + size_of::<Bytes>())
-            .sum()
-    }
-
-    /// Whether the command only reads.
-    pub fn is_read_only(&self) -> bool {
-        self.read_only
-    }
-
-    /// Adds a part over these keys. Returns its number, its routing key and its command.
-    pub fn add(&mut self, of: Vec<u32>) -> (u32, Bytes, Bytes) {
-        self.parts.push(RangePart { of, reply: None });
-        self.unanswered += 1;
-        self.part(self.parts.len() as u32 - 1)
-    }
-
-    /// Indexes of the keys of a part.
-    pub fn of(&self, part: u32) -> &[u32] {
-        &self.parts[part as usize].of
-    }
-
-    /// Reduces a part to some of its keys.
-    pub fn narrow(&mut self, part: u32, of: Vec<u32>) -> (u32, Bytes, Bytes) {
-        self.parts[part as usize].of = of;
-        self.part(part)
-    }
-
-    fn part(&self, part: u32) -> (u32, Bytes, Bytes) {
-        let of = &self.parts[part as usize].of;
+    /// Adds a part over the keys with these indexes. Returns its command.
+    pub fn add(&mut self, of: Vec<u32>) -> Bytes {
         let args: Vec<Bytes> = match self.merge {
             // A part of LCS has one key. LCS is not split if one range holds both keys.
             Merge::Lcs => {
@@ -198,13 +135,6 @@ impl Gather {
                 let keys = of.iter().map(|i| self.positions[*i as usize]);
                 records::arguments(&self.args[0], keys.map(|at| self.args[at].clone()))
             }
-            Merge::Sort if of[0] == 0 => {
-                let name = Bytes::from_static(b"SORT");
-                records::arguments(&name, std::iter::once(self.args[1].clone()))
-            }
-            Merge::Sort => {
-                records::named_arguments(of.iter().map(|i| &self.named[*i as usize - 1]))
-            }
             Merge::Array | Merge::Sum => std::iter::once(self.args[0].clone())
                 .chain(
                     of.iter()
@@ -212,81 +142,30 @@ impl Gather {
                 )
                 .collect(),
         };
-        let command = encode_command(self.protocol, self.db, &args);
-        (part, self.keys[of[0] as usize].clone(), command)
+        self.parts.push(RangePart { of, reply: None });
+        self.unanswered += 1;
+        encode_command(self.protocol, self.db, &args)
     }
 
     /// Takes in the reply to a part. Returns the whole reply if it was the last part.
     pub fn answer(&mut self, part: u32, reply: Bytes) -> Option<Bytes> {
-        self.took_effect |= !self.read_only;
         if parse::is_error(&reply) {
             let reply = match self.merge {
                 Merge::Lcs => CommandError::LcsNotStrings.to_reply(),
-                Merge::Array | Merge::Sum | Merge::Records | Merge::Sort => reply,
+                Merge::Array | Merge::Sum | Merge::Records => reply,
             };
             self.failed.get_or_insert(reply);
         } else {
             self.parts[part as usize].reply = Some(reply);
         }
-        self.answered()
-    }
-
-    /// Takes in that a part has no reply. The client gets `error`; `unknown` means that the part
-    /// may have taken effect.
-    pub fn fail(&mut self, error: Bytes, unknown: bool) -> Option<Bytes> {
-        self.took_effect |= unknown;
-        self.failed.get_or_insert(error);
-        self.answered()
-    }
-
-    fn answered(&mut self) -> Option<Bytes> {
         self.unanswered -= 1;
         if self.unanswered > 0 {
             return None;
         }
-        if self.merge == Merge::Sort && self.parts.len() == 1 && self.failed.is_none() {
-            match self.name() {
-                Ok(true) => return None,
-                Ok(false) => {}
-                Err(error) => self.failed = Some(error),
-            }
-        }
-        Some(match self.failed.take() {
-            // It would be false to say that nothing was written.
-            Some(error)
-                if self.took_effect
-                    && (error.starts_with(b"-CLUSTERDOWN") || error.starts_with(b"-TRYAGAIN")) =>
-            {
-                reply::error("UNKNOWN outcome unknown: it took effect on some of the keys only")
-            }
-            Some(error) => error,
-            None => self.merged().unwrap_or_else(|| {
-                reply::error("ERR a range answered with a reply that can't be merged")
-            }),
-        })
-    }
-
-    /// Finds the keys that the patterns name. Returns whether there is anything to fetch.
-    fn name(&mut self) -> Result<bool, Bytes> {
-        let unreadable = || reply::error("ERR a range answered with records that can't be read");
-        let records = self.records().ok_or_else(unreadable)?;
-        self.named = records::named(&records, self.db, &self.args)?;
-        let db = self.db;
-        let keys = self.named.iter().map(|(key, _)| keys::record_key(db, key));
-        self.keys.extend(keys);
-        Ok(!self.named.is_empty())
-    }
-
-    /// The keys to be requested next; `None` while a request is unanswered, and at the end.
-    pub fn due(&self) -> Option<Vec<u32>> {
-        if self.merge != Merge::Sort || self.unanswered > 0 {
-            return None;
-        }
-        match self.parts.len() {
-            0 => Some(vec![0]),
-            1 if !self.named.is_empty() => Some((1..self.keys.len() as u32).collect()),
-            _ => None,
-        }
+        let whole = self.failed.take().or_else(|| self.merged());
+        Some(whole.unwrap_or_else(|| {
+            reply::error("ERR a range answered with a reply that can't be merged")
+        }))
     }
 
     fn records(&self) -> Option<BTreeMap<Bytes, Bytes>> {
@@ -307,7 +186,7 @@ impl Gather {
                 Some(reply::int(sum))
             }
             Merge::Array => {
-                let mut elements = vec![Bytes::new(); self.keys.len()];
+                let mut elements = vec![Bytes::new(); self.positions.len()];
                 let mut bytes = 16;
                 for part in &self.parts {
                     let reply = part.reply.as_ref()?;
@@ -327,7 +206,7 @@ impl Gather {
                 }
                 Some(reply.finish())
             }
-            Merge::Records | Merge::Sort => {
+            Merge::Records => {
                 let (all, db) = (self.records()?, self.db);
                 Some(records::evaluate_over(&all, self.protocol, db, &self.args))
             }

@@ -13,7 +13,6 @@ use rangekv_model::redis::acl::carried;
 use rangekv_model::redis::codec::decode_command;
 use rangekv_model::redis::spec::{self, Spec};
 use rangekv_model::redis::{exec, reply, subcommands};
-use rangekv_proto::ClusterVersion;
 use std::fmt::Write;
 
 /// Whether only administrators use this command.
@@ -59,16 +58,11 @@ fn line(micros: u64, db: u8, address: &str, args: &[Bytes]) -> Bytes {
 
 impl Session {
     /// `MONITOR`. The others hear of it by a greeting.
-    pub(super) fn monitor(&mut self) -> Result<Bytes, Bytes> {
-        if self.door.node.cluster_version() < ClusterVersion::KEY_EVENTS {
-            return Err(reply::error(
-                "ERR commands can be monitored when all nodes of the cluster run this version",
-            ));
-        }
+    pub(super) fn monitor(&mut self) -> Bytes {
         let (hub, limit) = (&self.door.pubsub, self.door.config.messages_limit);
         let outbox = self.client.outbox(hub, limit);
         hub.monitors.lock().insert(self.client.id, outbox);
-        Ok(reply::ok())
+        reply::ok()
     }
 
     /// Shows a command to those who monitor the cluster.

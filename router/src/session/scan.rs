@@ -20,7 +20,7 @@
 //! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
 
-use super::cursor::{self, Format, ScanPosition, HASH_MAX};
+use super::cursor::{self, ScanPosition, HASH_MAX};
 use super::walk::integer;
 use bytes::Bytes;
 use rangekv_model::redis::error::CommandError;
@@ -46,8 +46,6 @@ pub(super) struct Scan {
     page_records: u32,
     pages: u32,
     order: Order,
-    /// How the cursor of the reply is written.
-    format: Format,
     cursor: u64,
     result: Vec<Bytes>,
 }
@@ -67,9 +65,8 @@ enum Order {
 }
 
 impl Scan {
-    /// Reads the arguments, or returns the error reply if they are wrong. The next cursor is
-    /// written in `format`.
-    pub fn new(args: &[Bytes], format: Format) -> Result<Self, Bytes> {
+    /// Reads the arguments, or returns the error reply if they are wrong.
+    pub fn new(args: &[Bytes]) -> Result<Self, Bytes> {
         let place = std::str::from_utf8(&args[1])
             .ok()
             .and_then(|c| c.parse::<u64>().ok())
@@ -108,7 +105,6 @@ impl Scan {
             page_records: (count as u32).clamp(16, PAGE_RECORDS_MAX),
             pages: 0,
             order,
-            format,
             cursor: 0,
             result: Vec::new(),
         })
@@ -170,7 +166,7 @@ impl Scan {
                 for key in user_keys {
                     let hash = hash(&key);
                     if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
-                        let hash = cursor::at_or_before(hash, self.format);
+                        let hash = cursor::at_or_before(hash);
                         found.entry(hash).or_default().push(key);
                         *count += 1;
                     }
@@ -214,7 +210,7 @@ impl Scan {
         self.result = found;
         self.cursor = match slot {
             keys::SLOTS => 0,
-            slot => cursor::write(ScanPosition { slot, hash }, self.format),
+            slot => cursor::write(ScanPosition { slot, hash }),
         };
         None
     }

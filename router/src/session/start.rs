@@ -1,13 +1,13 @@
 //! Starts commands on ranges, and starts them over when a store has refused them.
 //!
-//! A command goes to one range as it is, in parts to several ranges, or walks through all ranges.
+//! A command goes to one range as it is, runs as a transaction across ranges, or walks through all ranges.
 //! Each start looks up the ranges of the keys again, since ranges may have split or merged.
 
 use super::blocking;
 use super::download::Download;
 use super::flush::Flush;
 use super::follow;
-use super::gather::{self, Gather, Merge};
+use super::gather;
 use super::pubsub::{asks_others, Asking};
 use super::together::{self, Together};
 use super::unanswered::{Context, Stage};
@@ -19,7 +19,7 @@ use crate::stores::Stores;
 use bytes::Bytes;
 use rangekv_model::redis::codec::{encode_command, with_author};
 use rangekv_model::redis::spec::{self, Spec};
-use rangekv_model::redis::{keys, records, reply};
+use rangekv_model::redis::{keys, reply};
 use rangekv_proto::{EvaluatorId, Route};
 use std::sync::Arc;
 
@@ -27,7 +27,6 @@ use std::sync::Arc;
 pub(super) enum Begun {
     Reply(Bytes),
     Single,
-    Gather(Box<Gather>),
     Together(Box<Together>),
     Walk(Box<Walk>),
     Flush(Box<Flush>),
@@ -49,11 +48,11 @@ pub(super) struct Starting {
 }
 
 impl Starting {
-    /// The call of a part.
-    fn call(&self, part: u32, key: Bytes, encoded: Bytes) -> Call {
+    /// The call that carries the whole command.
+    fn call(&self, key: Bytes, encoded: Bytes) -> Call {
         let id = CallId {
             command: self.number,
-            part,
+            part: 0,
         };
         let is_repeated = match self.spec.name {
             "blpop" | "bzpopmin" => bugs::active(Bug::PopsRepeated),
@@ -128,7 +127,7 @@ impl Session {
             }
             self.last_write = Some(first_key.clone());
         }
-        let is_apart = matches!(placed, Placed::Apart | Placed::Parts(..))
+        let is_apart = matches!(placed, Placed::Apart)
             || self.scattered == Some(command.number)
             || self.transaction.has_turns(command.number)
             || follow::has_open_end(spec, args);
@@ -141,16 +140,6 @@ impl Session {
             }
             Placed::Unknown(key) => self.begin_in_one(command, args, key, None, now_ms, stores),
             Placed::Apart => Begun::Reply(cross_range(spec)),
-            Placed::Parts(groups, merge) => {
-                let mut routes = groups.iter().map(|(route, _)| route.as_deref());
-                if !routes.all(|route| self.calls.admits(route)) {
-                    return Begun::Blocked;
-                }
-                let typed = std::mem::take(args);
-                let protocol = command.context.protocol;
-                let gather = Gather::new(merge, spec, db, protocol, typed, record_keys);
-                self.begin_in_parts(command, args, gather, groups, now_ms, stores)
-            }
         }
     }
 
@@ -188,7 +177,7 @@ impl Session {
             return Begun::Blocked;
         }
         let Context { db, protocol, .. } = command.context;
-        let is_get = spec.name == "get" && self.fetches_in_parts();
+        let is_get = spec.name == "get";
         let encoded = if is_get {
             self.get_command(protocol, db, &args[1])
         } else {
@@ -204,7 +193,7 @@ impl Session {
             None => encoded,
         };
         let alone = is_get && self.reads_alone();
-        let call = command.call(0, key, encoded);
+        let call = command.call(key, encoded);
         let begun = match self.calls.start(call, route, now_ms, stores) {
             Some(reply)
                 if together::is_scattered(spec, &reply) && self.transactions().is_some() =>
@@ -212,13 +201,6 @@ impl Session {
                 self.scattered = Some(number);
                 let keys = together::record_keys(spec, db, args);
                 return self.begin_together(command, args, keys, now_ms, stores);
-            }
-            Some(reply) if spec.is_sort() && records::names_other_ranges(args, &reply) => {
-                let keys = vec![keys::record_key(db, &args[1])];
-                let args = std::mem::take(args);
-                let gather = Gather::new(Merge::Sort, spec, db, protocol, args, keys);
-                self.fetching.push(number);
-                Begun::Gather(Box::new(gather))
             }
             Some(reply) if reply.first() == Some(&0) => {
                 return self.found_long(&args[1], db, protocol, &reply);
@@ -234,7 +216,7 @@ impl Session {
             self.reading = Some(number);
         }
         // Nothing may be written before the keys are known.
-        if finds_keys || matches!(begun, Begun::Gather(_)) || blocking::may_block(spec, args) {
+        if finds_keys || blocking::may_block(spec, args) {
             self.walking = Some(number);
         }
         begun
@@ -246,95 +228,12 @@ impl Session {
         together::runs_scripts(spec, args)
             || together::walks_keyspace(spec, args)
             || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
-            || together::is_exec(spec) && self.transactions().is_some() && together::sorts(args)
-    }
-
-    /// Sends a command in parts to the ranges that hold its keys.
-    fn begin_in_parts(
-        &mut self,
-        command: &Starting,
-        args: &mut Vec<Bytes>,
-        mut gather: Gather,
-        groups: Vec<gather::Group>,
-        now_ms: u64,
-        stores: &dyn Stores,
-    ) -> Begun {
-        // All parts are added first: the last answer to a part ends the command.
-        let parts: Vec<_> = groups
-            .into_iter()
-            .map(|(route, of)| (route, gather.add(of)))
-            .collect();
-        for (route, (part, key, encoded)) in parts {
-            let call = command.call(part, key, encoded);
-            if let Some(reply) = self.calls.start(call, route, now_ms, stores) {
-                if let Some(reply) = gather.answer(part, reply) {
-                    // The slow log needs them.
-                    args.extend_from_slice(gather.args());
-                    return Begun::Reply(reply);
-                }
-            }
-        }
-        Begun::Gather(Box::new(gather))
-    }
-
-    /// Begins to fetch records for a `SORT` whose patterns name keys of other ranges, as its own
-    /// range has said. The next [`restart`](Self::restart) sends the requests that are due.
-    pub(super) fn fetch_for_sort(&mut self, number: u64) {
-        let index = (number - self.first) as usize;
-        let Some(entry) = self.queue.get_mut(index) else {
-            return;
-        };
-        let Stage::Single { spec, args } = &mut entry.stage else {
-            return;
-        };
-        let Context { db, protocol, .. } = entry.context;
-        let keys = vec![keys::record_key(db, &args[1])];
-        let args = std::mem::take(args);
-        let gather = Gather::new(Merge::Sort, spec, db, protocol, args, keys);
-        entry.stage = Stage::Gather(Box::new(gather));
-        self.fetching.push(number);
-    }
-
-    /// Requests the records that `SORT`s need next.
-    fn fetch(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
-        for number in std::mem::take(&mut self.fetching) {
-            let index = number.checked_sub(self.first);
-            let entry = index.and_then(|index| self.queue.get_mut(index as usize));
-            let Some(entry) = entry else {
-                continue;
-            };
-            let deadline_ms = entry.deadline_ms;
-            let Stage::Gather(gather) = &mut entry.stage else {
-                continue;
-            };
-            let Some(due) = gather.due() else {
-                continue;
-            };
-            self.calls.refresh();
-            let groups = gather::group(self.calls.routes(), gather.keys(), &due);
-            let parts: Vec<_> = groups
-                .into_iter()
-                .map(|(route, of)| (route, gather.add(of)))
-                .collect();
-            let redis = EvaluatorId::REDIS;
-            for (route, (part, key, command)) in parts {
-                let id = CallId {
-                    command: number,
-                    part,
-                };
-                let call = Call::new(id, key, redis, true, command, deadline_ms);
-                outcomes.extend(self.calls.start_for_outcome(call, route, now_ms, stores));
-            }
-        }
+            || together::is_exec(spec) && together::sorts(args)
     }
 
     /// Starts refused calls over when their lane is answered and their wait is over.
     pub(super) fn restart(&mut self, now_ms: u64, stores: &dyn Stores) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
-        while !self.fetching.is_empty() {
-            self.fetch(now_ms, stores, &mut outcomes);
-            outcomes.drain(..).for_each(|outcome| self.settle(outcome));
-        }
         while let Some(calls) = self.calls.take_due(now_ms, &mut outcomes) {
             for call in calls {
                 self.restart_call(call, now_ms, stores, &mut outcomes);
@@ -376,67 +275,40 @@ impl Session {
         if (is_behind || self.has_lost_its_place(&call)) && self.wait_again(id.command) {
             return;
         }
-        let has_transactions = self.transactions().is_some();
         let Some(index) = id.command.checked_sub(self.first) else {
             return;
         };
-        let Some(entry) = self.queue.get_mut(index as usize) else {
+        let Some(entry) = self.queue.get(index as usize) else {
             return;
         };
         let db = entry.context.db;
         let mut start = |calls: &mut Dispatcher, call: Call, route: Option<Arc<Route>>| {
             outcomes.extend(calls.start_for_outcome(call, route, now_ms, stores));
         };
-        if let Stage::Single { spec, args } = &mut entry.stage {
-            let record_keys = together::record_keys(spec, db, args);
-            let placed = if record_keys.len() > 1 {
-                place(&self.calls, spec, &record_keys)
-            } else {
-                Placed::of(&self.calls, &call.key)
-            };
-            let merge = match placed {
-                Placed::One(route) => return start(&mut self.calls, call, Some(route)),
-                Placed::Unknown(key) => {
-                    call.key = key;
-                    return start(&mut self.calls, call, None);
-                }
-                Placed::Apart | Placed::Parts(..) if has_transactions => {
-                    self.wait_again(id.command);
-                    return;
-                }
-                Placed::Apart => {
-                    entry.stage = Stage::Done(cross_range(spec));
-                    return;
-                }
-                Placed::Parts(_, merge) => merge,
-            };
-            let all: Vec<u32> = (0..record_keys.len() as u32).collect();
-            let args = std::mem::take(args);
-            let protocol = entry.context.protocol;
-            let mut gather = Gather::new(merge, spec, db, protocol, args, record_keys);
-            // One part for now; it is split below.
-            gather.add(all);
-            entry.stage = Stage::Gather(Box::new(gather));
-        }
-        match &mut entry.stage {
-            Stage::Gather(gather) => {
-                let of = gather.of(id.part).to_vec();
-                let groups = gather::group(self.calls.routes(), gather.keys(), &of);
-                for (n, (route, of)) in groups.into_iter().enumerate() {
-                    let (part, key, command) = match n {
-                        0 => gather.narrow(id.part, of),
-                        _ => gather.add(of),
-                    };
-                    let id = CallId { part, ..id };
-                    start(&mut self.calls, call.divided(id, key, command), route);
+        match &entry.stage {
+            Stage::Single { spec, args } => {
+                let record_keys = together::record_keys(spec, db, args);
+                let placed = if record_keys.len() > 1 {
+                    place(&self.calls, spec, &record_keys)
+                } else {
+                    Placed::of(&self.calls, &call.key)
+                };
+                match placed {
+                    Placed::One(route) => start(&mut self.calls, call, Some(route)),
+                    Placed::Unknown(key) => {
+                        call.key = key;
+                        start(&mut self.calls, call, None);
+                    }
+                    Placed::Apart => {
+                        self.wait_again(id.command);
+                    }
                 }
             }
             Stage::Walk(_) | Stage::Flush(_) | Stage::Download(_) => {
                 let route = self.calls.lookup(&call.key);
                 start(&mut self.calls, call, route);
             }
-            Stage::Single { .. }
-            | Stage::Together(_)
+            Stage::Together(_)
             | Stage::Waiting { .. }
             | Stage::Answered { .. }
             | Stage::Others(_)
@@ -454,9 +326,7 @@ enum Placed {
     One(Arc<Route>),
     /// The range of this key is not known yet.
     Unknown(Bytes),
-    /// In several ranges, and the command can be split.
-    Parts(Vec<gather::Group>, Merge),
-    /// In several ranges, and the command can't be split.
+    /// In several ranges.
     Apart,
 }
 
@@ -480,17 +350,18 @@ fn place(calls: &Dispatcher, spec: &Spec, keys: &[Bytes]) -> Placed {
     }
     let groups = gather::group_all(calls.routes(), keys);
     let unknown = groups.iter().find(|(route, _)| route.is_none());
-    match (gather::merge_of(spec), unknown) {
-        (Some(merge), _) if groups.len() > 1 => Placed::Parts(groups, merge),
-        (_, Some((_, of))) => Placed::Unknown(keys[of[0] as usize].clone()),
-        (_, None) => Placed::Apart,
+    // The transaction of a command that can be split looks up the unknown ranges itself.
+    let is_split = groups.len() > 1 && gather::merge_of(spec).is_some();
+    match unknown {
+        Some((_, of)) if !is_split => Placed::Unknown(keys[of[0] as usize].clone()),
+        _ => Placed::Apart,
     }
 }
 
+/// The reply of a door without [transactions](super::Door::transactions).
 fn cross_range(spec: &Spec) -> Bytes {
     reply::error(&format!(
-        "CROSSSLOT Keys of '{}' lie in different ranges; atomic writes across ranges are not \
-         supported yet, use a {{hash tag}}",
+        "CROSSSLOT Keys of '{}' lie in different ranges",
         spec.name
     ))
 }

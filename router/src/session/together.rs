@@ -3,9 +3,6 @@
 //! Such a command begins when the connection's earlier commands on its ranges are answered, and no other command starts
 //! until it is answered itself. Its requests go past the [`Dispatcher`](crate::dispatch::Dispatcher), which would send
 //! some of them twice.
-//!
-//! Until all nodes of the cluster know transactions, commands over several ranges are not atomic ([`gather`](super::gather)),
-//! or refused.
 
 use super::follow;
 use super::start::{Begun, Starting};
@@ -22,7 +19,7 @@ use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::spec::{self, Group, Scope, Spec};
 use rangekv_model::redis::{exec, records, reply};
-use rangekv_proto::{ClusterVersion, Response};
+use rangekv_proto::Response;
 use std::sync::Arc;
 
 /// A command that runs as a transaction across ranges.
@@ -70,10 +67,9 @@ impl Together {
 }
 
 impl Session {
-    /// The process's transactions, if the whole cluster knows them.
+    /// The process's transactions.
     pub(super) fn transactions(&self) -> Option<&Arc<Transactions>> {
-        let known = self.door.node.cluster_version() >= ClusterVersion::TRANSACTIONS;
-        self.door.transactions.as_ref().filter(|_| known)
+        self.door.transactions.as_ref()
     }
 
     /// Begins a command whose keys lie in several ranges, unless earlier ones on these ranges are unanswered. `keys` are

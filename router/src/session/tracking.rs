@@ -17,7 +17,6 @@ use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::exec;
 use rangekv_model::redis::reply::{self, Reply};
 use rangekv_model::redis::spec::{self, Flags, Spec};
-use rangekv_proto::ClusterVersion;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -202,11 +201,6 @@ impl Session {
             return Ok(reply::ok());
         }
         let old = self.tracking.is_on.then_some(&self.tracking.options);
-        if self.door.node.cluster_version() < ClusterVersion::KEY_EVENTS {
-            return Err(reply::error(
-                "ERR clients can track keys when all nodes of the cluster run this version",
-            ));
-        }
         if let Some(why) = conflict(&options, &prefixes, old) {
             return Err(reply::error(&format!("ERR {why}")));
         }

@@ -2,7 +2,6 @@
 
 use super::download::{Download, Streamed};
 use super::flush::Flush;
-use super::gather::Gather;
 use super::pubsub::Asking;
 use super::start::Begun;
 use super::together::{runs_scripts, Together};
@@ -61,8 +60,6 @@ pub(super) enum Stage {
         spec: &'static Spec,
         args: Vec<Bytes>,
     },
-    /// Sent in parts.
-    Gather(Box<Gather>),
     /// Runs as a transaction across ranges.
     Together(Box<Together>),
     /// Walks through a keyspace.
@@ -97,7 +94,6 @@ impl Stage {
             Stage::Waiting { args, .. }
             | Stage::Single { args, .. }
             | Stage::Answered { args, .. } => args.clone(),
-            Stage::Gather(gather) => gather.args().to_vec(),
             Stage::Together(together) => together.args().to_vec(),
             Stage::Walk(walk) => vec![Bytes::from_static(walk.name().as_bytes())],
             Stage::Flush(flush) => vec![Bytes::from_static(flush.name.as_bytes())],
@@ -114,7 +110,6 @@ impl Stage {
     pub fn does(&self) -> Did {
         let writes = match self {
             Stage::Single { spec, .. } | Stage::Answered { spec, .. } => !spec.is_readonly(),
-            Stage::Gather(gather) => !gather.is_read_only(),
             Stage::Together(together) => !together.is_read_only(),
             Stage::Executed(_) => true,
             _ => return Did::Nothing,
@@ -133,7 +128,6 @@ impl Stage {
                 let names = || spec::record_keys(spec, db, args).contains(key);
                 (!runs_scripts(spec, args)).then(names)
             }
-            Stage::Gather(gather) => Some(gather.keys().contains(key)),
             _ => None,
         }
     }
@@ -146,7 +140,6 @@ impl Stage {
             | Stage::Answered { args, .. } => {
                 args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum()
             }
-            Stage::Gather(gather) => gather.bytes(),
             Stage::Together(together) => together.bytes(),
             Stage::Walk(_) | Stage::Flush(_) | Stage::Errand => 0,
             // Long strings have a bound of their own.
@@ -170,7 +163,6 @@ impl Begun {
             },
             Begun::Reply(reply) => Stage::Done(reply),
             Begun::Single => Stage::Single { spec, args: args() },
-            Begun::Gather(gather) => Stage::Gather(gather),
             Begun::Together(together) => Stage::Together(together),
             Begun::Walk(walk) => Stage::Walk(walk),
             Begun::Flush(flush) => Stage::Flush(flush),

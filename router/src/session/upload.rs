@@ -21,7 +21,7 @@ use bytes::{Bytes, BytesMut};
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::upload::{self, Reference};
 use rangekv_model::redis::{keys, reply, spec};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 use std::collections::VecDeque;
 
 /// Most parts of a value that are kept until they are confirmed.
@@ -170,8 +170,7 @@ impl Session {
     /// Decides how a long argument is taken.
     #[cold]
     fn begin_long(&mut self, parser: &mut Parser, buffer: &mut BytesMut) {
-        let can = self.transaction.queued().is_none()
-            && self.door.node.cluster_version() >= ClusterVersion::LONG_VALUES;
+        let can = self.transaction.queued().is_none();
         let Some((length, position, spec, key)) =
             parser.offer(buffer).map(|(length, mut arguments)| {
                 let position = arguments.len();

@@ -12,7 +12,6 @@
 //! A connection starts no other command during a walk. So `FLUSHALL` removes what the connection
 //! wrote before it, and nothing that the connection writes after it.
 
-use super::cursor::Format;
 use super::flush::Flush;
 use super::info;
 use super::keyspace::KeyspaceFigures;
@@ -29,7 +28,7 @@ use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::reply::{self, Reply};
 use rangekv_model::redis::spec::Spec;
 use rangekv_model::redis::{keys, number, paging};
-use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_proto::EvaluatorId;
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
 const PAGE_RECORDS: u32 = 2_000;
@@ -99,7 +98,6 @@ impl Walk {
     /// Begins the command, or returns the error reply if its arguments are wrong.
     ///
     /// `seed` decides where `RANDOMKEY` looks. A reply of `KEYS` above `bytes_max` is refused.
-    /// Cursors of `SCAN` are written in `format`.
     pub(super) fn new(
         spec: &Spec,
         args: &[Bytes],
@@ -107,7 +105,6 @@ impl Walk {
         protocol: Protocol,
         seed: u64,
         bytes_max: usize,
-        format: Format,
     ) -> Result<Self, Bytes> {
         let mut at = keys::slot_start(0);
         let kind = match spec.name {
@@ -136,7 +133,7 @@ impl Walk {
                 }
             }
             "scan" => {
-                let scan = Scan::new(args, format)?;
+                let scan = Scan::new(args)?;
                 at = scan.start();
                 Kind::Scan(scan)
             }
@@ -163,8 +160,7 @@ impl Walk {
         protocol: Protocol,
         seed: u64,
     ) -> Result<Self, Bytes> {
-        let format = Format::of(ClusterVersion::TRANSACTIONS);
-        Self::new(spec, args, db, protocol, seed, KEYS_BYTES_MAX, format)
+        Self::new(spec, args, db, protocol, seed, KEYS_BYTES_MAX)
     }
 
     /// An `INFO` command whose other sections are `before`; see [`KeyspaceFigures::new`].
@@ -446,19 +442,15 @@ impl Session {
             return Begun::Blocked;
         }
         let Context { db, protocol, .. } = command.context;
-        let version = self.door.node.cluster_version();
         let walk = if command.spec.name == "info" {
-            // Until all nodes know these figures, no client gets an error because a range does not.
-            let known = version >= ClusterVersion::KEYSPACE_FIGURES;
-            let insists = known && info::names(args, info::KEYSPACE);
+            let insists = info::names(args, info::KEYSPACE);
             Ok(Walk::info(insists, self.info_text(args), protocol))
         } else {
             self.seed ^= self.seed << 13;
             self.seed ^= self.seed >> 7;
             self.seed ^= self.seed << 17;
             let bytes_max = self.door.config.keys_reply_bytes_max;
-            let (spec, format) = (command.spec, Format::of(version));
-            Walk::new(spec, args, db, protocol, self.seed, bytes_max, format)
+            Walk::new(command.spec, args, db, protocol, self.seed, bytes_max)
         };
         match walk {
             Ok(walk) => self.begin_walk(command.number, walk),
@@ -471,8 +463,7 @@ impl Session {
         self.walking = Some(number);
         self.page_due = true;
         if matches!(walk.kind, Kind::Flush { .. }) {
-            let version = self.door.node.cluster_version();
-            return Begun::Flush(Box::new(Flush::new(walk, version)));
+            return Begun::Flush(Box::new(Flush::new(walk)));
         }
         Begun::Walk(Box::new(walk))
     }

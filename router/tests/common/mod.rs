@@ -556,7 +556,7 @@ impl Inner {
             seed: self.seeds.wrapping_mul(SEED_STEP),
             start: &range.descriptor.start,
             end: &range.descriptor.end,
-            cluster: rangekv_proto::ClusterVersion::TRANSACTIONS,
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
         }
     }
 
@@ -789,15 +789,6 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, stores: u64, faults: Faults) -> Self {
         Self::with_config(seed, stores, faults, Config::default())
-    }
-
-    /// A world whose process does not run transactions across ranges, as during an upgrade.
-    pub fn before_transactions(seed: u64) -> Self {
-        let mut world = Self::new(seed, 3, Faults::default());
-        let cache = world.door.cache.clone();
-        world.door = Arc::new(Door::new(Config::default(), cache, Arc::new(TestNode)));
-        world.session = session(&world.door, seed);
-        world
     }
 
     pub fn with_config(seed: u64, stores: u64, faults: Faults, config: Config) -> Self {

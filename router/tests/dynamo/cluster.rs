@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_model::dynamo::command::{Command, Reply};
 use rangekv_model::dynamo::{keys, DynamoModel};
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_pd::state::{encode, PlacementModel};
@@ -34,10 +33,6 @@ pub struct Cluster {
     pub away: Mutex<Option<RangeId>>,
     /// Whether all disks are almost full.
     pub full: Mutex<bool>,
-    /// Whether leaders do not know tokens yet.
-    pub old: Mutex<bool>,
-    /// What all nodes know, if that is less than everything.
-    pub version: Mutex<Option<ClusterVersion>>,
     /// Whether leaders say once that what was read has changed.
     pub changed: Mutex<bool>,
     /// What requests may do, if that is less than everything.
@@ -290,10 +285,6 @@ impl Backend for Cluster {
         if *self.full.lock() && DynamoModel.may_grow(&command) {
             return Err(rangekv_router::retry::DoorError::Busy("full".into()).into());
         }
-        if *self.old.lock() && matches!(Command::decode(&command), Some(Command::Once(..))) {
-            let why = "a DynamoDB command of another version";
-            return Ok(Reply::Failed(why.into()).encode());
-        }
         let records = &mut *self.records.lock();
         let reply = evaluate(&DynamoModel, records, &command, &start, &end, self.now_ms());
         Ok(reply)
@@ -337,11 +328,7 @@ impl Backend for Cluster {
     }
 
     fn cluster_version(&self) -> ClusterVersion {
-        if *self.old.lock() {
-            ClusterVersion::FIRST
-        } else {
-            self.version.lock().unwrap_or(ClusterVersion::CURRENT)
-        }
+        ClusterVersion::CURRENT
     }
 
     fn now_ms(&self) -> u64 {

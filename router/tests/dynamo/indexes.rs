@@ -3,7 +3,6 @@
 use crate::cluster::{create, Cluster};
 use futures::executor::block_on;
 use rangekv_model::dynamo::keys;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::dynamo::backend::Backend;
 use rangekv_router::dynamo::upkeep;
 use serde_json::{json, Value as Json};
@@ -148,8 +147,6 @@ fn wrong_definitions_are_refused() {
         *request.pointer_mut(pointer).unwrap() = value;
         refuses(&cluster, "CreateTable", request, words);
     }
-    *cluster.version.lock() = Some(ClusterVersion::NAMED_WRITES);
-    refuses(&cluster, "CreateTable", definition(), "upgrade all nodes");
 }
 
 #[test]

@@ -231,7 +231,6 @@ fn a_prefix_of_the_sort_key_is_a_span() {
 #[test]
 fn statements_keep_indexes_and_read_them() {
     let c = Cluster::default();
-    *c.version.lock() = Some(rangekv_proto::ClusterVersion::TABLE_PLANS);
     let mut table = create("tab", "pk", Some("sk"));
     for definition in create("", "g", Some("n"))["AttributeDefinitions"]
         .as_array()

@@ -6,7 +6,7 @@ use futures::executor::block_on;
 use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::number::Number;
 use rangekv_model::dynamo::value::Value;
-use rangekv_proto::ClusterVersion;
+use rangekv_proto::internal::placement_command::{Kind, UpdateTable};
 use rangekv_router::dynamo::backend::Backend;
 use serde_json::{json, Value as Json};
 
@@ -235,19 +235,6 @@ fn a_transaction_across_ranges_is_done_once() {
     assert_eq!(name, "TransactionCanceledException");
 }
 
-/// This happens during an upgrade.
-#[test]
-fn until_all_nodes_know_it_a_transaction_across_ranges_says_that_it_can_not() {
-    let c = Cluster::with_table();
-    *c.version.lock() = Some(ClusterVersion::TOKENS);
-    let items = json!({ "TransactItems": puts("attribute_not_exists(pk)") });
-    let (name, why) = c.refused("TransactWriteItems", items);
-    assert_eq!(name, "ValidationException");
-    assert!(why.contains("several ranges"), "{why}");
-    let scan = c.ok("Scan", json!({ "TableName": "tab" }));
-    assert_eq!(scan["Count"], 0);
-}
-
 fn count(sk: i64) -> Json {
     json!({ "Update": {
         "TableName": "tab", "Key": key("a", sk), "UpdateExpression": "ADD n :one",
@@ -344,37 +331,28 @@ fn a_token_is_known_whatever_items_it_is_used_for() {
     }
 }
 
-/// As long as some nodes know no other way, the record of a token lies beside the first item.
+/// A cluster below version 4 has marked the table, and left the record of a token beside the first item.
 #[test]
-fn tokens_are_known_during_an_upgrade() {
+fn tokens_beside_items_are_known_while_the_mark_is_fresh() {
     let c = Cluster::with_table();
     let marked = || block_on(c.table("tab")).unwrap().unwrap().tokens_ms;
     let repeat = |token: &str| {
         c.ok("TransactWriteItems", once(&[count(1), count(2)], token));
         counts(&c)
     };
-    let older = Some(ClusterVersion::TOKENS);
-    *c.version.lock() = older;
-    assert_eq!(marked(), 0);
-    assert_eq!(repeat("t-1"), ["1", "1"]);
     let began_ms = c.now_ms();
-    assert_eq!(marked(), began_ms);
+    let mut record = (*block_on(c.table("tab")).unwrap().unwrap()).clone();
+    record.tokens_ms = began_ms;
+    let record = Some(record);
+    block_on(c.change(Kind::UpdateTable(UpdateTable { record })))
+        .unwrap()
+        .unwrap();
     assert_eq!(repeat("t-1"), ["1", "1"]);
-    // The items now lie in two ranges.
-    let before = c.cuts.lock().clone();
-    c.cut(second(&c));
+    // Only the record beside the item is left.
+    assert!(c.records.lock().remove(&keys::token("t-1")).is_some());
     assert_eq!(repeat("t-1"), ["1", "1"]);
-    let (_, why) = c.refused("TransactWriteItems", once(&[count(1), count(2)], "t-2"));
-    assert!(why.contains("several ranges"), "{why}");
-    *c.cuts.lock() = before;
-    // All nodes are upgraded, but some have not heard that the others are.
-    *c.version.lock() = None;
-    assert_eq!(repeat("t-1"), ["1", "1"]);
-    assert_eq!(repeat("t-2"), ["2", "2"]);
-    *c.version.lock() = older;
     assert_eq!(repeat("t-2"), ["2", "2"]);
     // When no record beside an item counts any more, no others are written there.
-    *c.version.lock() = None;
     *c.elapsed_ms.lock() += 1_200_000;
     let beside = |c: &Cluster| {
         let records = c.records.lock();
@@ -404,22 +382,6 @@ fn a_failed_condition_is_no_answer_while_the_token_may_be_known() {
     assert_ne!(name, "TransactionCanceledException");
     *c.away.lock() = None;
     c.ok("TransactWriteItems", all);
-}
-
-/// This happens during an upgrade.
-#[test]
-fn a_leader_that_knows_no_tokens_carries_the_transaction_out() {
-    let c = Cluster::with_table();
-    *c.old.lock() = true;
-    for expected in ["1", "2"] {
-        c.ok("TransactWriteItems", once(&[count(1)], "t-1"));
-        assert_eq!(counts(&c), [expected]);
-    }
-    *c.old.lock() = false;
-    for _ in 0..2 {
-        c.ok("TransactWriteItems", once(&[count(1)], "t-1"));
-        assert_eq!(counts(&c), ["3"]);
-    }
 }
 
 #[test]

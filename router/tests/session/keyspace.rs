@@ -167,9 +167,9 @@ fn a_scan_goes_through_a_slot_of_many_keys() {
         assert_eq!(world.replies().len(), keys.len());
     }
     assert_eq!(scan(&mut world, "COUNT 10", 2), expected);
-    // The cursor of a program that knows only long cursors: the beginning of the slot of `{t}`.
+    // The cursor of the beginning of the slot of `{t}`.
     let slot = rangekv_model::redis::keys::slot(b"{t}");
-    world.send(&format!("SCAN {} COUNT 100000", u64::from(slot) << 48));
+    world.send(&format!("SCAN {} COUNT 100000", u64::from(slot) << 39));
     world.settle();
     let parts = rangekv_router::reply::array(&world.replies()[0]).unwrap();
     let found = rangekv_router::reply::array(&parts[1]).unwrap();

@@ -86,8 +86,8 @@ fn what_walks_the_keyspace_keeps_its_place_in_a_pipeline() {
 }
 
 #[test]
-fn until_all_nodes_know_transactions_only_some_commands_take_keys_of_several_ranges() {
-    let mut world = World::before_transactions(9);
+fn replies_of_several_ranges_are_merged() {
+    let mut world = World::new(9, 3, Faults::default());
     for slot in [3000u16, 8000, 12000] {
         world
             .fake
@@ -105,19 +105,13 @@ fn until_all_nodes_know_transactions_only_some_commands_take_keys_of_several_ran
     assert_eq!(world.ask("LCS a c LEN"), ":0\r\n");
     assert_eq!(world.ask("DEL a b none"), ":2\r\n");
     assert_eq!(world.ask("DBSIZE"), ":2\r\n");
-    assert!(world
-        .ask("MSET a 1 b 2")
-        .starts_with("-CROSSSLOT Keys of 'mset' lie in different"));
-    assert!(world
-        .ask("RENAME c a")
-        .starts_with("-CROSSSLOT Keys of 'rename'"));
     assert_eq!(world.ask("MSET {x}a 1 {x}b 2"), "+OK\r\n");
     assert_eq!(world.ask("MGET {x}a {x}b"), "*2\r\n$1\r\n1\r\n$1\r\n2\r\n");
 }
 
 #[test]
 fn keys_that_follow_their_number_route_a_command() {
-    let mut world = World::before_transactions(11);
+    let mut world = World::new(11, 3, Faults::default());
     for slot in [3000u16, 8000, 12000] {
         world
             .fake
@@ -134,16 +128,7 @@ fn keys_that_follow_their_number_route_a_command() {
         ));
         assert_eq!(both, ":1\r\n", "{key}");
     }
-    for (command, name) in [
-        ("ZUNIONSTORE {a}u 1 {b}z", "zunionstore"),
-        ("SINTERSTORE {a}s {b}s", "sinterstore"),
-        ("PFMERGE {a}p {b}p", "pfmerge"),
-        ("SORT {a}z STORE {b}l", "sort"),
-    ] {
-        let refused = world.ask(command);
-        let expected = format!("-CROSSSLOT Keys of '{name}' lie in different ranges");
-        assert!(refused.starts_with(&expected), "{command}: {refused}");
-    }
+    assert_eq!(world.ask("ZUNIONSTORE {a}u 1 {b}z"), ":1\r\n");
     assert!(world
         .ask("ZUNION x {a}z")
         .starts_with("-ERR value is not an integer"));

@@ -7,8 +7,8 @@
 //! The records of a deleted table or index are left alone for [`LEAVE_ALONE`]. After that no node takes it for
 //! alive, and nothing is written behind the walk that removes its records.
 //!
-//! Transactions with tokens leave records where table 0 would lie. Before
-//! [`ClusterVersion::TRANSACTIONS`], they leave them in tables, which are marked. Tables without a mark are
+//! Transactions with tokens leave records where table 0 would lie. Clusters that began below
+//! version 4 may also have such records in tables, which are marked. Tables without a mark are
 //! not walked, so that their ranges may sleep. A mark is removed by a walk that began when all transactions
 //! under it had expired.
 
@@ -20,7 +20,6 @@ use rangekv_model::dynamo::keys;
 use rangekv_model::dynamo::token::WINDOW_MS;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
 use rangekv_proto::internal::TableRecord;
-use rangekv_proto::ClusterVersion;
 use rangekv_router::dynamo::backend::Backend;
 use rangekv_router::dynamo::error::DynamoError;
 use rangekv_router::dynamo::{streams, table, upkeep, BESIDE_FOR_MS};
@@ -210,9 +209,7 @@ pub async fn run(node: Arc<Running>) {
         if swept.elapsed() >= SWEEP_EVERY {
             swept = Instant::now();
             let what = "forgetting old transactions";
-            if ranges.cluster_version() >= ClusterVersion::TRANSACTIONS {
-                report("all tables", what, forget(&ranges, keys::TOKENS).await);
-            }
+            report("all tables", what, forget(&ranges, keys::TOKENS).await);
             for table in tables.iter().filter(|t| !t.deleting && t.tokens_ms != 0) {
                 report(&table.name, what, sweep(&ranges, table).await);
             }

@@ -279,7 +279,7 @@ impl Founder {
             }
             return self.note(i, |m| m.seated = true);
         }
-        let supports = ClusterVersion::of_wire(other.supports);
+        let supports = ClusterVersion(other.supports);
         if let Some(why) = unsupported(&member.name, supports, version) {
             return Err(why);
         }

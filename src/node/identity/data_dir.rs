@@ -18,11 +18,14 @@
 //! - The format number of IDENTITY is the cluster version for which the directory is *sealed*
 //!   (`pd/src/version.rs`): it is the first that any program looks at, and older ones refuse a number
 //!   that they don't know. It never goes back, and the cluster's version is never above it.
+//! - A directory that has not recorded [`ClusterVersion::OLDEST`] or a later version is refused, even if it
+//!   is sealed for one: other stores may not be sealed yet, and could not read what this program writes.
 
 use super::durable::{self, DurableError};
 use crate::hex::{hex, unhex};
 use crate::identity::Identity;
 use rangekv_pd::state::StoreRole;
+use rangekv_pd::version::way_to_oldest;
 use rangekv_proto::{ClusterVersion, RangeDescriptor};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -71,6 +74,13 @@ pub enum DataDirError {
         /// What this one does.
         supports: ClusterVersion,
     },
+    /// Last used in a cluster below the oldest supported version.
+    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. To keep its data, {}, then start this program again. If the rest of the cluster has that version already, you can instead remove this store (`rangekv ctl store remove`), empty the directory, and start with --join", ClusterVersion::OLDEST, way_to_oldest())]
+    TooOld {
+        path: PathBuf,
+        /// The cluster's version, as the directory last heard it.
+        found: ClusterVersion,
+    },
     /// One of its small files.
     #[error(transparent)]
     File(#[from] DurableError),
@@ -100,7 +110,7 @@ pub struct Versions {
 struct Owner {
     #[serde(flatten)]
     identity: Identity,
-    /// Versions that knew of none left it out.
+    /// Programs of version 1 left it out.
     #[serde(default)]
     cluster_version: u32,
 }
@@ -287,13 +297,20 @@ fn read_owner(path: &Path) -> Result<Option<(Identity, Versions)>, DataDirError>
         },
         other => other.into(),
     })?;
-    Ok(owner.map(|(format, owner): (u32, Owner)| {
-        let versions = Versions {
-            cluster: ClusterVersion::of_wire(owner.cluster_version),
-            sealed: ClusterVersion(format),
-        };
-        (owner.identity, versions)
-    }))
+    let Some((format, owner)): Option<(u32, Owner)> = owner else {
+        return Ok(None);
+    };
+    let (cluster, sealed) = (
+        ClusterVersion(owner.cluster_version),
+        ClusterVersion(format),
+    );
+    if cluster < ClusterVersion::OLDEST {
+        return Err(DataDirError::TooOld {
+            path: path.to_path_buf(),
+            found: cluster.max(ClusterVersion(1)),
+        });
+    }
+    Ok(Some((owner.identity, Versions { cluster, sealed })))
 }
 
 fn write_owner(path: &Path, identity: &Identity, versions: Versions) -> Result<(), DurableError> {
@@ -373,7 +390,7 @@ mod tests {
         let mut dir = DataDir::open(&path).unwrap();
         assert_eq!(dir.incarnation(), incarnation, "a restart changes nothing");
         let identity = identity(incarnation);
-        dir.initialise(identity.clone(), ClusterVersion::FIRST, &[range()])
+        dir.initialise(identity.clone(), ClusterVersion::CURRENT, &[range()])
             .unwrap();
         drop(dir);
         let dir = DataDir::open(&path).unwrap();
@@ -386,59 +403,60 @@ mod tests {
         assert!(dir.initial_ranges().unwrap().is_empty());
     }
 
-    /// What programs that say nothing of versions read in IDENTITY.
-    #[derive(Deserialize)]
-    struct Before {
-        cluster: u64,
-        name: String,
+    #[test]
+    fn this_program_opens_the_directory_until_it_is_sealed_for_a_later_version() {
+        let root = tempfile::tempdir().unwrap();
+        let current = ClusterVersion::CURRENT;
+        let later = ClusterVersion(current.0 + 1);
+        let versions = |cluster, sealed| Versions { cluster, sealed };
+        let mut dir = DataDir::open(root.path()).unwrap();
+        dir.initialise(identity(dir.incarnation()), current, &[])
+            .unwrap();
+        assert!(
+            !dir.learn_versions(versions(current, current)).unwrap(),
+            "no news"
+        );
+        drop(dir);
+
+        // From here on, `dir` stands for a newer program.
+        let mut dir = DataDir::open(root.path()).unwrap();
+        assert_eq!(dir.versions(), versions(current, current));
+        assert!(dir.learn_versions(versions(current, later)).unwrap());
+        let refusal = read_owner(root.path()).unwrap_err();
+        assert!(matches!(refusal, DataDirError::Sealed { .. }), "{refusal}");
+        // Neither version goes back.
+        assert!(dir.learn_versions(versions(later, current)).unwrap());
+        assert!(!dir.learn_versions(versions(current, current)).unwrap());
+        let path = root.path().join("IDENTITY");
+        let read = durable::read_with_format::<Owner>(&path, "identity", later.0);
+        let (sealed, owner) = read.unwrap().unwrap();
+        assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
     }
 
     #[test]
-    fn older_programs_open_the_directory_until_it_is_sealed() {
+    fn a_directory_below_the_oldest_version_is_refused_unchanged_with_the_remedy() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("IDENTITY");
-        let before = || durable::read::<Before>(&path, "identity", 1);
-        let mut dir = DataDir::open(root.path()).unwrap();
-        let mine = identity(dir.incarnation());
-        durable::write(&path, "identity", 1, &mine).unwrap();
-        drop(dir);
-
-        dir = DataDir::open(root.path()).unwrap();
-        let (first, current) = (ClusterVersion::FIRST, ClusterVersion::CURRENT);
-        assert_eq!(
-            (dir.identity(), dir.versions()),
-            (Some(&mine), Versions::default())
-        );
-        assert!(!dir.learn_versions(Versions::default()).unwrap(), "no news");
-        let read = before().unwrap().unwrap();
-        assert_eq!((read.cluster, &*read.name), (7, "n2"));
-
-        let seal = Versions {
-            cluster: first,
-            sealed: current,
-        };
-        assert!(dir.learn_versions(seal).unwrap());
-        let refusal = before().err().unwrap().to_string();
-        assert!(
-            refusal.contains(&format!(
-                "has format {current}, but this version of rangekv reads formats up to 1"
-            )),
-            "{refusal}"
-        );
-        // The cluster's version seals as well, and neither goes back.
-        let raise = Versions {
-            cluster: current,
-            sealed: first,
-        };
-        assert!(dir.learn_versions(raise).unwrap());
-        assert!(!dir.learn_versions(Versions::default()).unwrap());
-        drop(dir);
-        let dir = DataDir::open(root.path()).unwrap();
-        let both = Versions {
-            cluster: current,
-            sealed: current,
-        };
-        assert_eq!((dir.identity(), dir.versions()), (Some(&mine), both));
+        // The last one is sealed for version 8, but has not heard that the cluster has it.
+        for (cluster_version, sealed, found) in [(0, 1, 1), (7, 7, 7), (7, 8, 7)] {
+            let owner = Owner {
+                identity: identity(5),
+                cluster_version,
+            };
+            durable::write(&path, "identity", sealed, &owner).unwrap();
+            let before = fs::read(&path).unwrap();
+            let refusal = DataDir::open(root.path()).err().unwrap().to_string();
+            for said in [
+                &format!("has cluster version {found}, and this program needs version 8 or later"),
+                "until `rangekv ctl status` shows cluster version 8",
+                "empty the directory, and start with --join",
+            ] {
+                assert!(refusal.contains(said), "{refusal}");
+            }
+            assert_eq!(fs::read(&path).unwrap(), before);
+            let files = fs::read_dir(root.path()).unwrap().count();
+            assert_eq!(files, 2, "IDENTITY and LOCK");
+        }
     }
 
     #[test]
@@ -478,7 +496,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("log")).unwrap();
         let mut dir = DataDir::open(root.path()).unwrap();
-        dir.initialise(identity(dir.incarnation()), ClusterVersion::FIRST, &[])
+        dir.initialise(identity(dir.incarnation()), ClusterVersion::CURRENT, &[])
             .unwrap();
         dir.check_name("n2").unwrap();
         assert!(dir

@@ -182,7 +182,7 @@ pub async fn register(calls: &Calls, seat: &Seat) -> Result<ClusterVersion, Stri
             Ok(reply) if reply.error.is_empty() => {
                 tracing::info!(store = me.store, node = me.name, "registered");
                 let version = reply.state.map_or(0, |state| state.cluster_version);
-                return Ok(ClusterVersion::of_wire(version));
+                return Ok(ClusterVersion(version));
             }
             // Perhaps its address is another store's that has moved as well.
             Ok(_) if !address_proven && is_at_home(seat).await => {

@@ -153,6 +153,7 @@ mod tests {
             name: "n1".into(),
             incarnation: seat.incarnation(),
             stores: vec![address(1, "a:1"), address(2, "b:1"), address(3, "c:1")],
+            cluster_version: rangekv_proto::ClusterVersion::CURRENT.0,
             ..pb::Initialise::default()
         };
         seat.take(&offer).unwrap();

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rangekv_net::dial::Dialer;
 use rangekv_net::greeting::Greeting;
 use rangekv_pd::state::StoreRole;
-use rangekv_pd::version::unsupported;
+use rangekv_pd::version::unjoinable;
 use rangekv_proto::internal as pb;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use std::collections::BTreeSet;
@@ -247,8 +247,7 @@ impl Seat {
         if offer.cluster == 0 || offer.store == 0 {
             return Err("the offer names no cluster or no store".into());
         }
-        let version = ClusterVersion::of_wire(offer.cluster_version);
-        if let Some(why) = unsupported(&offer.name, ClusterVersion::CURRENT, version) {
+        if let Some(why) = unjoinable(&offer.name, ClusterVersion(offer.cluster_version)) {
             return Err(why);
         }
         self.sit(&mut data, offer).map_err(|e| e.to_string())
@@ -275,7 +274,7 @@ impl Seat {
             (StoreId(s.store), entry)
         }))?;
         let ranges: Vec<RangeDescriptor> = offer.ranges.iter().map(Into::into).collect();
-        let version = ClusterVersion::of_wire(offer.cluster_version);
+        let version = ClusterVersion(offer.cluster_version);
         data.initialise(identity.clone(), version, &ranges)?;
         tracing::info!(
             node = identity.name,
@@ -341,7 +340,7 @@ mod tests {
                 name: "n1".into(),
                 grpc_address: "a:50051".into(),
             }],
-            cluster_version: 1,
+            cluster_version: ClusterVersion::CURRENT.0,
         }
     }
 
@@ -382,6 +381,28 @@ mod tests {
         assert_eq!(seat.describe().starts, 1);
         let book = AddressBook::open(dir.path()).unwrap();
         assert_eq!(book.count_start(Some(StoreId(2))).unwrap().starts(), 2);
+    }
+
+    #[test]
+    fn refuses_a_cluster_of_an_unsupported_version_and_says_what_to_do() {
+        let dir = tempfile::tempdir().unwrap();
+        let seat = seat(dir.path(), "n2");
+        let refusal = |cluster_version| {
+            let offer = pb::Initialise {
+                cluster_version,
+                ..offer(seat.incarnation())
+            };
+            seat.take(&offer).unwrap_err()
+        };
+        for (version, has) in [(0, "names no version"), (7, "has version 7")] {
+            let why = refusal(version);
+            assert!(why.starts_with(&format!("the cluster {has},")), "{why}");
+            assert!(why.contains("`rangekv ctl store remove n2`"), "{why}");
+            assert!(why.contains("shows cluster version 8"), "{why}");
+        }
+        let why = refusal(ClusterVersion::CURRENT.0 + 1);
+        assert!(why.ends_with("a newer version of rangekv"), "{why}");
+        assert!(seat.identity().is_none());
     }
 
     #[test]

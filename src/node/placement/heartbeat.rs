@@ -165,7 +165,7 @@ impl Heartbeats {
 
     async fn measure_trip(&self, store: StoreId) {
         let began_ns = mono_ns();
-        // An error comes from an older program, or from this end of a broken link.
+        // An error comes from this end of a broken link.
         let answer = self.reports.ask(store, PeerCall::Heartbeat(Bytes::new()));
         if answer.await.is_ok() {
             let now_ns = mono_ns();

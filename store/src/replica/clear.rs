@@ -22,7 +22,6 @@ use crate::moment::Marks;
 use crate::notices;
 use crate::payload;
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 use std::sync::atomic::Ordering;
 
 /// `[start, end)`; `end` is never empty.
@@ -30,20 +29,22 @@ type Span = (Bytes, Bytes);
 
 impl Replica {
     /// Whether spans can be cleared now. Commands remove records one by one otherwise.
-    pub(super) fn may_clear(&self, ctx: &Ctx<'_>) -> bool {
-        ctx.cluster >= ClusterVersion::CLEARED_SPANS
-            // Raft accepts no proposal while its Ready is being handled.
-            && self.in_ready.is_none()
+    pub(super) fn may_clear(&self) -> bool {
+        // Raft accepts no proposal while its Ready is being handled.
+        self.in_ready.is_none()
             && !self.is_writing_parts()
             && self.before_parts().is_none()
-            && self.lead.as_ref().is_some_and(|lead| !lead.table.has_closed())
+            && self
+                .lead
+                .as_ref()
+                .is_some_and(|lead| !lead.table.has_closed())
     }
 
     /// Whether spans that were chosen earlier can be cleared now.
-    pub(super) fn may_clear_all(&self, ctx: &Ctx<'_>, spans: &[Span]) -> bool {
+    pub(super) fn may_clear_all(&self, spans: &[Span]) -> bool {
         let held = |start| self.lead.as_ref()?.table.first_from(start);
         let mut spans = spans.iter();
-        self.may_clear(ctx) && spans.all(|(start, end)| held(start).is_none_or(|held| held >= end))
+        self.may_clear() && spans.all(|(start, end)| held(start).is_none_or(|held| held >= end))
     }
 
     /// Proposes to clear `spans`. The reply leaves when they are cleared.

@@ -302,7 +302,7 @@ impl Replica {
         let has_room = !self.is_short_of_room(ctx.full_stores);
         let wishes = ctx.wishes();
         let latest_ms = ctx.time_ms.max(self.clock_ms);
-        let may_clear = !read_only && self.may_clear(ctx);
+        let may_clear = !read_only && self.may_clear();
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         lead.memory.begin();
         let earlier = lead.memory.earlier_at(ctx.time_ms);
@@ -378,7 +378,7 @@ impl Replica {
             }
             None => {}
         }
-        let written = Written::new(writes, &**model, Limits::of(ctx.config, ctx.cluster));
+        let written = Written::new(writes, &**model, Limits::of(ctx.config));
         if let Written::InParts(parts) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = parts.touched();

@@ -353,7 +353,7 @@ impl Replica {
                 continue;
             }
             let state = self.overlay.over(&**ctx.engine);
-            let limits = Limits::of(ctx.config, ctx.cluster);
+            let limits = Limits::of(ctx.config);
             let (body, is_last) = large.parts.next(&state, limits);
             let mut data = payload::encode_part(clock_ms, large.proposed, is_last, body);
             if let Some(id) = large.waiter.write_id().filter(|_| is_last) {

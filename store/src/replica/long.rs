@@ -508,7 +508,7 @@ impl Replica {
         units: Vec<Bytes>,
     ) {
         let has_room = !self.is_short_of_room(ctx.full_stores);
-        let may_clear = !reads && waiter.place == NEW && self.may_clear(ctx);
+        let may_clear = !reads && waiter.place == NEW && self.may_clear();
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -546,7 +546,7 @@ impl Replica {
             limits: if reads {
                 Limits::NONE
             } else {
-                Limits::of(ctx.config, ctx.cluster)
+                Limits::of(ctx.config)
             },
             clears_from: may_clear.then_some(ctx.config.clear_records_min),
             locks: locks.clone(),
@@ -693,7 +693,7 @@ impl Replica {
             if may_return && running.is_beside_older {
                 return self.wait_behind(ctx, waiter, touched, false);
             }
-            let limits = Limits::of(ctx.config, ctx.cluster);
+            let limits = Limits::of(ctx.config);
             written = Written::new(std::mem::take(writes), &*model, limits);
         }
         if written.is_empty() && watched.is_empty() {
@@ -715,7 +715,7 @@ impl Replica {
     }
 
     fn take_write(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
-        let may_take = done.cleared.is_empty() || self.may_clear_all(ctx, &done.cleared);
+        let may_take = done.cleared.is_empty() || self.may_clear_all(&done.cleared);
         let lead = self.lead.as_mut().expect("the caller has seen it");
         let (waiter, touched) = (running.waiter, done.touched);
         let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);

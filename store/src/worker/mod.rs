@@ -47,8 +47,8 @@ use crate::wire::Envelope;
 use parking_lot::Mutex;
 use rangekv_model::eval::Evaluator;
 use rangekv_proto::{
-    ClusterVersion, EvaluatorId, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplySink,
-    Request, RequestError, StoreId,
+    EvaluatorId, LeaderHint, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, RequestError,
+    StoreId,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -689,9 +689,7 @@ impl Worker {
                 self.dirty.insert(*range);
             }
         }
-        if self.ticks.is_multiple_of(AT_WORK_TICKS)
-            && self.shared.cluster_version() >= ClusterVersion::AT_WORK
-        {
+        if self.ticks.is_multiple_of(AT_WORK_TICKS) {
             self.replicas.values().for_each(Replica::tell_at_work);
         }
         if self.ticks.is_multiple_of(PROGRESS_TICKS) {

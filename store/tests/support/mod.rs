@@ -401,9 +401,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a store of the cluster");
         node.boots = boots;
         node.shared = Arc::default();
-        if self.small_parts {
-            node.shared.raise_cluster_version(ClusterVersion::CURRENT);
-        }
+        node.shared.raise_cluster_version(ClusterVersion::CURRENT);
         let sizes = LogConfig {
             collected_bytes_max: if self.keeps_log { 1 << 20 } else { 0 },
             ..LogConfig::default()

@@ -353,14 +353,8 @@ impl Cluster {
             Some(Outcome::Unknown) => return Ok(()),
             Some(_) => true,
             None => {
-                // `RENAME` of a key that is not there; a key in another range during an upgrade; a key that was watched for
-                // a compare-and-set which was given up.
-                let refusals = [
-                    &b"-ERR no such key"[..],
-                    b"-CROSSSLOT ",
-                    b"-EXECABORT ",
-                    b"*-1\r\n",
-                ];
+                // `RENAME` of a key that is not there; a key that was watched for a compare-and-set which was given up.
+                let refusals = [&b"-ERR no such key"[..], b"-EXECABORT ", b"*-1\r\n"];
                 refusals.iter().any(|refusal| reply.starts_with(refusal))
             }
         };

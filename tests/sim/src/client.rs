@@ -157,7 +157,7 @@ impl Client {
                 (EvaluatorId::REDIS, command, None)
             }
         };
-        // Some clients ask a door of an older version first.
+        // Some clients first leave the token's record beside the item.
         let is_older = self.number % 4 == 3;
         let once = item.as_ref().and_then(|op| op.once(name, is_older));
         self.busy = Some(InFlight {

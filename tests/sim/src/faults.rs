@@ -86,7 +86,7 @@ classes! {
     Lull = "lull",
     /// The clock of one machine is wrong by minutes or hours.
     WrongClock = "wrong-clock",
-    /// The cluster starts with the first version, and its stores are upgraded at different times.
+    /// The stores are upgraded to a pretended next version, at different times.
     Upgrade = "upgrade",
 }
 

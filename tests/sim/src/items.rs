@@ -8,7 +8,7 @@
 //!
 //! Ranges are split at items and merged again while transactions are repeated. The record of a token lies in a range of
 //! its own most of the time, so that the transaction goes across ranges ([`crate::once`]). Some clients begin with the
-//! older form, whose record lies beside the item, and go on with the newer one, as in an upgrade.
+//! older form, whose record lies beside the item, and go on with the newer one: a cluster may still hold such records.
 
 use crate::history::{Op, Reply};
 use bytes::Bytes;

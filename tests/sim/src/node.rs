@@ -138,7 +138,7 @@ pub struct Node {
     pub wiped: bool,
     /// A background flush is in progress.
     pub flushing: bool,
-    /// When the program is upgraded to the present version.
+    /// When the program is upgraded to the newest version of the run.
     pub upgraded_at: Time,
     /// The cluster's version, on the store's disk.
     pub cluster: ClusterVersion,

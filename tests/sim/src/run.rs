@@ -81,7 +81,7 @@ impl Run {
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
         if self.apart || self.queues || self.tables {
-            // Old doors read range after range, and let nobody wait.
+            // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
         let mut faults = Faults::draw(self.seed, &without);

@@ -169,15 +169,13 @@ impl Cluster {
         let now = self.schedule.now();
         let (Transaction::Pair(id) | Transaction::Raised(id) | Transaction::Swapped(id, _)) =
             transaction;
-        // The watched key may lie in another range, or the `WATCH` may have failed.
-        let refused = [&b"-EXECABORT "[..], b"-CROSSSLOT "];
+        // The `WATCH` may have failed.
+        let refused = reply.starts_with(b"-EXECABORT ");
         let nil = reply[..] == b"*-1\r\n"[..];
         let outcome = match ended {
             Some(Outcome::Unknown) => return Ok(()),
             Some(ended) => ended,
-            None if nil || refused.iter().any(|word| reply.starts_with(word)) => {
-                Outcome::NotExecuted
-            }
+            None if nil || refused => Outcome::NotExecuted,
             None => {
                 self.counts.transactions += 1;
                 let reply = said(transaction, reply).ok_or_else(|| {

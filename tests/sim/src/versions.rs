@@ -1,5 +1,5 @@
-//! Clusters that start with the first version. For a while some stores already write new formats that others don't
-//! write yet, and all stores must read both.
+//! Rolling upgrades from this program's version to the next one. The newer program is pretended: it reports the next
+//! version, and has no new formats.
 //!
 //! With a placement driver, the cluster's version rises as in `src/node`. Without one, each store learns of the new
 //! version at its own time.
@@ -16,25 +16,25 @@ use rangekv_proto::ClusterVersion;
 impl Cluster {
     /// The newest version that programs support in this run.
     pub(crate) fn newest(&self) -> ClusterVersion {
-        ClusterVersion::CURRENT
+        ClusterVersion(ClusterVersion::CURRENT.0 + u32::from(self.has(Class::Upgrade)))
     }
 
     /// Sets the versions of a new machine. A store that joins later has the newest program, and learns the cluster's
     /// version when it joins.
     pub(crate) fn begin_version(&mut self, node: usize) {
+        let newest = self.newest();
         if !self.has(Class::Upgrade) {
-            let newest = self.newest();
             let node = &mut self.nodes[node];
             (node.cluster, node.sealed) = (newest, newest);
             return;
         }
         let others = self.nodes[..node].iter().map(|n| n.cluster);
-        let version = others.max().unwrap_or_default();
+        let version = others.max().unwrap_or(ClusterVersion::CURRENT);
         let mut rng = stream_of(self.seed, "upgraded", node as u64);
         let upgraded_at = rng.random_range(0..self.faults.duration);
         let joins = node >= self.faults.stores;
         let node = &mut self.nodes[node];
-        node.cluster = version;
+        (node.cluster, node.sealed) = (version, newest);
         if !joins {
             (node.sealed, node.upgraded_at) = (version, upgraded_at);
         }
@@ -47,13 +47,13 @@ impl Cluster {
             supports: if upgraded {
                 self.newest()
             } else {
-                ClusterVersion::FIRST
+                ClusterVersion::CURRENT
             },
             sealed: self.nodes[node].sealed,
         }
     }
 
-    /// Without a placement driver, a store uses the present version as soon as it supports it.
+    /// Without a placement driver, a store uses the newest version as soon as it supports it.
     pub(crate) fn hear_version(&mut self, node: usize) {
         let version = self.versions(node).supports;
         self.keep_version(node, version, version);

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
-//! only sent to those who [wish](crate::redis::events::CALLS) it, so older programs meet none. Turns never
+//! only sent to those who [wish](crate::redis::events::CALLS) it. Turns never
 //! leave the router.
 
 use crate::redis::acl::{Denial, Lack};

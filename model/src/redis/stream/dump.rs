@@ -299,7 +299,7 @@ impl Saved {
         key: &Bytes,
         expires_at_ms: Option<u64>,
     ) -> Read<()> {
-        let mut stream = call.new_stream(key)?;
+        let mut stream = call.new_stream(key);
         stream.expires_at_ms = expires_at_ms;
         stream.length = self.entries.len() as u64;
         stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);

@@ -531,7 +531,7 @@ pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(2);
     let stream = match call.stream(&key)? {
         Some(stream) => stream,
-        None if creates_stream => call.new_stream(&key)?,
+        None if creates_stream => call.new_stream(&key),
         None => {
             return Err(CommandError::Of(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \

@@ -52,15 +52,11 @@ use crate::eval::{View, Visitor};
 use bytes::Bytes;
 pub(crate) use id::Id;
 use rangekv_proto::varint;
-use rangekv_proto::ClusterVersion;
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
 
 /// Called with the id of an entry and its record, until it breaks.
 type EntryVisitor<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
-
-const TOO_EARLY: CommandError =
-    CommandError::Of("ERR streams can be used when all nodes of the cluster run this version");
 
 /// An opened stream. Changes take effect with [`Call::save_stream`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,10 +91,7 @@ impl Call<'_, '_> {
     }
 
     /// An empty stream, which is not saved yet.
-    pub fn new_stream(&self, key: &Bytes) -> Result<Stream, CommandError> {
-        if self.context.cluster < ClusterVersion::STREAMS {
-            return Err(TOO_EARLY);
-        }
+    pub fn new_stream(&self, key: &Bytes) -> Stream {
         let stream = Stream {
             key: key.clone(),
             expires_at_ms: None,
@@ -111,7 +104,7 @@ impl Call<'_, '_> {
             first: Id::ZERO,
         };
         self.txn.begin_prefix(stream.prefix());
-        Ok(stream)
+        stream
     }
 
     /// Writes the key's own record.

@@ -1,7 +1,6 @@
 use super::super::harness::Keyspace;
 use super::super::{keys, paging, sweep};
 use bytes::Bytes;
-use rangekv_proto::ClusterVersion;
 
 /// Runs commands, each with the reply of Redis 7.2.11.
 fn compare(keyspace: &mut Keyspace, lines: &[(&str, &str)]) {
@@ -249,18 +248,6 @@ fn ids_grow_whatever_the_clock_does() {
     compare(&mut keyspace, &[("XADD s * a b", "$9 1000000-0")]);
     keyspace.now_ms -= 5000;
     compare(&mut keyspace, &[("XADD s * a b", "$9 1000000-1")]);
-}
-
-#[test]
-fn older_nodes_meet_no_streams() {
-    let mut keyspace = Keyspace::new();
-    keyspace.cluster = ClusterVersion(ClusterVersion::STREAMS.0 - 1);
-    for line in ["XADD s * a b", "XGROUP CREATE s g 0 MKSTREAM"] {
-        assert!(keyspace
-            .run(line)
-            .starts_with("-ERR streams can be used when"));
-        assert_eq!(keyspace.writes, 0);
-    }
 }
 
 /// The replies are those of Redis 8.6.

@@ -146,7 +146,7 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
     let mut stream = match call.stream(&key)? {
         Some(stream) => stream,
         None if options.if_exists => return Ok(reply::nil(call.protocol)),
-        None => call.new_stream(&key)?,
+        None => call.new_stream(&key),
     };
     let id = new_id(&stream, wanted, call.context.latest_ms)?;
     call.txn.put(stream.entry_key(id), entry_record(fields));

@@ -354,14 +354,13 @@ impl Apart {
 
     fn gather(&mut self, merge: Merge, groups: Vec<Vec<u32>>) -> Round {
         let (spec, db, protocol) = (self.spec, self.db, self.protocol);
-        let (args, keys) = (self.args.clone(), self.keys.clone());
-        let mut gather = Gather::new(merge, spec, db, protocol, args, keys);
+        let mut gather = Gather::new(merge, spec, db, protocol, self.args.clone());
         let write = !spec.is_readonly();
         let mut pieces = Vec::with_capacity(groups.len());
         for of in groups {
             let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
             let units = units.collect();
-            let (_, _, command) = gather.add(of);
+            let command = gather.add(of);
             pieces.push(Piece { units, command });
         }
         self.gather = Some(Box::new(gather));

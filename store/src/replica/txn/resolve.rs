@@ -129,7 +129,7 @@ impl Replica {
         if is_large {
             let values = values
                 .flat_map(|(unit, locked)| (0..=locked.more).map(|n| locks::key(unit, attempt, n)));
-            let limits = Limits::of(ctx.config, ctx.cluster);
+            let limits = Limits::of(ctx.config);
             let parts = Parts::of_locks(&writes, values.collect(), limits);
             let part = lead.txns.parts.get_mut(&resolving.id).expect("just seen");
             part.is_busy = true;

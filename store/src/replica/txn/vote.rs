@@ -416,7 +416,7 @@ impl Replica {
         let context = context(descriptor, ctx, latest_ms, seed);
         let version = descriptor.epoch.version;
         let remembered = lead.memory.over(self.range, version, lead.term);
-        let limits = Limits::of(ctx.config, ctx.cluster);
+        let limits = Limits::of(ctx.config);
         let steps_max = ctx.config.evaluation_steps_max;
         let outcome = self.with_state(&**ctx.engine, |view| {
             briefly(|| task.run(&context, view, model, &remembered, steps_max, limits))

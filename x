@@ -1,36 +1,41 @@
 #!/usr/bin/env bash
 # The one command to know.
 #
-#   ./x test           install what is missing, then run all tests
-#   ./x test -p model NAME   only tests whose name holds NAME, of one part:
-#                      proto, model, store, pd, net, router, bench, sim, protocol or tidy
-#   ./x demo [FLAGS]   install what is missing, build, then run a cluster of 5 stores here
-#   ./x check          what a change must pass: format, clippy, tests, docs. Changes no file
-#   ./x fix            what can be fixed by itself: format, clippy's suggestions
-#   ./x acceptance [...]  type every row of the acceptance list (tests/acceptance/run.py --help)
-#   ./x compare [...]  measure against etcd and Redis (deploy/bench/compare.sh)
-#   ./x setup          install what is missing
+#   ./x demo [FLAGS]      install what is missing, build, then run a cluster of 5 stores here
+#   ./x test              install what is missing, then run the tests that every change must pass
+#   ./x test --quick      only those that start no store and no container
+#   ./x test --long       the tests that are too slow for every change: hours
+#   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
+#   ./x test -p PART      only one part: proto, model, store, pd, net, router, bench, sim, protocol, tidy,
+#                         rangekv (unit tests of the binary), fuzz or process (clusters, containers, the package)
+#   ./x sim [FLAGS]       run the simulation (./x sim --help)
+#   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
+#   ./x check [--quick]   format, clippy, ./x test, docs. Changes no file
+#   ./x fix               what can be fixed by itself: format, clippy's suggestions
+#   ./x compare [...]     measure against etcd and Redis (deploy/bench/compare.sh)
+#   ./x dist              make the tarball and the .deb, in dist/ of the build directory
+#   ./x cargo ARGS        run cargo with the build directory and the RocksDB of ./x
+#   ./x setup             install what is missing
 #
 # Build products go to $CARGO_TARGET_DIR, else $RANGEKV_TARGET_DIR, else, if it exists,
-# ~/.cache/rangekv/target (so that a fresh clone need not compile RocksDB again), else ./target.
+# ~/.cache/rangekv/target (so that several clones can share them), else ./target.
+#
+# RocksDB comes from conda-forge if micromamba is installed. Otherwise, with RANGEKV_ROCKSDB=source, and for
+# ./x dist, it is compiled once. ROCKSDB_LIB_DIR names a library of your own.
 set -euo pipefail
 cd "$(dirname "$0")"
 
+usage() { sed -n '2,/^set/s/^# \{0,1\}//p' x; }
 say() { echo "x: $*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 target_dir() {
     local kept=${XDG_CACHE_HOME:-${HOME:-/nonexistent}/.cache}/rangekv/target
-    if [ -n "${CARGO_TARGET_DIR:-}" ]; then
-        return
-    elif [ -n "${RANGEKV_TARGET_DIR:-}" ]; then
-        export CARGO_TARGET_DIR=$RANGEKV_TARGET_DIR
-    elif [ -d "$kept" ]; then
-        export CARGO_TARGET_DIR=$kept
-    else
-        export CARGO_TARGET_DIR=$PWD/target
-    fi
+    [ -d "$kept" ] || kept=target
+    # Absolute, because tests run in other directories, and programs find RocksDB by this path.
+    CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-${RANGEKV_TARGET_DIR:-$kept}}")
+    export CARGO_TARGET_DIR
 }
 
 has_libclang() {
@@ -41,29 +46,96 @@ has_libclang() {
     [ -n "$found" ]
 }
 
-# Debian packages that are missing: a C++ compiler and libclang for RocksDB and its bindings,
+# Missing Debian packages: a C++ compiler and libclang for RocksDB and its bindings,
 # Redis as the reference that our replies are compared with, and what the guides type.
-missing_packages() {
+missing_for_builds() {
     have c++ || echo g++
     has_libclang || echo libclang-dev
     have redis-server || echo redis-server
     have redis-cli || echo redis-tools
     have curl || echo curl
     have jq || echo jq
-    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || echo faketime
-    python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
 }
 
+# Missing Debian packages for the tests with processes, and for packing a release.
+missing_for_processes() {
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || echo faketime
+    compgen -G '/usr/lib/*/libeatmydata.so' >/dev/null || echo eatmydata
+    python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+    have gdb || echo gdb
+    ! have docker || have docker-compose || echo docker-compose
+    have dpkg-shlibdeps || echo dpkg-dev
+    have systemd-analyze || echo systemd
+    local PATH=$PATH:/usr/sbin:/sbin
+    have ip || echo iproute2
+    have iptables || echo iptables
+    have mkfs.ext4 || echo e2fsprogs
+    # Ubuntu's Chromium is a snap, which apt can't install everywhere.
+    have chromium || have chromium-browser || have google-chrome || ! grep -qsx ID=debian /etc/os-release || echo chromium
+}
+
+# What every build needs.
 setup() {
     if ! have cargo && [ -x "${CARGO_HOME:-$HOME/.cargo}/bin/cargo" ]; then
         PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PATH
     fi
     have cargo || die "cargo is missing: install Rust $(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml) or newer (https://rustup.rs)"
-    local packages
-    packages=$(missing_packages)
-    if [ -n "$packages" ]; then
-        # shellcheck disable=SC2086 # a list of words
-        install $packages
+    install_missing missing_for_builds
+    provide_rocksdb
+}
+
+# What the tests with processes need besides.
+setup_for_processes() {
+    install_missing missing_for_processes
+    python_clients
+    conda_program actionlint actionlint
+}
+
+# Sets ROCKSDB_LIB_DIR, so that tests, demo and release share one RocksDB. store/build.rs checks its version.
+provide_rocksdb() {
+    [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
+    local version from=${RANGEKV_ROCKSDB:-conda}
+    [[ $from =~ ^(conda|source)$ ]] || die "RANGEKV_ROCKSDB is '$from', not conda or source"
+    version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"/\1/p}' Cargo.lock)
+    if [ "$from" = conda ] && conda_install "rocksdb/conda-$version" "rocksdb=$version=*_default"; then
+        export ROCKSDB_LIB_DIR=$CARGO_TARGET_DIR/rocksdb/conda-$version/lib
+    else
+        compile_rocksdb "$version"
+        export ROCKSDB_LIB_DIR=$CARGO_TARGET_DIR/rocksdb/source-$version ROCKSDB_STATIC=1
+    fi
+}
+
+# Compiles the C++ inside the crate librocksdb-sys, and keeps the library. Cargo would compile it for each profile.
+compile_rocksdb() {
+    local version=$1 build=$CARGO_TARGET_DIR/rocksdb/build kept=$CARGO_TARGET_DIR/rocksdb/source-$1 out
+    [ ! -e "$kept/librocksdb.a" ] || return 0
+    say "compiling RocksDB $version, once: 15 to 30 minutes on two cores"
+    out=$(cargo build --release --locked --package librocksdb-sys --target-dir "$build" --message-format json-render-diagnostics \
+        | jq --raw-output 'select(.reason == "build-script-executed" and (.package_id | contains("librocksdb-sys"))).out_dir')
+    mkdir -p "$kept"
+    mv "$out/librocksdb.a" "$kept/librocksdb.a.$version"
+    ln -sf "librocksdb.a.$version" "$kept/librocksdb.a"
+    rm -rf "$build"
+}
+
+# Installs a package of conda-forge in a folder of the build directory, unless it is there. Fails if it can't.
+conda_install() {
+    local kept=$CARGO_TARGET_DIR/$1 wanted=$2
+    [ "$(cat "$kept/installed" 2>/dev/null)" != "$wanted" ] || return 0
+    have micromamba || return 1
+    say "installing $wanted from conda-forge"
+    rm -rf "$kept"
+    if ! micromamba create --yes --quiet --prefix "$kept" --override-channels --channel conda-forge "$wanted" >&2; then
+        say "micromamba could not install $wanted"
+        return 1
+    fi
+    echo "$wanted" > "$kept/installed"
+}
+
+# Puts a program of conda-forge on the PATH, if it can be had. The tests that need it skip otherwise.
+conda_program() {
+    if conda_install "$@"; then
+        PATH=$CARGO_TARGET_DIR/$1/bin:$PATH
     fi
 }
 
@@ -82,17 +154,11 @@ python_packages() {
     cp "$wanted" "$kept/installed"
 }
 
-# Redis 7.2 as the reference, where conda-forge's installer is at hand: Debian's is 7.0, whose streams differ.
-newer_redis() {
-    local kept=$CARGO_TARGET_DIR/redis
-    if [ ! -x "$kept/bin/redis-server" ] && have micromamba; then
-        say "installing redis-server 7.2"
-        micromamba create --yes --quiet --prefix "$kept" --channel conda-forge redis-server=7.2 >&2 \
-            || say "no redis-server 7.2: streams are not compared"
-    fi
-    if [ -x "$kept/bin/redis-server" ]; then
-        PATH=$kept/bin:$PATH
-    fi
+# Installs the Debian packages that the function $1 prints.
+install_missing() {
+    local packages
+    mapfile -t packages < <("$1")
+    [ ${#packages[@]} -eq 0 ] || install "${packages[@]}"
 }
 
 install() {
@@ -114,16 +180,6 @@ install() {
     fi
 }
 
-run_tests() {
-    if [ "${1:-}" = -p ]; then
-        local part=${2:?"-p needs a part, such as model"}
-        shift 2
-        cargo test -p "rangekv-${part#rangekv-}" --release --locked "$@"
-        return
-    fi
-    cargo test --workspace --release --locked --no-fail-fast "$@"
-}
-
 # Prints the name of a step, runs it, remembers whether it failed.
 failed=()
 step() {
@@ -131,6 +187,107 @@ step() {
     shift
     say "$name"
     "$@" || failed+=("$name")
+}
+
+# Runs tests with nextest, which prints each test's time, or else with cargo. $1 is `usual` or `ignored`.
+runner() {
+    local which=$1 flags=()
+    shift
+    if have cargo-nextest; then
+        [ "$which" = usual ] || flags=(--profile long --run-ignored only)
+        cargo nextest run --locked "${flags[@]}" "$@"
+    else
+        [ "$which" = usual ] || flags=(--ignored)
+        [[ " $* " == *" -- "* ]] || flags=(-- "${flags[@]}")
+        cargo test --locked --no-fail-fast "$@" "${flags[@]}" | tee "$RANGEKV_TEST_RESULTS/output.txt" || return
+        # Unlike nextest, cargo succeeds if a mistyped name selects nothing.
+        grep --quiet ' [1-9][0-9]* passed;' "$RANGEKV_TEST_RESULTS/output.txt" || { say "no test has run"; return 1; }
+    fi
+}
+
+# Prints the flags of cargo that select the tests of one part.
+#
+# Cargo chooses the features of dependencies by the selected packages. The package `rangekv` needs all features that any
+# part needs (tests/tidy checks that). So it is always selected, and no dependency is compiled a second time.
+part_flags() {
+    case $1 in
+        rangekv) echo --package rangekv --bins ;;
+        fuzz | process) echo --package rangekv --test "$1" ;;
+        proto | net | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        model | store | pd | router | sim) echo --package rangekv --package "rangekv-$1" --lib --test integration ;;
+        protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;
+        *) die "there is no part '$1'; ./x lists them" ;;
+    esac
+}
+
+# Builds the program of a part as its tests do: with debug assertions, and from the same compiled dependencies.
+build_with_tests() {
+    local selected
+    read -r -a selected <<< "$(part_flags "$1")"
+    cargo test --locked --no-run "${selected[@]}" "${@:2}"
+}
+
+# Lists the tests that left out checks (tests/testing). In CI, each must match the regex RANGEKV_EXPECTED_SKIPS.
+report_skips() {
+    local skips=$RANGEKV_TEST_RESULTS/skips.txt unexpected
+    say "skipped for lack of something on this machine: $(wc -l < "$skips")"
+    sort "$skips" | sed 's/^/    /' >&2
+    [ "${CI:-false}" != false ] || return 0
+    unexpected=$(grep --invert-match --extended-regexp -e "${RANGEKV_EXPECTED_SKIPS:-^$}" "$skips") || [ $? -eq 1 ] || return 1
+    [ -n "$unexpected" ] || return 0
+    say "CI does not expect these skips:"$'\n'"$unexpected"
+    return 1
+}
+
+run_tests() {
+    local tier=usual part='' selected rest=()
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --quick | --long)
+                [ $tier = usual ] || die "--$tier and $1 are two tiers; choose one"
+                tier=${1#--}
+                ;;
+            -p) part=${2:?"-p needs a part, such as model"}; part=${part#rangekv-}; shift ;;
+            -h | --help) usage; exit ;;
+            --) rest+=("$@"); break ;;
+            *) rest+=("$1") ;;
+        esac
+        shift
+    done
+    case $tier,$part in
+        quick,process) die "the quick tier has no tests with processes" ;;
+        quick,) selected="--workspace --lib --bins --test integration --test fuzz" ;;
+        *,) selected=--workspace ;;
+        *) selected=$(part_flags "$part") ;;
+    esac
+    read -r -a selected <<< "$selected"
+
+    setup
+    # The reference for replies. Debian's Redis is 7.0, whose streams differ.
+    conda_program redis redis-server=7.2
+    if [ $tier != quick ] && [ "${part:-process}" = process ]; then
+        setup_for_processes
+    fi
+    export RANGEKV_TEST_RESULTS=$CARGO_TARGET_DIR/test-results
+    rm -rf "$RANGEKV_TEST_RESULTS"
+    mkdir -p "$RANGEKV_TEST_RESULTS"
+    touch "$RANGEKV_TEST_RESULTS/skips.txt"
+
+    if [ $tier = long ]; then
+        [ "${part:-sim}" != sim ] || selected+=(--features rangekv-sim/planted-bugs)
+        step "long tests" runner ignored "${selected[@]}" "${rest[@]}"
+    else
+        step tests runner usual "${selected[@]}" "${rest[@]}"
+    fi
+    if [ $tier = usual ] && [ -z "$part${rest[*]}" ] && have cargo-nextest; then
+        step "examples in documentation, which nextest leaves out" cargo test --workspace --locked --doc --quiet
+    fi
+    step skips report_skips
+}
+
+finish() {
+    [ ${#failed[@]} -eq 0 ] || die "failed: ${failed[*]} (after $SECONDS s)"
+    say "all passed in $SECONDS s"
 }
 
 deny() {
@@ -142,41 +299,58 @@ deny() {
 }
 
 docs() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --release --locked --no-deps --document-private-items --quiet
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --locked --no-deps --document-private-items --quiet
 }
 
 check() {
+    setup
     step format cargo fmt --all --check
-    step clippy cargo clippy --workspace --release --locked --all-targets --quiet -- -D warnings
-    step tests run_tests --quiet
+    step clippy cargo clippy --workspace --locked --all-targets --quiet -- -D warnings
+    run_tests "$@"
     step docs docs
     step dependencies deny
-    if [ ${#failed[@]} -gt 0 ]; then
-        die "failed: ${failed[*]}"
-    fi
-    say "all passed"
 }
 
 fix() {
-    cargo clippy --workspace --release --all-targets --fix --allow-dirty --allow-staged
+    cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     cargo fmt --all
+}
+
+# A release must run on other machines, so RocksDB is linked in.
+dist() {
+    unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
+    RANGEKV_ROCKSDB=source setup
+    install_missing missing_for_processes
+    cargo build --release --locked
+    deploy/dist.sh "$CARGO_TARGET_DIR/release/rangekv" "$CARGO_TARGET_DIR/dist"
+    # Status 77: this machine can't install the package, and the script has said why.
+    python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [ $? -eq 77 ]
 }
 
 command=${1:-}
 [ $# -gt 0 ] && shift
 target_dir
 case $command in
-    test) setup; python_clients; newer_redis; run_tests "$@" ;;
+    test) run_tests "$@"; finish ;;
+    check) check "$@"; finish ;;
     demo) setup; cargo build --release --locked; exec "$CARGO_TARGET_DIR/release/rangekv" demo "$@" ;;
-    check) setup; python_clients; newer_redis; check ;;
-    fix) setup; fix ;;
+    sim)
+        setup
+        [[ " $* " != *" --bug"* ]] || planted=(--features rangekv-sim/planted-bugs)
+        build_with_tests sim "${planted[@]}"
+        exec "$CARGO_TARGET_DIR/debug/rangekv-sim" "$@"
+        ;;
     acceptance)
         setup
-        python_clients
-        cargo build --release --locked
-        exec "$CARGO_TARGET_DIR/python/bin/python3" -B tests/acceptance/run.py "$CARGO_TARGET_DIR/release/rangekv" "$@"
+        setup_for_processes
+        build_with_tests process
+        exec "$CARGO_TARGET_DIR/python/bin/python3" -B tests/acceptance/run.py "$CARGO_TARGET_DIR/debug/rangekv" "$@"
         ;;
+    fix) setup; fix ;;
     compare) setup; cargo build --release --locked; exec deploy/bench/compare.sh "$@" ;;
-    setup) setup; python_clients ;;
-    *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+    dist) dist ;;
+    cargo) setup; exec cargo "$@" ;;
+    setup) setup; setup_for_processes ;;
+    help | -h | --help) usage ;;
+    *) usage >&2; exit 2 ;;
 esac

@@ -25,6 +25,7 @@ mod trace;
 
 use cli::start::Start;
 use cli::{Cli, Command};
+use std::fmt::Display;
 use std::process::ExitCode;
 use terminal::{output, Invalid};
 
@@ -41,13 +42,8 @@ fn main() -> ExitCode {
         Command::Ctl(args) => ctl::ctl(&args),
         Command::Probe(args) => ctl::probe(&args),
         Command::Bench(args) => rangekv_bench::main(&args, |figures| output::print(figures)),
-        Command::Completions { shell } => match output::print(cli::completions(shell)) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("rangekv: {error}");
-                ExitCode::FAILURE
-            }
-        },
+        Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),
+        Command::Man { directory } => exit_code(cli::write_manual(&directory)),
         Command::Version => {
             println!("rangekv {}", env!("CARGO_PKG_VERSION"));
             ExitCode::SUCCESS
@@ -63,8 +59,16 @@ fn run(plan: Result<Start, Invalid>) -> ExitCode {
     };
     match start.settle() {
         Ok(()) => start::start(start.options, start.log_format),
-        Err(why) => {
-            eprintln!("rangekv: {why}");
+        Err(why) => exit_code(Err(why)),
+    }
+}
+
+/// Prints the error, if there is one.
+fn exit_code(result: Result<(), impl Display>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("rangekv: {error}");
             ExitCode::FAILURE
         }
     }

@@ -623,7 +623,23 @@ mod tests {
         }
     }
 
+    /// Runs with a timeout that no request reaches, even on a busy machine.
     fn run(endpoint: SocketAddr, pipeline: usize, stop: Stop, rate: Option<f64>) -> Tally {
+        run_with_timeout(endpoint, pipeline, stop, rate, Duration::from_secs(60))
+    }
+
+    /// Runs against a server that does not reply.
+    fn run_into_timeouts(endpoint: SocketAddr, stop: Stop, rate: Option<f64>) -> Tally {
+        run_with_timeout(endpoint, 1, stop, rate, Duration::from_millis(200))
+    }
+
+    fn run_with_timeout(
+        endpoint: SocketAddr,
+        pipeline: usize,
+        stop: Stop,
+        rate: Option<f64>,
+        timeout: Duration,
+    ) -> Tally {
         let driver = Driver {
             endpoints: vec![endpoint; 2],
             owners: None,
@@ -631,7 +647,7 @@ mod tests {
             pace: Pace::new(Duration::ZERO, stop, rate),
             open_loop: rate.is_some(),
             pipeline,
-            timeout: Duration::from_millis(200),
+            timeout,
         };
         driver.connect().unwrap().run(Instant::now()).unwrap()
     }
@@ -675,7 +691,7 @@ mod tests {
                 pace: Pace::new(Duration::ZERO, Stop::Requests(400), rate),
                 open_loop: rate.is_some(),
                 pipeline,
-                timeout: Duration::from_secs(20),
+                timeout: Duration::from_secs(60),
             };
             let tally = driver.connect().unwrap().run(Instant::now()).unwrap();
             assert_eq!(tally.succeeded_total(), 400, "{:?}", tally.errors);
@@ -694,7 +710,7 @@ mod tests {
     #[test]
     fn a_request_without_a_reply_times_out() {
         let endpoint = serve(|n| Some(if n == 0 { b"" } else { b"+\r\n" }));
-        let tally = run(endpoint, 1, Stop::Requests(2), None);
+        let tally = run_into_timeouts(endpoint, Stop::Requests(2), None);
         assert_eq!(
             (tally.succeeded_total(), tally.errors["TIMEOUT"].count),
             (0, 2)
@@ -704,12 +720,8 @@ mod tests {
     #[test]
     fn what_was_due_but_never_sent_is_an_error() {
         let endpoint = serve(|_| Some(b""));
-        let tally = run(
-            endpoint,
-            1,
-            Stop::After(Duration::from_millis(100)),
-            Some(1_000.0),
-        );
+        let stop = Stop::After(Duration::from_millis(100));
+        let tally = run_into_timeouts(endpoint, stop, Some(1_000.0));
         assert_eq!(tally.errors["TIMEOUT"].count, 100);
     }
 

@@ -18,12 +18,15 @@ of the worst window, the slowest request (all in ms), error replies, and request
 Then follows what the stores sent each other: whole ranges (snapshots), or what was missed (reads of up to 1 MiB from
 the log). The status is 1 if keys are missing after a step, or if the cluster does not become well.
 
+A step that fails, or takes more than a quarter of --patience, leaves the stores' logs and stacks (see diagnostics.py).
+
 The binary is $RANGEKV; by default `rangekv` from the release profile in the target directory.
 """
 import argparse
 import collections
 import concurrent.futures
 import json
+import math
 import os
 import pathlib
 import shutil
@@ -37,6 +40,10 @@ import threading
 import time
 import urllib.request
 
+sys.dont_write_bytecode = True
+
+import diagnostics  # noqa: E402
+
 HERE = pathlib.Path(__file__).resolve().parent
 TARGET = os.environ.get("CARGO_TARGET_DIR") or HERE.parent.parent / "target"
 RANGEKV = os.environ.get("RANGEKV") or f"{TARGET}/release/rangekv"
@@ -48,6 +55,8 @@ SENT = {
 }
 # What `rangekv bench` calls requests that no store has answered because it was not there.
 CUT = ("CONNECT", "CONNECTION")
+# Seconds after which a store that has not exited, or not replied, counts as hanging.
+HANGS_AFTER = 600
 
 
 class Store:
@@ -70,9 +79,17 @@ class Store:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def stop(self, how=signal.SIGTERM):
+        """Returns the seconds until the process has ended."""
+        began = time.monotonic()
         self.process.send_signal(how)
-        self.process.wait()
+        self.process.wait(HANGS_AFTER)
         self.process = None
+        return time.monotonic() - began
+
+    def describe(self):
+        process = self.process
+        pid = process.pid if process and process.poll() is None else 0
+        return diagnostics.Node(self.name, diagnostics.read(f"{self.dir}.log"), pid, self.http, self.redis)
 
     def page(self, path):
         try:
@@ -98,7 +115,7 @@ class Store:
 
     def ask(self, command):
         host, port = self.redis.split(":")
-        with socket.create_connection((host, port)) as door:
+        with socket.create_connection((host, port), HANGS_AFTER) as door:
             door.sendall(command.encode() + b"\r\n")
             return door.makefile().readline().strip()
 
@@ -109,6 +126,9 @@ class Drill:
 
     def running(self):
         return [store for store in self.stores if store.process]
+
+    def describe(self):
+        return [store.describe() for store in self.stores]
 
     def ctl(self, *words):
         """The answer; None if the command has failed."""
@@ -167,10 +187,11 @@ class Drill:
             load = pool.submit(self.load, over)
             try:
                 time.sleep(0.5)
-                note = change()
-                if ends_well:
-                    self.wait("all replicas are well", self.is_well)
-                took = time.monotonic() - began
+                with diagnostics.keep_if_slow(self.args.patience / 4, f"drill {name}", self.describe):
+                    note = change()
+                    if ends_well:
+                        self.wait("all replicas are well", self.is_well)
+                    took = time.monotonic() - began
             finally:
                 over.set()
         windows, errors, sent = load.result(), collections.Counter(), collections.Counter()
@@ -180,7 +201,7 @@ class Drill:
             sent[what] += count
         cut = sum(errors.pop(kind, 0) for kind in CUT)
         p50, p99, most = ([window["latency_ms"][which] for window in windows] for which in ("p50", "p99", "max"))
-        figures = [statistics.median(p50), statistics.median(p99), max(p99), max(most)]
+        figures = [statistics.median(p50), statistics.median(p99), max(p99), max(most)] if windows else [math.nan] * 4
         row(name, f"{took:.0f}", *(f"{ms:.1f}" for ms in figures), errors.total(), cut, *(sent[what] for what in SENT))
         for line in filter(None, [note, dict(errors)]):
             print(f"    {line}", flush=True)
@@ -219,23 +240,27 @@ class Drill:
     def limp(self):
         store, well = self.running()[2], threading.Event()
         def hold():
-            while not well.wait(0.01):
+            while not well.wait(0.1 * self.args.limp_period):
                 store.process.send_signal(signal.SIGSTOP)
-                time.sleep(0.09)
+                time.sleep(0.9 * self.args.limp_period)
                 store.process.send_signal(signal.SIGCONT)
-        threading.Thread(target=hold).start()
+        holder = threading.Thread(target=hold)
+        holder.start()
         try:
             took = self.wait("the slow store leads no data", lambda: self.seen(store).get("leaders", 2) <= 1)
             self.rest()
         finally:
             well.set()
+            holder.join()
         return f"its leaders had moved after {took:.1f} s"
 
     def rolling(self):
+        stops = []
         for store in self.running():
             self.wait(f"{store.name} may stop", lambda: self.ctl("store", "can-stop", store.name))
-            store.stop()
+            stops.append(store.stop())
             self.restart(store)
+        return f"the slowest store exited {max(stops):.1f} s after SIGTERM"
 
     def join(self):
         store = Store(self.work, len(self.stores) + 1)
@@ -319,6 +344,8 @@ def main():
     parser.add_argument("--rate", type=int, default=2000, metavar="PER_SECOND", help="0 = half of what the cluster can do")
     parser.add_argument("--reads", type=float, default=0.8, metavar="SHARE")
     parser.add_argument("--away", default="10,60,600", metavar="SECONDS,...")
+    parser.add_argument("--limp-period", type=float, default=0.1, metavar="SECONDS",
+                        help="the limping store runs once in this time; on a busy machine only a longer one makes it stand out")
     parser.add_argument("--flush", choices=["FLUSHALL", "FLUSHDB"], default="FLUSHALL")
     parser.add_argument("--window", type=int, default=5, metavar="SECONDS")
     parser.add_argument("--rest", type=float, default=14, metavar="SECONDS", help="the time after each step")
@@ -332,9 +359,10 @@ def main():
         drill = Drill(args, pathlib.Path(work))
         try:
             drill.run()
-        except SystemExit:
+        except (Exception, SystemExit):
             for store in drill.running():
                 print(f"──── {store.name}\n{pathlib.Path(f'{store.dir}.log').read_text()[-6000:]}", file=sys.stderr)
+            diagnostics.keep("drill", drill.describe())
             raise
         finally:
             for store in drill.running():

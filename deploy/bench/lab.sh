@@ -7,7 +7,7 @@ rangekv=${RANGEKV:-$target/release/rangekv}
 
 die() { echo "${0##*/}: $*" >&2; exit 1; }
 
-[ -x "$rangekv" ] || die "no binary at $rangekv: build it with 'cargo build --release', or set RANGEKV"
+[ -x "$rangekv" ] || die "no binary at $rangekv: build it with './x cargo build --release', or set RANGEKV"
 work=$(mktemp -d)
 all_pids=() # processes to stop when the script ends
 

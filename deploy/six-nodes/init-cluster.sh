@@ -15,6 +15,7 @@ identity() {
         jq -er 'select((.store // 0) > 0) | "\(.store) \(.cluster)"'
 }
 
+command -v "$RANGEKV" >/dev/null || die "'$RANGEKV' is not there: set RANGEKV to the binary"
 command -v jq >/dev/null || die "jq is not installed"
 cluster=
 for n in $(seq $NODES); do

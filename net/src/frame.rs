@@ -6,7 +6,7 @@
 //! frame    = raft:u32 | requests:u32 | responses:u32 | bytes of each
 //! ```
 //! The integers are lengths, little-endian. The text of a refusal is its reason. Any other answer's text
-//! lists, between commas, features that older stores lack. `store/src/wire.rs` encodes Raft envelopes, and
+//! lists, between commas, the optional features that the store has. `store/src/wire.rs` encodes Raft envelopes, and
 //! `proto/src/frame.rs` requests and responses. An empty frame is a sign of life.
 //!
 //! Links share the port with gRPC. Without TLS, `MAGIC` tells them apart: a gRPC connection begins with the `P` of

@@ -3,7 +3,7 @@
 //! Each round carries out a random number of steps, so later rounds see half-finished changes. The
 //! model checks every step as the engine would.
 
-mod model;
+use crate::model;
 
 use model::{apply, catch_up};
 use proptest::prelude::*;

@@ -19,7 +19,7 @@
 //!
 //! `UPDATE_GOLDEN=1` rewrites the scripts. Review the difference like code.
 
-mod model;
+use crate::model;
 
 use model::pursue;
 use proptest::prelude::*;

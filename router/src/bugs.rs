@@ -16,16 +16,19 @@ pub enum Bug {
     ScriptGoesOn,
     /// A write is sent again if its answer is lost, and nobody is asked what became of it.
     WritesRepeated,
+    /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
+    FalseAssertion,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 5] = [
+    pub const ALL: [Bug; 6] = [
         Bug::RangeCacheNeverInvalidated,
         Bug::PopsRepeated,
         Bug::DeliveriesRepeated,
         Bug::ScriptGoesOn,
         Bug::WritesRepeated,
+        Bug::FalseAssertion,
     ];
 
     /// Those that only commands over queues and consumer groups can show.
@@ -42,6 +45,7 @@ impl Bug {
             Bug::DeliveriesRepeated => "deliveries_repeated",
             Bug::ScriptGoesOn => "script_goes_on",
             Bug::WritesRepeated => "writes_repeated",
+            Bug::FalseAssertion => "false_assertion",
         }
     }
 }

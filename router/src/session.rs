@@ -586,6 +586,7 @@ impl Session {
             self.send_parts(now_ms, stores);
         }
         self.calls.flush(stores);
+        debug_assert!(!crate::bugs::active(crate::bugs::Bug::FalseAssertion));
         if cfg!(debug_assertions) {
             self.calls.check_invariants();
         }

@@ -1,6 +1,6 @@
 //! `CLIENT`: what it shows of connections, and what it does to them.
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};

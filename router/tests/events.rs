@@ -1,6 +1,6 @@
 //! Keyspace notifications, client-side caches and `MONITOR`, with sessions on two nodes.
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};

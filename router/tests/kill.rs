@@ -1,11 +1,11 @@
-//! `SCRIPT KILL` reaches all scripts of its process. So these tests have a process of their own, and take turns.
+//! `SCRIPT KILL` reaches all scripts of its process. So each of these tests has a process of its own.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "a long script runs on a real thread"
 )]
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Faults, World};
@@ -14,9 +14,8 @@ use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::RedisModel;
 use rangekv_proto::ClusterVersion;
+use rangekv_testing::in_own_process;
 use std::sync::mpsc;
-
-static TURN: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// No records. Each look at one calls the function.
 struct Calls<F>(F);
@@ -55,44 +54,47 @@ fn ask(line: &str) -> Bytes {
 
 #[test]
 fn long_scripts_are_killed_and_short_ones_beside_them_are_not() {
-    let _turn = TURN.lock();
-    let idle = "-NOTBUSY No scripts in execution right now.\r\n";
-    for kill in ["SCRIPT KILL", "FUNCTION KILL"] {
-        assert_eq!(ask(kill), idle);
-        let (runs, has_begun) = mpsc::sync_channel(1);
-        let endless = "redis.call('get', 'k') while true do end";
-        let long = std::thread::spawn(move || eval(endless, u64::MAX, || _ = runs.try_send(())));
-        has_begun.recv().unwrap();
-        let short = "redis.call('get', 'k') for i = 1, 1000 do end return 7";
-        let killed = std::cell::OnceCell::new();
-        let reply = eval(short, 4_000, || _ = killed.get_or_init(|| ask(kill)));
-        assert_eq!(killed.get().unwrap(), "+OK\r\n");
-        assert_eq!(reply, ":7\r\n");
-        let reply = long.join().unwrap();
-        assert!(reply.starts_with("-ERR Script killed"), "{reply}");
-    }
+    in_own_process(|| {
+        let idle = "-NOTBUSY No scripts in execution right now.\r\n";
+        for kill in ["SCRIPT KILL", "FUNCTION KILL"] {
+            assert_eq!(ask(kill), idle);
+            let (runs, has_begun) = mpsc::sync_channel(1);
+            let endless = "redis.call('get', 'k') while true do end";
+            let long =
+                std::thread::spawn(move || eval(endless, u64::MAX, || _ = runs.try_send(())));
+            has_begun.recv().unwrap();
+            let short = "redis.call('get', 'k') for i = 1, 1000 do end return 7";
+            let killed = std::cell::OnceCell::new();
+            let reply = eval(short, 4_000, || _ = killed.get_or_init(|| ask(kill)));
+            assert_eq!(killed.get().unwrap(), "+OK\r\n");
+            assert_eq!(reply, ":7\r\n");
+            let reply = long.join().unwrap();
+            assert!(reply.starts_with("-ERR Script killed"), "{reply}");
+        }
+    });
 }
 
 #[test]
 fn a_script_that_is_killed_in_a_transaction_over_several_ranges_fails_alone() {
-    let _turn = TURN.lock();
-    let mut world = World::new(2, 3, Faults::default());
-    (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-    let endless = "while true do redis.call('incr', 'a') redis.call('incr', 'c') end";
-    world.send("MULTI");
-    world.send("INCR a");
-    world.send_args(&["EVAL", endless, "0"]);
-    world.send("INCR b");
-    world.send("EXEC");
-    while ask("SCRIPT KILL") != "+OK\r\n" {
-        (0..500).for_each(|_| world.step());
-        assert!(!world.session.is_idle(), "{:?}", world.replies());
-    }
-    world.settle();
-    let killed = "*3\r\n:1\r\n-ERR Script killed by user with SCRIPT KILL...\r\n:1\r\n";
-    assert_eq!(world.replies().pop().unwrap(), killed);
-    let left = "*3\r\n$1\r\n1\r\n$1\r\n1\r\n$-1\r\n";
-    assert_eq!(world.ask("MGET a b c"), left);
-    (0..1_000).for_each(|_| world.step());
-    world.fake.assert_no_locks();
+    in_own_process(|| {
+        let mut world = World::new(2, 3, Faults::default());
+        (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+        let endless = "while true do redis.call('incr', 'a') redis.call('incr', 'c') end";
+        world.send("MULTI");
+        world.send("INCR a");
+        world.send_args(&["EVAL", endless, "0"]);
+        world.send("INCR b");
+        world.send("EXEC");
+        while ask("SCRIPT KILL") != "+OK\r\n" {
+            (0..500).for_each(|_| world.step());
+            assert!(!world.session.is_idle(), "{:?}", world.replies());
+        }
+        world.settle();
+        let killed = "*3\r\n:1\r\n-ERR Script killed by user with SCRIPT KILL...\r\n:1\r\n";
+        assert_eq!(world.replies().pop().unwrap(), killed);
+        let left = "*3\r\n$1\r\n1\r\n$1\r\n1\r\n$-1\r\n";
+        assert_eq!(world.ask("MGET a b c"), left);
+        (0..1_000).for_each(|_| world.step());
+        world.fake.assert_no_locks();
+    });
 }

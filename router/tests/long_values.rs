@@ -1,7 +1,7 @@
 //! Long values, which are uploaded ahead of their command and fetched in parts. The cluster's ranges split, merge, move
 //! and change leaders; its stores are busy, lose answers or never give them.
 
-mod common;
+use crate::common;
 
 use bytes::{Bytes, BytesMut};
 use common::{Faults, Rng, World};

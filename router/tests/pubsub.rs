@@ -8,7 +8,7 @@
     reason = "runs a real server, waits for it"
 )]
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Rng, TestNode};

@@ -1,6 +1,6 @@
 //! The door's shell with real sockets, over a store that answers from another thread.
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{apply, one_range, Map, TestNode};

@@ -1,6 +1,6 @@
 //! What a session reports about traced commands.
 
-mod common;
+use crate::common;
 
 use common::{session, Faults, TestNode, World};
 use parking_lot::Mutex;

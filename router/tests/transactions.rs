@@ -1,6 +1,6 @@
 //! `MULTI`, `EXEC` and `WATCH` in a session.
 
-mod common;
+use crate::common;
 
 use common::{Faults, World};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -14,7 +14,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use rangekv_bench::BenchArgs;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// A distributed key-value store that speaks Redis and DynamoDB.
 #[derive(Parser, Debug)]
@@ -52,6 +52,11 @@ pub enum Command {
         /// For which shell
         shell: Shell,
     },
+    /// Write the manual pages, one for each command
+    Man {
+        /// The directory for the pages; it is created if it is missing
+        directory: PathBuf,
+    },
     /// Print the version
     Version,
 }
@@ -61,6 +66,13 @@ pub fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "rangekv", &mut script);
     String::from_utf8(script).expect("made of our own names and texts")
+}
+
+/// Writes `rangekv.1`, `rangekv-ctl-status.1` and so on. The error names the directory.
+pub fn write_manual(directory: &Path) -> Result<(), String> {
+    std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+        .map_err(|error| format!("{}: {error}", directory.display()))
 }
 
 /// Runs a whole cluster on this machine.

@@ -274,7 +274,11 @@ async fn drain(node: &Running) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let (led, movable) = node.led();
-    tracing::info!(led, movable, elapsed = ?began.elapsed(), "leaders have moved away");
+    let elapsed = began.elapsed();
+    match movable {
+        0 => tracing::info!(led, ?elapsed, "handover of leaders is complete"),
+        _ => tracing::warn!(led, movable, ?elapsed, "handover of leaders is given up"),
+    }
 }
 
 /// Ends the worker and makes everything durable.

@@ -1,7 +1,7 @@
 //! Measures what scans cost after many removals: the state engine beside plain RocksDB, in one run. It measures the
 //! thread's own CPU time, so other work on the machine hardly matters.
 //!
-//! `cargo run --release -p rangekv-store --example tombstones`
+//! `./x cargo run --release -p rangekv-store --example tombstones`
 
 #![allow(clippy::disallowed_methods, reason = "compactions take real time")]
 

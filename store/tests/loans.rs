@@ -1,6 +1,6 @@
 //! A worker and its helper, step by step. One store, virtual time.
 
-mod alone;
+use crate::alone;
 
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;

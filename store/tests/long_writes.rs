@@ -1,7 +1,7 @@
 //! Commands that take long, or write more than fits into one log entry, beside others. One store, virtual time; each
 //! test decides when rounds happen and when evaluations on other threads end.
 
-mod alone;
+use crate::alone;
 
 use bytes::Bytes;
 use prost::Message as _;

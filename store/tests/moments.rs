@@ -5,9 +5,9 @@
 //! other reply mixes two moments.
 #![allow(clippy::disallowed_methods)] // Real threads and a real clock are the point.
 
-mod alone;
-mod driven;
-mod halting;
+use crate::alone;
+use crate::driven;
+use crate::halting;
 
 use alone::RANGE;
 use bytes::Bytes;
@@ -102,7 +102,6 @@ fn each(line: &str, count: u32) -> String {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "a row for each kind of command")]
 fn replies_to_redis_commands_show_one_moment() {
     for (name, writes, reads) in [
         (

@@ -5,6 +5,7 @@
 use rangekv_store::engine::rocks::threads::{Compactions, BACKGROUND};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
+use rangekv_testing::in_own_process;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -38,18 +39,20 @@ fn until_there_are(name: &str, wanted: &[i32]) {
 
 #[test]
 fn compactions_yield_until_they_are_behind_and_flushes_never_do() {
-    let own = niceness("compactions_yie")[0];
-    let yielding = (own + BACKGROUND).min(19);
-    let dir = tempfile::tempdir().expect("a directory");
-    let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
-    until_there_are("rocksdb:low", &[yielding]);
-    assert_eq!(niceness("rocksdb:high"), [own]);
-    engine.keep_pace();
-    assert_eq!(niceness("rocksdb:low"), [yielding], "nothing is behind");
+    in_own_process(|| {
+        let own = niceness("priorities::com")[0];
+        let yielding = (own + BACKGROUND).min(19);
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
+        until_there_are("rocksdb:low", &[yielding]);
+        assert_eq!(niceness("rocksdb:high"), [own]);
+        engine.keep_pace();
+        assert_eq!(niceness("rocksdb:low"), [yielding], "nothing is behind");
 
-    let compactions = Compactions::start().expect("they run already");
-    compactions.keep_pace(20);
-    until_there_are("rocksdb:low", &[own, yielding]);
-    compactions.keep_pace(0);
-    until_there_are("rocksdb:low", &[yielding]);
+        let compactions = Compactions::start().expect("they run already");
+        compactions.keep_pace(20);
+        until_there_are("rocksdb:low", &[own, yielding]);
+        compactions.keep_pace(0);
+        until_there_are("rocksdb:low", &[yielding]);
+    });
 }

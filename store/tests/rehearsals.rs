@@ -1,8 +1,8 @@
 //! Rehearsals find the elements that a command needs from disk, and bring them into memory.
 #![cfg(feature = "rocks")]
 
-mod alone;
-mod driven;
+use crate::alone;
+use crate::driven;
 
 use driven::{now, redis, Store};
 use rangekv_proto::ClusterVersion;

@@ -1,8 +1,7 @@
 //! Golden scripts: a cluster of workers over memory, driven line by line. `storage_support/script.rs` describes their form.
 
-#[path = "storage_support/script.rs"]
-mod script;
-mod support;
+use crate::storage_support::script;
+use crate::support;
 
 use script::Subject;
 

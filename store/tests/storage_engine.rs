@@ -4,7 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "real files take real time")]
 
-mod storage_support;
+use crate::storage_support;
 
 use bytes::Bytes;
 use rangekv_model::eval::View;

@@ -3,7 +3,7 @@
 //! The surviving log must be a prefix of the operations written, and contain everything that was
 //! synced. `STORAGE_SEEDS=n` runs n seeds instead of the default. A failure prints its seed.
 
-mod storage_support;
+use crate::storage_support;
 
 use raft::eraftpb::{Entry, EntryType, HardState};
 use rangekv_proto::{RangeId, ReplicaId};

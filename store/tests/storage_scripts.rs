@@ -1,7 +1,7 @@
 //! Golden scripts of the raft log and the state engine. Each runs on every disk or engine, and must
 //! print the same on all.
 
-mod storage_support;
+use crate::storage_support;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};

@@ -8,7 +8,7 @@
     reason = "threads that race need real ones"
 )]
 
-mod storage_support;
+use crate::storage_support;
 
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;

@@ -2,7 +2,7 @@
 //! merges, snapshots. It must take effect in both ranges or in none, and nobody may see the old values after the client
 //! was told that it has.
 
-mod support;
+use crate::support;
 
 use support::Cluster;
 

@@ -1,7 +1,7 @@
 """A cluster-mode client that writes and reads until a file appears: cluster_client.py HOST PORT STOP_FILE
 
 It begins once slots have several owners, and writes the port of one owner to STOP_FILE.owner. Every acknowledged
-write must be read back. A failed command is repeated for up to ten seconds.
+write must be read back. A failed command is repeated for up to two minutes.
 """
 
 import pathlib
@@ -11,9 +11,11 @@ import time
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 
+PATIENCE = 120  # seconds
+
 
 def insist(what):
-    deadline = time.monotonic() + 10
+    deadline = time.monotonic() + PATIENCE
     while True:
         try:
             return what()
@@ -29,7 +31,7 @@ def with_several_owners(host, port):
 
     After `CLUSTER FAILOVER` one node may lead all ranges. It keeps them for `leader-transfer-cooldown`, 30 seconds.
     """
-    deadline = time.monotonic() + 90
+    deadline = time.monotonic() + PATIENCE
     while True:
         client = RedisCluster(host=host, port=port)
         # `get_primaries` leaves out an owner that the map names as a replica further down.
@@ -47,7 +49,7 @@ partial = pathlib.Path(f"{stop}.partial")
 partial.write_text(str(max(owners)))
 partial.rename(f"{stop}.owner")
 written, n = {}, 0
-deadline = time.monotonic() + 60
+deadline = time.monotonic() + 3 * PATIENCE
 while not stop.exists() and time.monotonic() < deadline:
     n += 1
     key = f"client:{n % 500}"

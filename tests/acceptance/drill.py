@@ -1,6 +1,13 @@
 """The base class of all drills."""
 
-from lab import Skip  # noqa: F401
+import subprocess
+import sys
+
+from lab import DEPLOY, Skip  # noqa: F401
+
+sys.path.append(str(DEPLOY / "bench"))
+
+import diagnostics  # noqa: E402
 
 LOG_LINES_SHOWN = 8
 
@@ -9,6 +16,14 @@ def apart(method):
     """Marks a row that no later row builds on."""
     method.apart = True
     return method
+
+
+def only_with(option):
+    """Marks a row that is left out unless run.py gets this option, such as "long"."""
+    def mark(method):
+        method.option = option
+        return method
+    return mark
 
 
 class Drill:
@@ -32,13 +47,24 @@ class Drill:
         return host
 
     def show(self):
-        """Prints the end of each log, after a failure."""
+        """After a failure: prints the end of each log, and keeps the logs and the stacks of silent nodes."""
+        nodes = self.describe()
+        for node in nodes:
+            print(f"──── {node.name}", *node.log.splitlines()[-LOG_LINES_SHOWN:], sep="\n    ", flush=True)
+        diagnostics.keep(f"acceptance {self.name}", nodes)
+
+    def describe(self):
+        """The nodes, as `diagnostics.keep` takes them."""
+        nodes = []
         for host in self.hosts:
+            node = diagnostics.Node(host.name, "")
             try:
-                lines = host.logs().splitlines()[-LOG_LINES_SHOWN:]
-            except AssertionError as error:
-                lines = [str(error)]
-            print(f"──── {host}", *lines, sep="\n    ", flush=True)
+                node.log = host.logs()
+                node.pid, node.http, node.redis = host.pid(), f"{host.ip}:8080", f"{host.ip}:6379"
+            except (AssertionError, subprocess.TimeoutExpired) as error:
+                node.log += f"\n{error}"
+            nodes.append(node)
+        return nodes
 
     def close(self):
         self.lab.retire(self.hosts)

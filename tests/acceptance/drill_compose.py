@@ -46,7 +46,10 @@ class Service:
         self.drill.compose(f"start {self.name}")
 
     def logs(self):
-        return self.drill.compose(f"logs --tail=100 {self.name}")
+        return self.drill.compose(f"logs --no-color {self.name}")
+
+    def pid(self):
+        return int(run("docker", "inspect", "-f", "{{.State.Pid}}", self.container))
 
     def exec(self, *arguments):
         done = type_(f"docker-compose exec -T {self.name} /app {' '.join(arguments)}", ok=False,
@@ -76,7 +79,7 @@ class Drill(Base):
         if words.split()[0] not in ("logs", "ps"):
             # A restarted container may get another address.
             self.ips.clear()
-        return type_(f"docker-compose {words}", cwd=DEPLOY, environment=self.variables, timeout=120)
+        return type_(f"docker-compose {words}", cwd=DEPLOY, environment=self.variables)
 
     def run_node(self, host, environment=(), arguments=("start",)):
         host.run(["/app", *arguments], {"NODE_ID": host.name, "RAFT_ADDR": f"{host.name}:50051",
@@ -124,7 +127,7 @@ class Drill(Base):
             node = next(node for node in cluster["nodes"] if "node2" in json.dumps(node))
             assert len(cluster["nodes"]) == 3, cluster
             return str(node.get("status", "")).lower() not in ("active", "")
-        until("node2 is listed, not as active", gone, 40)
+        until("node2 is listed, not as active", gone)
         self.hosts[1].start()
         settle(self.hosts)
         until("active", lambda: all(str(node["status"]).lower() == "active" for node in http(self.hosts[0], "/cluster")[1]["nodes"]))
@@ -133,7 +136,7 @@ class Drill(Base):
         for host in self.hosts:
             status, health = http(host, "/health")
             assert status == 200 and health["success"] is True and health["message"] == "healthy", health
-            until("its replicas have caught up", lambda host=host: http(host, "/ready")[0] == 200, 30)
+            until("its replicas have caught up", lambda host=host: http(host, "/ready")[0] == 200)
             status, detailed = http(host, "/health/detailed")
             text = json.dumps(detailed)
             assert status == 200 and host.name in text and "uptime" in text and "lag" in text and "leader" in text, text[:600]
@@ -198,7 +201,7 @@ class Drill(Base):
         began = time.monotonic()
         four = self.hosts[3]
         until("it serves", lambda: redis(four, "SET", "joined", "yes") == "OK")
-        until("it holds replicas", lambda: any("node4" in names for names in holders(four)), 60)
+        until("it holds replicas", lambda: any("node4" in names for names in holders(four)))
         print(f"    replicas after {time.monotonic() - began:.1f} s")
 
     def test_C8_a_node_that_stays_away_is_replaced(self):
@@ -210,21 +213,24 @@ class Drill(Base):
             held = holders(four)
             assert all(len(names) == 3 and "node2" not in names for names in held), held
             return True
-        until("node2's replicas are elsewhere", replaced, 90)
+        until("node2's replicas are elsewhere", replaced)
         # Another node stops and no spare is left: all remaining replicas stay where they are.
+        ctl = f"rangekv ctl --endpoints {four.ip}:50051"
+        until("stores are lost sooner", lambda: type_(f"{ctl} config set max-store-down-time 1s", ok=False).status == 0)
         self.hosts[2].stop()
-        time.sleep(15)
+        until("node3 is down", lambda: json.loads(type_(f"{ctl} --json store show node3"))["store"]["state"] == "down")
+        # Nothing may happen, so there is no event to wait for. In this time node3 comes to count as lost.
+        time.sleep(3)
         for name in ("node1", "node4"):
             host = next(host for host in self.hosts if host.name == name)
             until(f"{name} serves", lambda host=host: redis(host, "SET", "degraded", "yes") == "OK")
         held = holders(four)
         assert all(names == {"node1", "node3", "node4"} for names in held), held
-        status = type_(f"rangekv ctl --endpoints {four.ip}:50051 status")
-        assert "with too few healthy replicas" in status, status
+        until("the status says so", lambda: "with too few healthy replicas" in type_(f"{ctl} status"))
 
     def close(self):
         if self.composed:
-            type_("docker-compose --profile node4 down -v -t 2", ok=False, cwd=DEPLOY, environment=self.variables, timeout=120)
+            type_("docker-compose --profile node4 down -v -t 2", ok=False, cwd=DEPLOY, environment=self.variables)
         else:
             super().close()
 

@@ -10,14 +10,14 @@ from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
 from drill import Drill as Base
-from drill import Skip, apart
+from drill import Skip, apart, only_with, diagnostics
 from lab import run
 from load import Load
 from transactions import Transactions
 from typed import settle, type_, until
 
 SHORT = 3  # seconds that each fault lasts
-SLOW = 10  # seconds from the end of a fault until all nodes serve; a longer time is printed
+SLOW = 10  # seconds from the end of a fault until all nodes serve; after a longer time, diagnostics are kept
 NODES = 5
 DISK_MIB = 480  # of these, 256 are the node's reserve
 
@@ -39,17 +39,22 @@ class Drill(Base):
     def under_load(self, name, begin, end, seconds=SHORT):
         """Applies one fault under load, and waits until all nodes serve again before it checks the history."""
         with Load(self.hosts) as load:
-            time.sleep(1)
+            load.wait_for()
             load.mark()
             begin()
             time.sleep(seconds)
             gap = load.mark()
             end()
-            healed = time.monotonic()
-            settle(self.hosts, keys=8)
-            back = time.monotonic() - healed
-            time.sleep(0.5)
+            back = self.recover(name)
+            load.wait_for()
         print(f"    {name}: longest without a success {gap:.1f} s, all serve {back:.1f} s after its end; {load.verdict()}")
+
+    def recover(self, fault):
+        """Waits until all nodes serve after the end of a fault. Returns the seconds that it took."""
+        healed = time.monotonic()
+        with diagnostics.keep_if_slow(SLOW, f"recovery from {fault}", self.describe):
+            settle(self.hosts, keys=8)
+            return time.monotonic() - healed
 
     def heal(self):
         for host in self.hosts:
@@ -141,9 +146,8 @@ class Drill(Base):
         self.under_load("100 kB/s from one node to the others", lambda: one.slow(0.0, rate=100_000), self.heal)
 
     @apart
+    @only_with("long")
     def test_F10_many_at_random(self):
-        if not self.options.long:
-            raise Skip("only with --long SECONDS")
         seed = int(time.time())
         print(f"    seed {seed}")
         draw, until_ = random.Random(seed), time.monotonic() + self.options.long
@@ -153,9 +157,7 @@ class Drill(Base):
             while time.monotonic() < until_ and not load.faults:
                 load.mark()
                 kind = self.random_fault(draw)
-                healed = time.monotonic()
-                settle(self.hosts, keys=8)
-                back[kind].append(time.monotonic() - healed)
+                back[kind].append(self.recover(kind))
                 gaps[kind].append(load.mark())
                 if back[kind][-1] > SLOW:
                     print(f"    {time.strftime('%H:%M:%S')} {kind}: {back[kind][-1]:.0f} s until all served, load average "
@@ -176,8 +178,9 @@ class Drill(Base):
             ends = time.monotonic() + max(self.options.long, 5 * SHORT)
             while time.monotonic() < ends:
                 time.sleep(2)
-                faults[self.random_fault(draw)] += 1
-                settle(self.hosts, keys=8)
+                kind = self.random_fault(draw)
+                faults[kind] += 1
+                self.recover(kind)
         print(f"    faults {dict(faults)}; changes {dict(changes.result())}; {load.verdict()}")
 
     def ctl(self, words):

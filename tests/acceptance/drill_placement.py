@@ -56,20 +56,20 @@ class Drill(Base):
         if "s4" not in {replica["name"] for replica in route["replicas"]}:
             moved = lambda: "s4" in {r["name"] for r in self.range_of("{big}1")["replicas"] if r["role"] == "voter"}  # noqa: E731
             until("the move is ordered", lambda: moved() or type_(
-                f"rangekv ctl --endpoints {self.hosts[0].grpc} range move {route['id']} {gone} s4", ok=False).status == 0, 60)
+                f"rangekv ctl --endpoints {self.hosts[0].grpc} range move {route['id']} {gone} s4", ok=False).status == 0)
             for pause in (0.1, 0.3):
                 time.sleep(pause)
                 four.kill()
                 four.start()
             until("the snapshot is installed", lambda: moved() or (type_(
-                f"rangekv ctl --endpoints {self.hosts[0].grpc} range move {route['id']} {gone} s4", ok=False) and False), 90)
+                f"rangekv ctl --endpoints {self.hosts[0].grpc} range move {route['id']} {gone} s4", ok=False) and False))
         # Check that s4 serves all values of the range.
         settle([four])
         reader = Connection(four.ip)
         for key, value in written.items():
             assert reader.ask(b"GET", key) == value, key
         hashes = [replica for replica in self.range_of("{big}1")["replicas"] if replica["lagging"]]
-        until("nobody lags", lambda: not [r for r in self.range_of("{big}1")["replicas"] if r["lagging"]], 60)
+        until("nobody lags", lambda: not [r for r in self.range_of("{big}1")["replicas"] if r["lagging"]])
         del hashes
         others = [host for host in self.hosts if host is not four and host.name in
                   {replica["name"] for replica in self.range_of("{big}1")["replicas"]}]
@@ -92,7 +92,7 @@ class Drill(Base):
             peers = ",".join(f"{'http://' if n != 2 else ''}{peer.name}:8080" for peer in placement if peer is not host)
             host.run(["/app", "pd", "--id", str(n), "--addr", "0.0.0.0:50051", "--advertise-address", f"{host.name}:50051",
                       "--peers", peers, "--http-port", "8080", "--storage-dir", f"{host.data}/raft"])
-        until("one leader", lambda: len({grpc(host, "RaftAdmin/Leader").get("address") for host in placement} - {None}) == 1, 90)
+        until("one leader", lambda: len({grpc(host, "RaftAdmin/Leader").get("address") for host in placement} - {None}) == 1)
         stores = [self.host(f"k{n}", 200 + n) for n in (1, 2, 3)]
         pd = ",".join(f"{host.name}:50051" for host in placement)
         for host in stores:
@@ -109,5 +109,5 @@ class Drill(Base):
         leader.kill()
         others = [host for host in placement if host is not leader]
         until("a new leader", lambda: len({grpc(host, "RaftAdmin/Leader").get("address") for host in others}
-                                          - {None, f"{leader.name}:50051"}) == 1, 60)
+                                          - {None, f"{leader.name}:50051"}) == 1)
         assert redis(stores[1], "GET", "placed") == "elsewhere"

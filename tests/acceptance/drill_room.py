@@ -11,7 +11,7 @@ from typed import dynamo, redis, settle, until
 
 DISK_MIB = 480  # of these, 256 are the node's reserve
 VALUE_BYTES = 96_000  # as much as fits on a command line
-PATIENCE = 180  # seconds until the state engine has compacted the deleted data
+PATIENCE = 360  # seconds until the state engine has compacted the deleted data
 
 
 class Drill(Base):

@@ -7,8 +7,8 @@ import shutil
 import time
 
 from drill import Drill as Base
-from drill import Skip
-from lab import DEPLOY, run
+from drill import Skip, diagnostics
+from lab import DEPLOY, PATIENCE, run
 from typed import type_, until
 
 SCRIPTS = DEPLOY / "six-nodes"
@@ -19,7 +19,7 @@ class Drill(Base):
         self.namespace = None
         self.base = self.lab.directory / "six"
 
-    def here(self, command, ok=True, timeout=180, **more):
+    def here(self, command, ok=True, timeout=3 * PATIENCE, **more):
         """Types a command in the network namespace of the six nodes."""
         quoted = command.replace("'", "'\\''")
         return type_(f"ip netns exec {self.namespace} bash -o pipefail -c '{quoted}'", ok=ok, timeout=timeout,
@@ -35,10 +35,9 @@ class Drill(Base):
         run("ip", "netns", "add", self.namespace)
         self.here("ip link set lo up")
         # With a missing binary the scripts fail, and name the failing step.
-        early = self.here(f"timeout 20 {SCRIPTS}/init-cluster.sh", ok=False, RANGEKV="/does/not/exist")
-        assert early.status != 0, early
-        early = self.here(f"{SCRIPTS}/start.sh", ok=False, RANGEKV="/does/not/exist")
-        assert early.status != 0 and "/does/not/exist" in early.err, early
+        for script in ("init-cluster.sh", "start.sh"):
+            early = self.here(f"{SCRIPTS}/{script}", ok=False, RANGEKV="/does/not/exist")
+            assert early.status != 0 and "/does/not/exist" in early.err, early
         self.here(f"{SCRIPTS}/start.sh")
         self.here(f"{SCRIPTS}/init-cluster.sh")
         # Both scripts may be repeated.
@@ -101,7 +100,7 @@ class Drill(Base):
             f"until [ -e {stop}.owner ] || ! kill -0 $client; do sleep 0.1; done; sleep 2; "
             f"kill -9 $(cat {self.base}/node$(($(cat {stop}.owner) - 6378)).pid); sleep 3; "
             f"until rangekv ctl --endpoints {endpoints} range split --slot 9000; do sleep 1; done; sleep 3; "
-            f"touch {stop}; wait $client", timeout=180)
+            f"touch {stop}; wait $client")
         assert "no write was lost" in out, out
         self.here(f"{SCRIPTS}/start.sh")
 
@@ -114,9 +113,14 @@ class Drill(Base):
         self.here(f"{SCRIPTS}/stop.sh --wipe")
         assert not self.base.exists()
 
-    def show(self):
+    def describe(self):
+        """The nodes' ports can't be reached from outside their namespace, so all running nodes count as silent."""
+        running = run("ip", "netns", "pids", self.namespace, check=False).split() if self.namespace else []
+        nodes = []
         for log in sorted(self.base.glob("*.log")):
-            print(f"──── {log.name}", *log.read_text().splitlines()[-10:], sep="\n    ", flush=True)
+            pid = diagnostics.read(log.with_suffix(".pid")).strip()
+            nodes.append(diagnostics.Node(log.stem, diagnostics.read(log), int(pid) if pid in running else 0))
+        return nodes
 
     def close(self):
         if self.namespace:

@@ -6,10 +6,11 @@ import json
 import pathlib
 import re
 import struct
-import time
 import zlib
 
 from drill import Drill as Base
+from drill import Skip, only_with
+from lab import PATIENCE
 from load import Load
 from typed import grpc, http, settle, type_, until
 
@@ -64,22 +65,22 @@ class Drill(Base):
 
     def test_U1_one_node_after_the_other_under_load(self):
         settle(self.hosts)
-        until("the cluster has its version", lambda: self.version()[0] > 0, 30)
+        until("the cluster has its version", lambda: self.version()[0] > 0)
         before = self.first_version = self.version()[0]
         with Load(self.hosts) as load:
-            time.sleep(1)
+            load.wait_for()
             for host in self.hosts:
                 assert self.version()[0] == before, "an old node is left"
-                type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait=1m", timeout=70)
+                type_(f"rangekv ctl --endpoints {host.grpc} store can-stop {host.name} --wait={PATIENCE}s", timeout=2 * PATIENCE)
                 status, seconds = host.stop()
                 assert status == 0, (host, status)
                 host.replace(self.argv(host))
-                type_(f"until curl -fsS http://{host.ip}:8080/ready; do sleep 1; done", timeout=60)
+                type_(f"until curl -fsS http://{host.ip}:8080/ready; do sleep 0.2; done")
                 until("nothing lags", lambda: type_(
                     f"rangekv ctl --endpoints {host.grpc} --json status | jq .ranges_under_replicated") == "0")
                 settle([host], keys=8)
-            until("nothing holds the cluster's version back", lambda: self.version()[1] == 0, 30)
-            time.sleep(1)
+            until("nothing holds the cluster's version back", lambda: self.version()[1] == 0)
+            load.wait_for()
             gap = load.mark()
         print(f"    cluster version {before}, then {self.version()[0]}; "
               f"longest without a success {gap:.2f} s; {load.verdict()}")
@@ -93,8 +94,8 @@ class Drill(Base):
             four = self.host("u4", 154)
             four.run(["/app", "--id", "u4", "--address", four.grpc, "--data-dir", four.data, "--join",
                       f"{one.grpc},{self.hosts[1].grpc}"])
-            until("it holds replicas", lambda: self.held("u4") > 0, 60)
-            type_(f"{ctl} store drain u4 --wait && {ctl} store remove u4", timeout=120)
+            until("it holds replicas", lambda: self.held("u4") > 0)
+            type_(f"{ctl} store drain u4 --wait && {ctl} store remove u4", timeout=2 * PATIENCE)
             assert self.held("u4") == 0
         print(f"    longest without a success {load.mark():.2f} s; {load.verdict()}")
         only_retryable(load)
@@ -111,21 +112,21 @@ class Drill(Base):
             kept = path.read_bytes()
             path.write_bytes(change(kept))
             host.start()
-            until(f"{path.name} is refused", lambda said=said: said in host.logs(), 60)
+            until(f"{path.name} is refused", lambda said=said: said in host.logs())
             # The node has exited. A container would be restarted until it is stopped.
             host.stop()
             path.write_bytes(kept)
             host.start()
             settle([host], keys=8)
 
+    @only_with("previous")
     def test_U4_the_version_before_does_not_start_on_an_upgraded_directory(self):
-        # A build of the same cluster version may go on using the directory.
-        if not self.old or self.first_version in (None, self.version()[0]):
-            return
+        if self.first_version == self.version()[0]:
+            raise Skip("the previous binary has the same cluster version, and may go on using the directory")
         host = self.hosts[2]
         host.stop()
         host.replace(self.argv(host), image=self.old)
-        until("it is refused", lambda: "is closed to programs that don't support cluster version" in host.logs(), 60)
+        until("it is refused", lambda: "is closed to programs that don't support cluster version" in host.logs())
         host.stop()
         host.replace(self.argv(host))
         settle([host], keys=8)

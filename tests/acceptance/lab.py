@@ -20,6 +20,9 @@ HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 DEPLOY = ROOT / "deploy"
 
+# Timeout for anything that must happen eventually, in seconds. Generous, because no row measures speed.
+PATIENCE = 120
+
 # The port of slow.py, and the packets that are redirected to it. Packets of slow.py itself are marked.
 RELAY = 15001
 TO_STORES = ["OUTPUT", "-p", "tcp", "--dport", "50051", "-m", "mark", "!", "--mark", "1"]
@@ -33,7 +36,7 @@ class Skip(Exception):
     """This row can't run here. The message says why."""
 
 
-def run(*command, check=True, timeout=60, **more):
+def run(*command, check=True, timeout=PATIENCE, **more):
     """Runs a program and returns its output as text."""
     done = subprocess.run(
         [str(word) for word in command], text=True, stdout=subprocess.PIPE,
@@ -152,7 +155,7 @@ class ContainerHost(Host):
             "--network", self.lab.tag, "--ip", self.ip, "--network-alias", self.name,
             "-v", f"{self.disk}:{self.data}", *variables, *flags, image or self.lab.image, *arguments)
 
-    def try_(self, arguments, environment=(), timeout=20):
+    def try_(self, arguments, environment=(), timeout=PATIENCE):
         """Runs a container until it exits. Returns its exit status and output."""
         variables = [word for name, value in dict(environment).items() for word in ("-e", f"{name}={value}")]
         done = subprocess.run(
@@ -173,7 +176,7 @@ class ContainerHost(Host):
     def stop(self):
         """Stops the node with SIGTERM. Returns its exit status and the seconds that it took."""
         began = time.monotonic()
-        run("docker", "stop", "--time", "20", self.container)
+        run("docker", "stop", "--time", PATIENCE, self.container, timeout=2 * PATIENCE)
         return self.state()["ExitCode"], time.monotonic() - began
 
     def kill(self):
@@ -191,13 +194,17 @@ class ContainerHost(Host):
     def running(self):
         return self.state()["Running"]
 
+    def pid(self):
+        """The node's process id on this machine; 0 if it does not run."""
+        return self.state()["Pid"]
+
     def logs(self):
         return run("docker", "logs", self.container)
 
     def exec(self, *arguments):
         """Runs the binary again in the node's container. Returns its exit status and output."""
         done = subprocess.run(["docker", "exec", self.container, "/app", *arguments],
-                              text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=60)
+                              text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=PATIENCE)
         return done.returncode, done.stdout
 
     def network(self):
@@ -302,7 +309,7 @@ class NamespaceHost(Host):
     def replace(self, arguments, image=None):
         self.run(arguments, image=image)
 
-    def try_(self, arguments, environment=(), timeout=20):
+    def try_(self, arguments, environment=(), timeout=PATIENCE):
         command, variables = self._command(arguments, environment)
         done = subprocess.run(command, env=variables, text=True, cwd=self.disk, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, timeout=timeout)
@@ -320,11 +327,11 @@ class NamespaceHost(Host):
     def stop(self):
         began = time.monotonic()
         self._signal(signal.SIGTERM)
-        return self.process.wait(20), time.monotonic() - began
+        return self.process.wait(PATIENCE), time.monotonic() - began
 
     def kill(self):
         self._signal(signal.SIGKILL)
-        self.process.wait(20)
+        self.process.wait(PATIENCE)
 
     def pause(self):
         self._signal(signal.SIGSTOP)
@@ -335,11 +342,14 @@ class NamespaceHost(Host):
     def running(self):
         return self.process is not None and self.process.poll() is None
 
+    def pid(self):
+        return self.process.pid if self.running() else 0
+
     def logs(self):
         return self.log.read_text() if self.log.exists() else ""
 
     def exec(self, *arguments):
-        return self.try_(["/app", *arguments], timeout=60)
+        return self.try_(["/app", *arguments])
 
     def network(self):
         return ["ip", "netns", "exec", self.namespace]

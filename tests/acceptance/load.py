@@ -13,7 +13,10 @@ import threading
 import time
 from collections import Counter
 
-REPLY_MAX = 12  # seconds; nodes answer or refuse within five
+from lab import PATIENCE
+
+# The load gives up on a node after these seconds, and counts an error. Nodes answer or refuse within five.
+CONNECT_MAX, REPLY_MAX = 2, 12
 
 
 class Broken(Exception):
@@ -23,9 +26,9 @@ class Broken(Exception):
 class Connection:
     """A RESP client on one socket."""
 
-    def __init__(self, ip):
-        self.socket = socket.create_connection((ip, 6379), timeout=2)
-        self.socket.settimeout(REPLY_MAX)
+    def __init__(self, ip, connect_max=PATIENCE, reply_max=PATIENCE):
+        self.socket = socket.create_connection((ip, 6379), timeout=connect_max)
+        self.socket.settimeout(reply_max)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.replies = self.socket.makefile("rb")
 
@@ -79,6 +82,13 @@ class Load:
         for thread in self.threads:
             thread.join()
 
+    def wait_for(self, more=200):
+        """Waits until `more` further commands have succeeded, at any rate."""
+        enough = self.replies + more
+        while self.replies < enough:
+            assert time.monotonic() - self.latest < PATIENCE, f"no success for {PATIENCE} s: {self.errors}"
+            time.sleep(0.01)
+
     def mark(self):
         """Returns the longest time without a success since the last call, and starts to measure anew."""
         with self.lock:
@@ -94,7 +104,7 @@ class Load:
             writes = draw.random() < 0.5
             try:
                 if name not in connections:
-                    connections[name] = Connection(self.ips[name])
+                    connections[name] = Connection(self.ips[name], CONNECT_MAX, REPLY_MAX)
             except OSError as error:
                 self._count(f"connect: {type(error).__name__}")
                 self.ending.wait(0.05)
@@ -143,7 +153,7 @@ class Load:
             values = set()
             for ip in self.ips.values():
                 connection = Connection(ip)
-                deadline = time.monotonic() + 30
+                deadline = time.monotonic() + PATIENCE
                 while isinstance(value := connection.ask(b"GET", key), str):
                     if time.monotonic() > deadline:
                         raise AssertionError(f"GET {key} through {ip}: {value}")

@@ -22,14 +22,24 @@ from lab import Skip, Unavailable, open_lab  # noqa: E402
 # After this many failed rows, the rest of a drill is skipped: it would only fail for the same reasons.
 FAILURES_MAX = 3
 
-DRILLS = ["drill_image", "drill_vms", "drill_compose", "drill_six", "drill_placement", "drill_upgrade", "drill_room",
-          "drill_faults"]
+# Each has its test in tests/process/acceptance.rs.
+DRILLS = sorted(path.stem.removeprefix("drill_") for path in HERE.glob("drill_*.py"))
 
 
 def rows(drill):
     """(row, method) in the order of the source."""
     methods = [value for name, value in vars(drill).items() if name.startswith("test_")]
     return [(method.__name__.split("_")[1], method) for method in methods]
+
+
+def chosen(drill, only, options):
+    """The rows of a drill that are to run: those in `only` and the ones that they build on, or else all."""
+    every = [(row, method) for row, method in rows(drill) if not hasattr(method, "option") or getattr(options, method.option)]
+    if not only:
+        return every
+    last = max((n for n, (row, _) in enumerate(every) if row in only), default=-1)
+    return [(row, method) for n, (row, method) in enumerate(every)
+            if row in only or n <= last and not getattr(method, "apart", False)]
 
 
 def not_there_yet():
@@ -40,6 +50,7 @@ def not_there_yet():
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", help="the rangekv program to test")
+    parser.add_argument("--drill", choices=DRILLS, help="only this drill")
     parser.add_argument("--only", default="", metavar="ROWS",
                         help="only these rows, such as E12,C4, and the earlier rows of their drill that they build on")
     parser.add_argument("--hosts", default="auto", choices=["auto", "containers", "namespaces"],
@@ -47,9 +58,12 @@ def main():
     parser.add_argument("--long", type=int, default=0, metavar="SECONDS",
                         help="add random faults, for this time per kind of cluster")
     parser.add_argument("--previous", metavar="BINARY", help="the program with which the rolling upgrade begins")
-    parser.add_argument("--keep-going", action="store_true", help="go on with a drill after a failed row")
     options = parser.parse_args()
     only = {row for row in options.only.split(",") if row}
+    drills = [importlib.import_module(f"drill_{name}").Drill for name in ([options.drill] if options.drill else DRILLS)]
+    plan = {drill: chosen(drill, only, options) for drill in drills}
+    if missing := only - {row for wanted in plan.values() for row, _ in wanted}:
+        parser.error(f"there is no row {', '.join(sorted(missing))}, or it needs --long or --previous")
     binary = pathlib.Path(options.binary).resolve()
     began = time.monotonic()
     # On SIGTERM exit normally, so that hosts and networks are removed.
@@ -57,7 +71,7 @@ def main():
     try:
         lab, reasons = open_lab(binary, options.hosts)
     except Unavailable as error:
-        print(f"SKIPPED, all rows: this machine has no hosts to give ({error})")
+        print(f"SKIPPED  all rows: this machine has no hosts to give ({error})")
         return 0
     print(f"hosts: {lab.kind} on {lab.prefix}.0/24" + "".join(f" (no {reason})" for reason in reasons), flush=True)
     programs = lab.directory / "bin"
@@ -68,13 +82,8 @@ def main():
     awaited = not_there_yet()
     outcomes, failures = {}, []
     try:
-        for name in DRILLS:
-            if not (HERE / f"{name}.py").exists():
-                continue
-            drill = importlib.import_module(name).Drill
-            if only and not only & {row for row, _ in rows(drill)}:
-                continue
-            for row, outcome, why in run_drill(drill, lab, options, only, awaited):
+        for drill, wanted in plan.items():
+            for row, outcome, why in run_drill(drill, wanted, lab, options, awaited) if wanted else ():
                 outcomes.setdefault(row, []).append(outcome)
                 if outcome == "FAILED":
                     failures.append(f"{row}: {why}")
@@ -92,12 +101,8 @@ def main():
     return 1 if failed else 0
 
 
-def run_drill(drill, lab, options, only, awaited):
-    """Runs the rows of a drill up to the last requested one."""
-    wanted = rows(drill)
-    if only:
-        last = max(n for n, (row, _) in enumerate(wanted) if row in only)
-        wanted = [(row, method) for n, (row, method) in enumerate(wanted) if row in only or n <= last and not getattr(method, "apart", False)]
+def run_drill(drill, wanted, lab, options, awaited):
+    """Runs the rows `wanted` on a new cluster. Yields (row, outcome, why) for each."""
     try:
         drill = drill(lab, options)
     except Exception:

@@ -9,6 +9,7 @@ import time
 
 import boto3
 from botocore.config import Config
+from lab import PATIENCE
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "grpc"))
@@ -21,8 +22,8 @@ from reflection import Client, Refused  # noqa: E402
 
 clients = {}
 
-# Timeout for anything that must happen eventually, in seconds.
-PATIENCE = 60
+# Timeout for one request, in seconds. `until` has time for another one after it.
+REQUEST_MAX = PATIENCE // 2
 
 
 class Typed:
@@ -35,7 +36,7 @@ class Typed:
         return f"`{self.command}`: exit {self.status} after {self.seconds:.1f} s\n{self.out}{self.err}"
 
 
-def type_(command, ok=True, timeout=60, cwd=None, environment=()):
+def type_(command, ok=True, timeout=PATIENCE, cwd=None, environment=()):
     """Runs a command line in bash. With `ok` it must succeed, and its output without the last newline is returned."""
     began = time.monotonic()
     try:
@@ -69,7 +70,7 @@ def until(what, check, patience=PATIENCE):
 def redis(host, *words, port=6379):
     """The output of redis-cli. For errors it begins with the error's name."""
     done = subprocess.run(["redis-cli", "-h", getattr(host, "ip", host), "-p", str(port), *map(str, words)], text=True,
-                          capture_output=True, timeout=30)
+                          capture_output=True, timeout=REQUEST_MAX)
     return done.stdout.rstrip("\n") + done.stderr.rstrip("\n")
 
 
@@ -77,12 +78,12 @@ def settle(hosts, keys=32):
     """Waits until each host writes keys in every range."""
     for host in hosts:
         for n in range(keys):
-            until(f"{host} serves", lambda n=n: redis(host, "SET", f"settle:{n}", host.name) == "OK", 90)
+            until(f"{host} serves", lambda n=n: redis(host, "SET", f"settle:{n}", host.name) == "OK")
 
 
 def http(host, path, port=8080):
     """Sends a GET. Returns the status and the JSON."""
-    out = type_(f"curl -sS -m 10 -w '\\n%{{http_code}}' 'http://{host.ip}:{port}{path}'")
+    out = type_(f"curl -sS -m {REQUEST_MAX} -w '\\n%{{http_code}}' 'http://{host.ip}:{port}{path}'")
     body, _, status = out.rpartition("\n")
     return int(status), json.loads(body)
 
@@ -90,7 +91,8 @@ def http(host, path, port=8080):
 def dynamo(host, retries=0):
     return boto3.client("dynamodb", endpoint_url=f"http://{host.ip}:8000", region_name="eu-west-3",
                         aws_access_key_id="any", aws_secret_access_key="any",
-                        config=Config(retries={"total_max_attempts": retries + 1}, connect_timeout=3, read_timeout=10))
+                        config=Config(retries={"total_max_attempts": retries + 1}, connect_timeout=REQUEST_MAX,
+                                      read_timeout=REQUEST_MAX))
 
 
 def grpc(host, method, request=None, group=None):
@@ -100,7 +102,7 @@ def grpc(host, method, request=None, group=None):
         clients[host.grpc] = Client(host.grpc)
     client = clients[host.grpc]
     try:
-        return client.call(method, request or {}, headers, timeout=20)
+        return client.call(method, request or {}, headers, timeout=REQUEST_MAX)
     except (Refused, LookupError, RpcError) as error:
         # Another host may have the same address later.
         clients.pop(host.grpc).channel.close()

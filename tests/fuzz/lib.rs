@@ -1,5 +1,5 @@
 //! Gives any bytes to the parsers of what strangers send. `run.py` does so under `cargo fuzz`, and
-//! `./x test --test fuzz` replays the inputs in `corpus/`.
+//! `./x test -p fuzz` replays the inputs in `corpus/`.
 //!
 //! Each `check` panics if it finds a fault, and returns whether the input was well-formed.
 

@@ -4,7 +4,7 @@ import time
 
 from reflection import Refused
 
-PATIENCE = 60
+PATIENCE = 120
 
 
 def refused(code, call, *args, **kwargs):

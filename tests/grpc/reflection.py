@@ -34,7 +34,7 @@ class Client:
 
     def _reflect(self, **request):
         request = reflection_pb2.ServerReflectionRequest(**request)
-        reply = next(iter(self.reflection(iter([request]), timeout=10)))
+        reply = next(iter(self.reflection(iter([request]), timeout=60)))
         if reply.HasField("error_response"):
             raise LookupError(reply.error_response.error_message)
         return reply
@@ -78,7 +78,7 @@ class Client:
         )
         return stub, asked
 
-    def call(self, method, request=None, headers=None, timeout=40):
+    def call(self, method, request=None, headers=None, timeout=60):
         """`grpcurl -d REQUEST [-H NAME: VALUE] HOST SERVICE/METHOD`, whose reply is JSON."""
         stub, asked = self._stub(method)
         message = json_format.ParseDict(request or {}, asked())

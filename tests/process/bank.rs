@@ -131,8 +131,13 @@ impl<T: Send + 'static> Clients<T> {
     }
 
     fn wait_for(&self, more: usize) {
-        let (before, since) = (self.done.load(Ordering::Relaxed), Instant::now());
-        while self.done.load(Ordering::Relaxed) < before + more {
+        let done = || self.done.load(Ordering::Relaxed);
+        let before = done();
+        let (mut seen, mut since) = (before, Instant::now());
+        while seen < before + more {
+            if done() > seen {
+                (seen, since) = (done(), Instant::now());
+            }
             assert!(since.elapsed() < PATIENCE, "the clients make no progress");
             thread::sleep(Duration::from_millis(10));
         }

@@ -57,8 +57,11 @@ fn wall_clocks_jump_and_reads_stay_linearizable() {
         if matches!(offset, 3600 | -3600) {
             status_names_the_clock(&cluster, offset);
         }
-        let ahead = time(&mut door) - now();
-        assert!(ahead.abs() < 5, "TIME is {ahead} s ahead of ours");
+        let (before, told, after) = (now(), time(&mut door), now());
+        assert!(
+            before - 5 < told && told < after + 5,
+            "TIME is {told}, between {before} and {after} of ours"
+        );
         for key in keys() {
             match door.call(&[b"TTL", &key]) {
                 Ok(Reply::Integer(left)) if (1..=1800).contains(&left) => {}

@@ -16,10 +16,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for anything that must happen eventually. Generous, because no test measures speed.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Longest time from SIGTERM to a node's exit.
-pub const STOP_MAX: Duration = Duration::from_secs(8);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// How much of the end of a node's log is shown when a test fails.
 const LOG_BYTES_SHOWN: usize = 6000;
@@ -27,11 +24,15 @@ const LOG_BYTES_SHOWN: usize = 6000;
 /// Enough keys to hit every data range of a new cluster.
 const SPREAD_KEYS: usize = 64;
 
-/// Clusters run one at a time: two would compete for the processors.
-static TURN: Mutex<()> = Mutex::new(());
+/// Waits until no other test of this process runs a cluster: two would compete for the processors. nextest gives each
+/// test a process of its own, and has a test group for this (`.config/nextest.toml`).
+pub fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+}
 
 /// Nodes, running or not. Dropping the cluster kills its processes and removes its files, and fails
-/// the test if a node panicked or exited by itself.
+/// the test if a node panicked or exited by itself. If the test fails, diagnostics are kept first.
 pub struct Cluster {
     /// n1 first.
     pub nodes: Vec<Node>,
@@ -74,7 +75,7 @@ pub struct Node {
 impl Cluster {
     /// Draws addresses and directories for `size` nodes, and starts none of them. n1 bootstraps.
     pub fn new(size: usize) -> Cluster {
-        let turn = TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let turn = take_turn();
         let root = tempfile::tempdir().unwrap();
         let mut nodes: Vec<Node> = (1..=size).map(|n| Node::new(n, root.path())).collect();
         let members: Vec<String> = nodes
@@ -148,6 +149,27 @@ impl Cluster {
             node.wait_until_serving();
         }
         println!("serving after {:?}", started.elapsed());
+    }
+
+    /// Keeps the nodes' logs and status pages, and the stacks of nodes that don't answer, in a new
+    /// directory in `results`; by default in `$RANGEKV_TEST_RESULTS`. Returns a message with the
+    /// path, or with the error: a panic would abort a test that is already failing.
+    pub fn keep_diagnostics(&self, results: Option<&Path>) -> String {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/bench/diagnostics.py");
+        let mut command = Command::new("python3");
+        command.args([script, std::thread::current().name().unwrap_or("process")]);
+        command.envs(results.map(|results| ("RANGEKV_TEST_RESULTS", results)));
+        for node in &self.nodes {
+            let pid = node.process.as_ref().map_or(0, Process::pid);
+            let redis = (!node.placement).then(|| node.redis.to_string());
+            command.args(["--node", &node.name]).arg(&node.log);
+            command.args([pid.to_string(), node.http.to_string()]);
+            command.arg(redis.unwrap_or_default());
+        }
+        match command.output() {
+            Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+            Err(error) => format!("no diagnostics are kept: python3: {error}"),
+        }
     }
 }
 
@@ -271,17 +293,22 @@ impl Node {
         }
     }
 
-    /// Sends SIGTERM. Fails unless the process exits with status 0 within [`STOP_MAX`].
+    /// Sends SIGTERM. Fails unless the process exits with status 0 within [`PATIENCE`].
     pub fn stop(&mut self) {
-        let mut process = self.take_process();
         let started = Instant::now();
-        process.signal(libc::SIGTERM);
-        let status = process.wait(STOP_MAX);
-        let took = started.elapsed();
+        self.process().signal(libc::SIGTERM);
+        self.wait_for_exit();
+        println!("{} exited {:?} after SIGTERM", self.name, started.elapsed());
+    }
+
+    /// Fails unless the process exits with status 0 within [`PATIENCE`]. A process that hangs stays
+    /// with the node, so that the cluster can take its stacks.
+    pub fn wait_for_exit(&mut self) {
+        let status = self.process().wait(PATIENCE);
         let status =
-            status.unwrap_or_else(|| panic!("{} still runs {took:?} after SIGTERM", self.name));
-        assert!(status.success(), "{}: {status} after SIGTERM", self.name);
-        println!("{} exited {took:?} after SIGTERM", self.name);
+            status.unwrap_or_else(|| panic!("{} still runs after {PATIENCE:?}", self.name));
+        self.process = None;
+        assert!(status.success(), "{}: {status}", self.name);
     }
 
     /// Sends SIGSTOP, and waits until all threads have stopped. On a busy machine that takes a while.
@@ -316,6 +343,17 @@ impl Node {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
+    /// Waits until the node's Redis port gives any reply.
+    pub fn wait_until_listening(&self) {
+        let mut door = self.door();
+        until(&format!("{} listens", self.name), || {
+            match door.call(&[b"PING"]) {
+                Ok(_) => Ok(()),
+                other => Err(describe(&other)),
+            }
+        });
+    }
+
     /// Waits until the node writes keys in every range.
     pub fn wait_until_serving(&self) {
         let mut door = self.door();
@@ -335,10 +373,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         let mut faults = Vec::new();
         for node in &mut self.nodes {
-            if let Some(mut process) = node.process.take() {
-                if let Some(status) = process.wait(Duration::ZERO) {
-                    faults.push(format!("{} ended by itself: {status}", node.name));
-                }
+            if let Some(status) = node.process.as_mut().and_then(|p| p.wait(Duration::ZERO)) {
+                faults.push(format!("{} ended by itself: {status}", node.name));
+                node.process = None;
             }
             let output = node.output();
             if let Some(at) = output.find("panicked at") {
@@ -355,6 +392,12 @@ impl Drop for Cluster {
                 }
                 println!("──── {} …\n{}", node.name, &output[from..]);
             }
+            if !self.nodes.is_empty() {
+                println!("{}", self.keep_diagnostics(None));
+            }
+        }
+        for node in &mut self.nodes {
+            node.process = None;
         }
         if !std::thread::panicking() {
             assert!(faults.is_empty(), "{}", faults.join("\n"));

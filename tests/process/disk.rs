@@ -121,7 +121,7 @@ fn a_cut_keeps_what_was_synced_and_loses_the_rest() {
     let disk = own_mounts().and_then(|()| Disk::new(root.path()));
     let mut disk = match disk {
         Ok(disk) => disk,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => rangekv_testing::skip!("{why}"),
     };
     let file = |name: &str| disk.mount_point().join(name);
     let [synced, tail, fresh] = [file("synced"), file("tail"), file("fresh")];

@@ -48,7 +48,7 @@ fn check(script: &str, arguments: &[String]) {
 /// The Python that `./x setup` installs beside the build products.
 pub fn python() -> PathBuf {
     let products = PathBuf::from(env!("CARGO_BIN_EXE_rangekv"));
-    let target = products.ancestors().nth(2).expect("target/release/rangekv");
+    let target = products.ancestors().nth(2).expect("target/debug/rangekv");
     let python = target.join("python/bin/python3");
     assert!(
         python.exists(),

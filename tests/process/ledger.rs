@@ -6,12 +6,10 @@
 //!
 //! A refused write must never become visible: the server has promised that nothing was written.
 
+use crate::cluster::PATIENCE;
 use crate::resp::{describe, CallError, Door, Reply};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-
-/// How long a healthy cluster may take to answer a read.
-const READ_MAX: Duration = Duration::from_secs(30);
 
 /// What became of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,7 +151,7 @@ impl Ledger {
     pub fn violations(&self, doors: &[SocketAddr]) -> Vec<String> {
         let mut doors: Vec<Door> = doors
             .iter()
-            .map(|address| Door::new(*address, READ_MAX))
+            .map(|address| Door::new(*address, PATIENCE))
             .collect();
         let mut violations = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
@@ -187,7 +185,7 @@ impl Ledger {
 
 /// Reads a key, repeating the read until it is answered.
 fn read_back(door: &mut Door, key: &str) -> Option<String> {
-    let deadline = Instant::now() + READ_MAX;
+    let deadline = Instant::now() + PATIENCE;
     loop {
         match door.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(value)) => {

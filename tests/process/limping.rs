@@ -1,4 +1,7 @@
 //! One node is much slower than the others, because of its disk or for want of CPU. It leads no data until it is well.
+//!
+//! A store is slow only in comparison with the others, and a busy machine slows them all. So the handicaps here are far
+//! above the thresholds. The simulation checks how soon leaders move (`tests/sim/src/limp.rs`).
 
 use crate::cluster::{until, Cluster, PATIENCE};
 use crate::operator::ask;
@@ -7,10 +10,11 @@ use crate::status::metric;
 use crate::writers::Writers;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What the cluster says of node `n`, once `is_so` holds for it and for who leads the placement driver.
 fn wait_for(cluster: &Cluster, n: usize, what: &str, is_so: fn(&Value, bool) -> bool) {
+    let started = Instant::now();
     until(what, || {
         let status = ask(cluster, &["status"])?;
         let stores = status["stores"].as_array().cloned().unwrap_or_default();
@@ -22,6 +26,7 @@ fn wait_for(cluster: &Cluster, n: usize, what: &str, is_so: fn(&Value, bool) -> 
             .then_some(())
             .ok_or_else(|| format!("{store}, leads range 1: {places}"))
     });
+    println!("{what} after {:?}", started.elapsed());
 }
 
 fn is_slow(store: &Value) -> bool {
@@ -30,15 +35,20 @@ fn is_slow(store: &Value) -> bool {
     troubles.any(|why| why.starts_with("it is slow, so it leads no data"))
 }
 
+/// Only one store counts as slow at a time. If a busy machine makes it a healthy one, that must not last.
+fn forgive_soon(cluster: &Cluster) {
+    until("a short proof", || {
+        ask(cluster, &["config", "set", "slow-store-well-after", "1s"])
+    });
+}
+
 #[test]
 fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
     let mut cluster = Cluster::new(3);
     cluster.nodes[0].sync_ms = Some(300);
     cluster.start_all();
     cluster.wait_until_serving();
-    until("a short proof", || {
-        ask(&cluster, &["config", "set", "slow-store-well-after", "1s"])
-    });
+    forgive_soon(&cluster);
     let writers = Writers::start("disk", 8, &cluster.doors());
     wait_for(&cluster, 0, "n1 leads no data", |store, places| {
         is_slow(store) && store["leaders"] == u64::from(places)
@@ -61,6 +71,7 @@ fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
 #[test]
 fn a_node_without_cpu_leads_no_data() {
     let mut cluster = Cluster::serving(3);
+    forgive_soon(&cluster);
     let writers = Writers::start("core", 8, &cluster.doors());
     let victim = until("a placement driver", || {
         let status = ask(&cluster, &["status"])?;
@@ -76,7 +87,8 @@ fn a_node_without_cpu_leads_no_data() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                for (signal, ms) in [(libc::SIGSTOP, 90), (libc::SIGCONT, 10)] {
+                // Messages wait for about 200 ms, and no pause is as long as an election timeout.
+                for (signal, ms) in [(libc::SIGSTOP, 360), (libc::SIGCONT, 40)] {
                     send(pid, signal).expect("the node runs");
                     std::thread::sleep(Duration::from_millis(ms));
                 }

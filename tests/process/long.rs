@@ -38,6 +38,7 @@ fn write_long_values(mut door: Door, key: &str, over: &AtomicBool) {
 /// Long commands succeed as in Redis while others write, and no election begins because a leader is
 /// busy.
 #[test]
+#[ignore = "long tier"]
 fn long_commands_succeed_and_leaders_stay() {
     let cluster = Cluster::serving(3);
     let elections = || -> usize {

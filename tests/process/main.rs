@@ -4,13 +4,15 @@
 //! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`long`], [`bank`],
 //! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`clocks`]. By interface:
 //! [`grpc`], [`dynamo`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
-//! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles.
+//! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles. [`acceptance`] types
+//! the guides into containers, and [`release`] installs the package.
 //!
 //! Shared code: [`process`] and [`cluster`] run nodes, [`operator`] runs `rangekv ctl`, [`disk`]
 //! simulates power cuts, [`resp`] is a Redis client, [`writers`] write and keep a [`ledger`], and
 //! [`stale`] looks for stale reads.
 //!
-//! No test asserts speed, and timeouts are generous.
+//! No test asserts speed: a test waits for an event, for up to [`cluster::PATIENCE`], and prints the time that it took.
+//! A test that fails keeps its nodes' logs and stacks ([`diagnostics`]).
 
 #![allow(clippy::disallowed_methods, reason = "real processes take real time")]
 
@@ -68,6 +70,10 @@ mod clocks;
 mod status;
 
 mod traces;
+
+mod acceptance;
+
+mod diagnostics;
 
 mod access_keys;
 mod browser;

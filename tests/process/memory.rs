@@ -47,8 +47,7 @@ impl Drop for Group {
 fn stores_stay_below_the_limit_of_their_control_group() {
     let groups: Option<Vec<Group>> = ["n1", "n2", "n3"].into_iter().map(Group::new).collect();
     let Some(groups) = groups else {
-        eprintln!("skipped: needs root, and control groups of version 1");
-        return;
+        rangekv_testing::skip!("needs root, and control groups of version 1");
     };
     let mut cluster = Cluster::new(3);
     for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
@@ -88,6 +87,7 @@ fn stores_stay_below_the_limit_of_their_control_group() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn greedy_clients_of_any_door_do_not_end_a_store_of_a_cluster() {
     crate::security::check("greedy.py");
 }
@@ -96,8 +96,7 @@ fn greedy_clients_of_any_door_do_not_end_a_store_of_a_cluster() {
 #[test]
 fn greedy_clients_do_not_end_a_store() {
     let Some(group) = Group::new("greedy") else {
-        eprintln!("skipped: needs root, and control groups of version 1");
-        return;
+        rangekv_testing::skip!("needs root, and control groups of version 1");
     };
     let mut cluster = Cluster::new(1);
     cluster.nodes[0].control_group = Some(group.0.clone());

@@ -27,14 +27,14 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     assert_eq!(writers.failed(), 0, "growing is nobody's business");
 
     // A store fails and no other store can take its place: all replicas stay where they are.
-    ask(&cluster, &["config", "set", "max-store-down-time", "1s"]).unwrap();
+    set(&cluster, "max-store-down-time", "1s");
     cluster.nodes[4].kill();
     until("n5 is seen to be down", || match state_of(&cluster, "n5") {
         Some(state) if state == "down" => Ok(()),
         other => Err(format!("{other:?}")),
     });
     writers.wait_for(300, PATIENCE);
-    let ranges = members(&cluster).unwrap();
+    let ranges = until("the members", || members(&cluster));
     assert!(
         ranges.values().all(|voters| voters.len() == 5),
         "{ranges:?}"
@@ -50,7 +50,9 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     all_ranges(&cluster, "n6 for n5", |voters| {
         voters.len() == 5 && voters.contains(&"n6".into()) && !voters.contains(&"n5".into())
     });
-    ask(&cluster, &["store", "remove", "n5"]).unwrap();
+    until("n5 is removed", || {
+        ask(&cluster, &["store", "remove", "n5"])
+    });
     writers.wait_for(100, PATIENCE);
     assert_eq!(writers.failed(), lost, "replacing is nobody's business");
 
@@ -102,9 +104,6 @@ fn the_number_of_replicas_changes_while_all_runs() {
                 Err(format!("{voters:?}"))
             }
         })
-    };
-    let set = |cluster: &Cluster, name: &str, value: &str| {
-        until(name, || ask(cluster, &["config", "set", name, value]));
     };
     let data = |cluster: &Cluster, wanted: usize| {
         until(&format!("{wanted} voters"), || {
@@ -164,8 +163,8 @@ fn small_cold_ranges_merge() {
     }
     writers.wait_for(100, PATIENCE);
     let ledger = writers.finish();
-    ask(&cluster, &["config", "set", "range-merge-after", "1s"]).unwrap();
-    ask(&cluster, &["config", "set", "range-merge", "on"]).unwrap();
+    set(&cluster, "range-merge-after", "1s");
+    set(&cluster, "range-merge", "on");
     // Four merges, one after the other. Each is prepared by moving a leader.
     for _ in 0..4 {
         let before = members(&cluster).map_or(usize::MAX, |ranges| ranges.len());
@@ -228,4 +227,8 @@ fn state_of(cluster: &Cluster, name: &str) -> Option<String> {
     let stores = stores.as_array()?.clone();
     let store = stores.iter().find(|s| s["name"] == name)?;
     Some(store["state"].as_str()?.into())
+}
+
+fn set(cluster: &Cluster, name: &str, value: &str) {
+    until(name, || ask(cluster, &["config", "set", name, value]));
 }

@@ -21,14 +21,14 @@ struct Machines {
 }
 
 impl Machines {
-    /// `None` = this machine can't mount disks; the reason is printed.
+    /// `None` = this machine can't mount disks; the skip is recorded.
     fn new(size: usize) -> Option<Machines> {
         let mut machines = Machines {
             disks: Vec::new(),
             cluster: Cluster::new(size),
         };
         if let Err(why) = machines.add_disks() {
-            println!("skipped: {why}");
+            rangekv_testing::record_skip(why);
             return None;
         }
         Some(machines)
@@ -142,8 +142,7 @@ fn a_node_remembers_through_a_power_cut_what_it_acknowledged() {
 #[test]
 fn without_fsync_a_power_cut_loses_acknowledged_writes() {
     if !Path::new(EATMYDATA).exists() {
-        println!("skipped: {EATMYDATA} is not installed");
-        return;
+        rangekv_testing::skip!("{EATMYDATA} is not installed");
     }
     let Some(mut machines) = Machines::new(1) else {
         return;

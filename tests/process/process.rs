@@ -1,5 +1,6 @@
 //! A child process that a test starts and signals.
 
+use crate::cluster::PATIENCE;
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -89,9 +90,7 @@ impl Process {
     /// Sends SIGKILL and waits for the process to end. Fails if it had already ended by itself.
     pub fn kill(mut self) {
         self.signal(libc::SIGKILL);
-        let status = self
-            .wait(Duration::from_secs(10))
-            .expect("a killed process");
+        let status = self.wait(PATIENCE).expect("a killed process");
         assert_eq!(
             status.signal(),
             Some(libc::SIGKILL),

@@ -2,7 +2,7 @@
 //! redis-py, which `./x setup` installs. To have a node killed or a range split, a script prints a
 //! line that begins with `DO`, and waits for the answer.
 
-use crate::cluster::{rangekv, until, Cluster, STOP_MAX};
+use crate::cluster::{rangekv, until, Cluster};
 use crate::grpc::python;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -100,11 +100,7 @@ fn run(script: &str, arguments: &[String], cluster: &mut Cluster) {
         let node = |n: &str| n.parse::<usize>().expect("the number of a node");
         match words[..] {
             ["DO", "KILL", n] => cluster.nodes[node(n)].kill(),
-            ["DO", "ENDED", n] => {
-                let status = cluster.nodes[node(n)].take_process().wait(STOP_MAX);
-                let status = status.expect("it was told to end");
-                assert!(status.success(), "{status}");
-            }
+            ["DO", "ENDED", n] => cluster.nodes[node(n)].wait_for_exit(),
             ["DO", "START", n] => cluster.nodes[node(n)].start(),
             ["DO", "SPLIT", slot] => ctl(cluster, &["range", "split", "--slot", slot]),
             ["DO", "MANUAL"] => {

@@ -25,6 +25,7 @@ const LARGE_KEYS: usize = 1100;
 const DATA_RANGE: &str = "2";
 
 #[test]
+#[ignore = "long tier"]
 fn ranges_are_split_and_led_by_others_while_nodes_are_killed() {
     let mut cluster = Cluster::serving(5);
     let mut random = SmallRng::seed_from_u64(1);

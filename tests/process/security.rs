@@ -14,6 +14,7 @@ fn the_table_of_ports_and_roles_is_true() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_cluster_goes_to_tls_and_to_new_certificates_without_a_failed_request() {
     check("rolling.py");
 }

@@ -246,7 +246,7 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     let mut browser = Browser::start(&profile);
     match &mut browser {
         Some(page) => look_at_the_page(page, &url),
-        None => println!("no Chromium on this machine: the page was not looked at"),
+        None => rangekv_testing::record_skip("no Chromium: the page was not looked at"),
     }
 
     cluster.nodes[2].kill();

@@ -46,15 +46,20 @@ impl Writers {
         }
     }
 
-    /// Waits until `more` further writes have been acknowledged.
+    /// Waits until `more` further writes have been acknowledged, at any rate. Fails if none is
+    /// acknowledged for `patience`.
     pub fn wait_for(&self, more: u64, patience: Duration) {
         let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
-        let (before, started) = (acknowledged(), Instant::now());
-        while acknowledged() < before + more {
+        let before = acknowledged();
+        let (mut seen, mut seen_at) = (before, Instant::now());
+        while seen < before + more {
+            if acknowledged() > seen {
+                (seen, seen_at) = (acknowledged(), Instant::now());
+            }
             assert!(
-                started.elapsed() < patience,
-                "{} of {more} writes in {patience:?}",
-                acknowledged() - before
+                seen_at.elapsed() < patience,
+                "{} of {more} writes, and then none for {patience:?}",
+                seen - before
             );
             assert!(
                 !self.threads.iter().any(JoinHandle::is_finished),

@@ -41,10 +41,10 @@ assert sum(pool.map(lambda _: first.eval(hit, 1, "window"), range(400))) == 400
 with second.pubsub() as listener:
     listener.subscribe("counted")
     listener.psubscribe("count*")
-    assert listener.get_message(timeout=30) and listener.get_message(timeout=30)
+    assert listener.get_message(timeout=120) and listener.get_message(timeout=120)
     counts = "return {redis.call('publish', 'counted', 'hi'), redis.call('pubsub', 'numsub', 'counted')[2]}"
     assert first.eval(counts, 0) == [2, 1]
-    assert listener.get_message(timeout=30)["data"] == b"hi"
+    assert listener.get_message(timeout=120)["data"] == b"hi"
 
 # Large steps are added to the writes before them, and later steps see both.
 first.sadd("large", *range(20_000))

@@ -20,11 +20,15 @@ from redis.retry import Retry
 
 BINARY = sys.argv[1]
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE = 60
+PATIENCE = 120
 CA = "certs/ca.crt"
 FLAGS = {"gRPC": "--address", "Redis": "--redis-address", "DynamoDB": "--dynamo-address", "status": "--http-address",
          "key-value": "--kv-http-address"}
 NODES = []
+
+sys.path.append(str(ROOT / "deploy/bench"))
+
+import diagnostics  # noqa: E402
 
 for variable in [name for name in os.environ if name.lower().endswith("_proxy") or name.startswith("AWS_")]:
     del os.environ[variable]
@@ -101,6 +105,10 @@ class Node:
     def log(self):
         return Path(f"{self.name}.log").read_text()
 
+    def describe(self):
+        pid = self.process.pid if self.process and self.process.poll() is None else 0
+        return diagnostics.Node(self.name, diagnostics.read(f"{self.name}.log"), pid, self.address("status"), self.address("Redis"))
+
     def audit(self):
         return [json.loads(line) for line in Path(self.name, "audit.log").read_text().splitlines()]
 
@@ -143,7 +151,7 @@ class Node:
 
 
 def run(check):
-    """Runs `check`, and ends all nodes. Shows the ends of their logs if it fails."""
+    """Runs `check`, and ends all nodes. If it fails, shows the ends of their logs and keeps diagnostics."""
     try:
         check()
         for node in NODES:
@@ -151,6 +159,7 @@ def run(check):
     except BaseException:
         for log in sorted(Path().glob("*.log")):
             print(f"──── {log}\n{log.read_text()[-2000:]}")
+        diagnostics.keep(f"security {Path(sys.argv[0]).stem}", [node.describe() for node in NODES])
         raise
     finally:
         for node in NODES:

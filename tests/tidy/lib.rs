@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The crates of this workspace that each crate may depend on: `proto` ← `model` ← `store`, `pd`,
 /// `router`, and `proto` ← `net` ← `router`.
@@ -22,6 +23,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("bench", &["proto", "model"]),
     ("tests/tidy", &[]),
     ("tests/protocol", &[]),
+    ("tests/testing", &[]),
 ];
 
 /// Which modules of the binary a module of it may know: `cli` → `start` → `doors` → `operator` → `node`, and some
@@ -137,6 +139,55 @@ fn every_crate_has_its_place() {
         members, placed,
         "a new crate is a new edge: decide which others it may know"
     );
+}
+
+/// Each test program costs a link. So a crate has one, and Cargo does not look for others: a file that `main.rs` does
+/// not name would never run.
+#[test]
+fn tests_of_a_crate_are_one_program() {
+    let mut wrong = Vec::new();
+    for name in EDGES.iter().map(|(name, _)| *name).chain(["tests/sim"]) {
+        let folder = root().join(name).join("tests");
+        if !folder.exists() {
+            continue;
+        }
+        if !read(&folder.join("../Cargo.toml")).contains("autotests = false") {
+            wrong.push(format!("{name}/Cargo.toml lacks `autotests = false`"));
+        }
+        let main = read(&folder.join("main.rs"));
+        for path in files(&folder).iter().filter(|path| is_rust(path)) {
+            let inside = path.strip_prefix(&folder).unwrap().to_str().unwrap();
+            let module = inside.split(['/', '.']).next().unwrap();
+            if module != "main" && !main.contains(&format!("mod {module};")) {
+                wrong.push(format!("{name}/tests/main.rs lacks `mod {module};`"));
+            }
+        }
+    }
+    assert_none(wrong);
+}
+
+/// `./x test -p PART` relies on this, to compile no dependency a second time.
+#[test]
+fn the_binary_needs_every_feature_that_any_crate_needs() {
+    let features = |packages: &str| -> BTreeSet<(String, String)> {
+        let tree = Command::new(env!("CARGO"))
+            .args(["tree", "--locked", packages])
+            .args(["--prefix=none", "--format={p}|{f}"])
+            .current_dir(root())
+            .output()
+            .unwrap();
+        let errors = String::from_utf8_lossy(&tree.stderr);
+        assert!(tree.status.success(), "{errors}");
+        let lines = String::from_utf8_lossy(&tree.stdout).replace(" (*)", "");
+        let pairs = lines.lines().filter_map(|line| line.split_once('|'));
+        pairs.map(|(p, f)| (p.to_owned(), f.to_owned())).collect()
+    };
+    let (binary, all) = (features("--package=rangekv"), features("--workspace"));
+    assert!(!binary.is_empty());
+    let differing = binary.difference(&all).map(|(package, features)| {
+        format!("another crate needs more of {package} than {features:?}: add it to the dev-dependencies of rangekv")
+    });
+    assert_none(differing.collect());
 }
 
 #[test]

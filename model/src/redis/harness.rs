@@ -106,7 +106,10 @@ impl Keyspace {
         for (start, end) in cleared {
             assert!(start < end && writes.is_empty(), "{start:?} {end:?}");
             assert!(!self.held.iter().any(|unit| start <= *unit && *unit < end));
-            self.records.retain(|key, _| *key < start || *key >= end);
+            let inside = self.records.range(start..end).map(|(key, _)| key.clone());
+            for key in inside.collect::<Vec<_>>() {
+                self.records.remove(&key);
+            }
         }
         self.apply(writes);
         reply

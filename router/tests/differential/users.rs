@@ -13,6 +13,7 @@ use bytes::Bytes;
 use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::{command_docs, spec, subcommands};
 use rangekv_router::session::Session;
+use rangekv_testing::{record_skip, skip};
 
 const RULES: &str = "on off nopass resetpass reset >p >q <p #ab !ab allkeys resetkeys resetkeys ~* ~a* ~b %R~* %W~* %R~a* \
     %W~a* %r~b %W~[bc] %RW~? %X~a allchannels resetchannels &a* &b &* +@all +@all +@all -@all allcommands nocommands \
@@ -97,7 +98,7 @@ struct Both {
 impl Both {
     fn start() -> Option<Both> {
         let started = Server::start()
-            .inspect_err(|error| println!("nothing is compared: redis-server: {error}"));
+            .inspect_err(|why| record_skip(format_args!("cannot start redis-server: {why}")));
         let mut redis = started.ok()?;
         let info = redis.run(&[words("info server")]);
         let world = World::new(1, 3, Faults::default());
@@ -244,7 +245,7 @@ fn random_rules_allow_the_same_commands() {
 #[test]
 fn conversations_are_refused_and_logged_in_the_same_places() {
     let Some(mut both) = Both::start().filter(|both| both.is_exact) else {
-        return println!("nothing is compared: this needs Redis 7.2");
+        skip!("needs Redis 7.2 from conda-forge, which has our errors");
     };
     for seed in 0..rounds(100) {
         let rng = &mut Rng::new(seed);

@@ -1,6 +1,6 @@
 //! Permissions of access keys.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use rangekv_router::dynamo::access::{Access, Grant};
 use rangekv_router::dynamo::OPERATIONS;
 use serde_json::{json, Value as Json};

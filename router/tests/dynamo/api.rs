@@ -1,6 +1,6 @@
 //! The edges of the API: what is refused, and the bounds of expressions.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use serde_json::json;
 
 #[test]

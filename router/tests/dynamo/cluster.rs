@@ -292,7 +292,7 @@ impl Backend for Cluster {
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         *self.transactions.lock() += 1;
-        crate::leaders::transact(self, work)
+        super::leaders::transact(self, work)
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

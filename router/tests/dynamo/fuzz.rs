@@ -1,7 +1,7 @@
 //! Random and broken requests. None may cause a panic, each error must be one that DynamoDB
 //! documents and the client's own fault, and what was stored must stay readable.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use futures::executor::block_on;
 use proptest::prelude::*;
 use proptest::sample::{select, Index};
@@ -468,7 +468,7 @@ fn ask(c: &Cluster, target: &str, body: &[u8]) -> Result<(), TestCaseError> {
 
 /// The definition of a table with indexes and a stream.
 fn streamed(name: &str) -> Json {
-    let mut table = crate::indexes::definition();
+    let mut table = super::indexes::definition();
     table["TableName"] = name.into();
     table["StreamSpecification"] = json!({ "StreamEnabled": true, "StreamViewType": "NEW_IMAGE" });
     table

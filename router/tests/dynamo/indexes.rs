@@ -1,6 +1,6 @@
 //! Secondary indexes: their definitions, what writes do to them, and how they are read.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use futures::executor::block_on;
 use rangekv_model::dynamo::keys;
 use rangekv_router::dynamo::backend::Backend;

@@ -1,6 +1,6 @@
 //! Operations on single items.
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 use serde_json::{json, Value as Json};
 
 fn key(pk: &str, sk: i64) -> Json {
@@ -244,7 +244,7 @@ fn wrong_requests() {
 #[test]
 fn keys_fit_their_table() {
     let c = Cluster::with_table();
-    c.ok("CreateTable", crate::cluster::create("one", "pk", None));
+    c.ok("CreateTable", super::cluster::create("one", "pk", None));
     let put = |item: Json| {
         c.refused("PutItem", json!({ "TableName": "one", "Item": item }))
             .1

@@ -1,6 +1,6 @@
 //! The leaders' part in transactions across ranges, for one transaction at a time: nothing is ever locked.
 
-use crate::cluster::{apply, context, Cluster};
+use super::cluster::{apply, context, Cluster};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;

@@ -1,6 +1,6 @@
 //! Query and Scan, page by page.
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 use serde_json::{json, Value as Json};
 
 fn filled() -> Cluster {

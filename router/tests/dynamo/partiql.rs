@@ -1,6 +1,6 @@
 //! PartiQL: statements, batches and transactions.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use proptest::prelude::*;
 use serde_json::{json, Value as Json};
 

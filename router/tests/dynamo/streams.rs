@@ -1,7 +1,7 @@
 //! DynamoDB Streams: records, iterators, and the lives of shards.
 
-use crate::cluster::{context, create, Cluster};
-use crate::indexes::{put, refuses, typed};
+use super::cluster::{context, create, Cluster};
+use super::indexes::{put, refuses, typed};
 use futures::executor::block_on;
 use rangekv_model::dynamo::command::{Command, Reply};
 use rangekv_model::dynamo::effects::Effect;

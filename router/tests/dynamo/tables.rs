@@ -1,6 +1,6 @@
 //! Tables, from their creation to their deletion.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use serde_json::{json, Value as Json};
 
 #[test]

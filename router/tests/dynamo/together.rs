@@ -1,6 +1,6 @@
 //! Batches and transactions.
 
-use crate::cluster::{create, Cluster};
+use super::cluster::{create, Cluster};
 use bytes::Bytes;
 use futures::executor::block_on;
 use rangekv_model::dynamo::keys;

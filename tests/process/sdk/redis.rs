@@ -299,7 +299,13 @@ fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
 
 async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
     let opened = client(&cluster.nodes[1], protocol);
-    let con = opened.get_multiplexed_async_connection().await?;
+    // By default this client waits only half a second for a reply.
+    let patient = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(PATIENCE))
+        .set_response_timeout(Some(PATIENCE));
+    let con = opened
+        .get_multiplexed_async_connection_with_config(&patient)
+        .await?;
     // Many tasks share one connection.
     let tasks: Vec<_> = (0..100)
         .map(|n| {
@@ -345,7 +351,7 @@ async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResu
     match protocol {
         ProtocolVersion::RESP3 => {
             let (pushed, mut pushes) = tokio::sync::mpsc::unbounded_channel::<PushInfo>();
-            let config = AsyncConnectionConfig::new().set_push_sender(pushed);
+            let config = patient.set_push_sender(pushed);
             let mut con = opened
                 .get_multiplexed_async_connection_with_config(&config)
                 .await?;
@@ -399,8 +405,7 @@ fn cluster_client(cluster: &Cluster, protocol: ProtocolVersion) -> ClusterClient
     let nodes = cluster.nodes.iter().map(|node| url(node, protocol));
     ClusterClient::builder(nodes)
         .use_protocol(protocol)
-        // A node answers or refuses within 5 s.
-        .response_timeout(Duration::from_secs(10))
+        .response_timeout(PATIENCE)
         .build()
         .expect("addresses")
 }

@@ -445,9 +445,9 @@ fn all_parts_happen_or_none() {
     println!("{states} states");
 }
 
-/// Run by `cargo test -p rangekv-protocol --release -- --ignored`.
+/// Takes minutes and gigabytes.
 #[test]
-#[ignore = "takes minutes and gigabytes"]
+#[ignore = "long tier"]
 fn all_parts_happen_or_none_in_larger_worlds() {
     for (parts, recoverers, leaders, reshapes) in [(3, 1, 2, 0), (2, 2, 2, 2), (3, 1, 1, 1)] {
         let model = Commit {

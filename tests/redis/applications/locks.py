@@ -1,7 +1,6 @@
 """Locks that libraries build of scripts, expiries and blocking lists; threads on different nodes share them."""
 
 import threading
-import time
 
 import redis
 import redis_lock
@@ -42,8 +41,7 @@ def run(nodes):
     first.release()
     short = clients[0].lock("short", timeout=0.05)
     assert short.acquire()
-    time.sleep(0.1)
-    assert clients[1].lock("short", timeout=30).acquire(blocking_timeout=10)
+    assert clients[1].lock("short", timeout=30).acquire(blocking_timeout=60)
     try:
         short.release()
         raise AssertionError("an expired lock was released")

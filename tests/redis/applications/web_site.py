@@ -93,7 +93,7 @@ def of_django(nodes):
         assert cache.get_many(many) == {} and cache.has_key("counter")
         cache.clear()
     assert caches["other"].set("pattern:1", 1) and caches["other"].delete_pattern("pattern:*") == 1
-    with caches["other"].lock("lock", timeout=10):
+    with caches["other"].lock("lock", timeout=600):
         assert caches["other"].ttl("lock") > 0
     session = SessionStore()
     session["user"] = 7

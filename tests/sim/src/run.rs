@@ -95,7 +95,7 @@ impl Run {
 
     /// The command that repeats this run.
     pub fn command(&self) -> String {
-        let mut command = format!("cargo run --release -p rangekv-sim -- --seed {}", self.seed);
+        let mut command = format!("./x sim --seed {}", self.seed);
         if self.items {
             command += " --items";
         }

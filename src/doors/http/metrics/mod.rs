@@ -59,7 +59,7 @@ pub fn markdown(families: &[Family]) -> String {
          `GET /metrics` on a store's HTTP address answers in the OpenMetrics text format if the URL \
          has `?format=prometheus`, or if the `Accept` header asks for it, as Prometheus does. \
          Otherwise it answers in JSON. A test generates this page from the definitions in the code \
-         (`UPDATE_GOLDEN=1 ./x test --bin rangekv metrics_page`).\n\n\
+         (`UPDATE_GOLDEN=1 ./x test -p rangekv metrics_page`).\n\n\
          Counters begin at 0 with the process. No series is per range or per key, so their number \
          does not grow with the data. `store` labels are store ids.\n\n\
          | name | kind | labels | what it tells |\n|---|---|---|---|\n",

@@ -1,19 +1,10 @@
 //! Commands whose keys lie in several ranges: they answer as if all keys lay in one, and take effect as a whole, whatever
 //! happens to leaders, bounds and connections meanwhile.
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../../../model/tests/differential/compare.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod compare;
-#[path = "../../../model/tests/differential/grammar.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod grammar;
-#[path = "../../../model/tests/differential/reply.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod reply;
-#[path = "../../../model/tests/differential/streams.rs"]
-mod streams;
+use crate::common;
+use crate::reference::compare;
+use crate::reference::grammar;
+use crate::reference::streams;
 
 mod bank;
 mod same;

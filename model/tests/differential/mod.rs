@@ -63,6 +63,7 @@ use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::redis::codec::{encode_command, Protocol};
 use rangekv_model::redis::{keys, paging, spec, value, RedisModel};
 use rangekv_proto::ClusterVersion;
+use rangekv_testing::skip;
 use server::Server;
 use std::collections::BTreeMap;
 use std::process;
@@ -351,8 +352,7 @@ fn streams_have_the_events_of_redis() {
 /// As [`run_all`], if the server has the streams that the model has.
 fn run_all_streams(run: fn(&mut Server, u64) -> Option<String>) {
     if !reference_has_our_streams() {
-        eprintln!("skipped: streams are compared with Redis 7.2 or newer");
-        return;
+        skip!("needs Redis 7.2 from conda-forge, which has our streams");
     }
     run_all(SEQUENCES, run);
 }
@@ -360,10 +360,7 @@ fn run_all_streams(run: fn(&mut Server, u64) -> Option<String>) {
 fn run_all(sequences: u64, run: fn(&mut Server, u64) -> Option<String>) {
     let mut server = match Server::start() {
         Ok(server) => server,
-        Err(why) => {
-            eprintln!("skipped: cannot start redis-server: {why}");
-            return;
-        }
+        Err(why) => skip!("cannot start redis-server: {why}"),
     };
     let seeds = match number_from_environment("RANGEKV_SEED") {
         Some(seed) => seed..seed + 1,

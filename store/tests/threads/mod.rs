@@ -4,19 +4,15 @@
 
 #![allow(dead_code, reason = "the files have more than the tests use")]
 
-#[path = "../halting/mod.rs"]
-mod halting;
 #[path = "../../src/moment.rs"]
-mod moment;
+pub mod moment;
 #[path = "../../src/reader.rs"]
-mod reader;
+pub mod reader;
 #[path = "../../src/shared.rs"]
-mod shared;
-mod sync;
+pub mod shared;
+pub mod sync;
 
 mod cache;
 mod front;
 mod reads;
 mod scans;
-
-use rangekv_store::{bugs, clocks, engine, event, load, meta, metrics, notices, worker};

@@ -3,9 +3,7 @@
 #![allow(dead_code, reason = "these files have more than the tests use")]
 
 mod cache;
-mod poll;
+pub mod poll;
 mod server;
 #[path = "../../../store/tests/threads/sync.rs"]
-mod sync;
-
-use rangekv_router::session;
+pub mod sync;

@@ -2,8 +2,7 @@
 //! are busy, lose answers or never give them.
 
 mod blocking;
-#[path = "../common/mod.rs"]
-mod common;
+use crate::common;
 mod keyspace;
 mod ranges;
 mod scripts;

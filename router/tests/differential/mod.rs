@@ -17,19 +17,11 @@
     reason = "runs a real server, waits for it"
 )]
 
-#[path = "../common/mod.rs"]
-mod common;
-#[path = "../../../model/tests/differential/compare.rs"]
-mod compare;
-#[path = "../../../model/tests/differential/grammar.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod grammar;
-#[path = "../../../model/tests/differential/reply.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod reply;
-#[path = "../../../model/tests/differential/server.rs"]
-#[allow(dead_code, reason = "used in part")]
-mod server;
+use crate::common;
+use crate::reference::compare;
+use crate::reference::grammar;
+use crate::reference::reply;
+use crate::reference::server;
 mod users;
 
 use bytes::Bytes;
@@ -38,6 +30,7 @@ use compare::{differs_by_version, is_stale_error, same_but_for_zeros, same_reply
 use grammar::Rng;
 use rangekv_model::redis::spec;
 use rangekv_router::session::Session;
+use rangekv_testing::skip;
 use server::Server;
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -587,10 +580,7 @@ fn compare_server_commands(server: &mut Server) {
 fn transactions_are_answered_as_redis_does() {
     let mut server = match Server::start() {
         Ok(server) => server,
-        Err(why) => {
-            eprintln!("skipped: cannot start redis-server: {why}");
-            return;
-        }
+        Err(why) => skip!("cannot start redis-server: {why}"),
     };
     compare_server_commands(&mut server);
     let number = |name: &str| -> Option<u64> {

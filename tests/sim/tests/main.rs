@@ -1,4 +1,4 @@
-//! The simulation in each CI run. To run more seeds by hand: `cargo run --release -p rangekv-sim -- --seeds 5000`.
+//! The seeds that every change must pass, and those of the long tier. `./x sim` runs any others.
 //!
 //! A failing seed prints the command that repeats it.
 
@@ -143,6 +143,19 @@ fn three_hundred_seeds() {
         ),
         ("its orders", sum(|r| r.counts.orders), 1_000),
     ]);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn five_thousand_seeds() {
+    none_failed(&run_all(1..5_001, |seed| run(&Run::of(seed))), Run::of);
+}
+
+/// Without them the simulation checks much less, and would pass all the same.
+#[test]
+fn debug_assertions_are_on() {
+    let checked = std::panic::catch_unwind(|| debug_assert!(false));
+    assert!(checked.is_err(), "run the tests without --release");
 }
 
 /// Counters in items: no increment is lost or counted twice.
@@ -335,26 +348,31 @@ mod planted {
     }
 
     #[test]
+    #[ignore = "long tier"]
     fn each_is_found_within_two_thousand_seeds() {
         all_are_found(names(), Run::of);
     }
 
     #[test]
+    #[ignore = "long tier"]
     fn those_of_transactions_are_found_where_keys_lie_apart() {
         all_are_found(of_transactions(), Run::of_apart);
     }
 
     #[test]
+    #[ignore = "long tier"]
     fn those_of_queues_are_found_there() {
         all_are_found(of_queues(), Run::of_queues);
     }
 
     #[test]
+    #[ignore = "long tier"]
     fn those_of_tables_are_found_there() {
         all_are_found(OF_TABLES.into(), Run::of_tables);
     }
 
     #[test]
+    #[ignore = "long tier"]
     fn bugs_of_items_are_found() {
         for bug in OF_ITEMS {
             let (seed, how) = found_by(bug, Run::of_items).expect(bug);

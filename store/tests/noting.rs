@@ -1,6 +1,6 @@
 //! What a worker tells others of its writes: when they are visible, and only what is wanted.
 
-mod alone;
+use crate::alone;
 
 use alone::RANGE;
 use bytes::Bytes;

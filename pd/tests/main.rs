@@ -1,0 +1,7 @@
+//! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
+
+mod convergence;
+mod schedule;
+
+// Shared by the tests.
+mod model;

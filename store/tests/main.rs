@@ -1,0 +1,28 @@
+//! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
+
+mod loans;
+mod long_writes;
+mod moments;
+mod noting;
+mod priorities;
+mod record_cache;
+mod rehearsals;
+mod scripts;
+mod storage_disk;
+mod storage_engine;
+mod storage_log_model;
+mod storage_scripts;
+mod stretches;
+mod threads;
+mod transactions;
+
+// Shared by the tests.
+mod alone;
+mod driven;
+mod halting;
+mod storage_support;
+mod support;
+
+// `threads` includes files of `src/`, which look for these modules in `crate`.
+use rangekv_store::{bugs, clocks, engine, event, load, meta, metrics, notices, worker};
+use threads::{moment, reader, shared, sync};

@@ -1,0 +1,4 @@
+//! The models of transactions across ranges.
+
+mod commit;
+mod isolation;

@@ -73,6 +73,8 @@ mod traces;
 
 mod acceptance;
 
+mod release;
+
 mod diagnostics;
 
 mod access_keys;

@@ -1,0 +1,54 @@
+//! What a release consists of: the package, the tarball, and the workflow that tests each commit.
+
+use crate::cluster::take_turn;
+use rangekv_testing::skip;
+use std::process::{Command, Output};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Packs the binary of the tests, which needs no RocksDB from source.
+#[test]
+fn the_package_is_installed_and_runs_a_store() {
+    let _turn = take_turn();
+    let packed = tempfile::tempdir().unwrap();
+    let packed = packed.path().to_str().unwrap();
+    let binary = env!("CARGO_BIN_EXE_rangekv");
+    run("deploy/dist.sh", &["--allow-rpath", binary, packed]);
+    run("tests/package/install.py", &[packed]);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn the_release_is_built_installed_and_runs_a_store() {
+    let _turn = take_turn();
+    run("x", &["dist"]);
+}
+
+#[test]
+fn actionlint_accepts_the_workflow() {
+    let workflow = format!("{ROOT}/.github/workflows/ci.yml");
+    match Command::new("actionlint").arg(workflow).output() {
+        Ok(output) => assert_success(&output),
+        Err(error) => skip!("needs actionlint from conda-forge: {error}"),
+    }
+}
+
+/// Runs a script of the repository. It must succeed, or print `SKIPPED: why`.
+fn run(script: &str, arguments: &[&str]) {
+    let output = Command::new(format!("{ROOT}/{script}"))
+        .args(arguments)
+        // The test runner puts RocksDB's directory there, whose libraries would hide those of the system.
+        .env_remove("LD_LIBRARY_PATH")
+        .output()
+        .unwrap_or_else(|error| panic!("{script}: {error}"));
+    match String::from_utf8_lossy(&output.stdout).split_once("SKIPPED: ") {
+        Some((_, why)) => skip!("{}", why.trim()),
+        None => assert_success(&output),
+    }
+}
+
+fn assert_success(output: &Output) {
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}\n{errors}", output.status);
+}

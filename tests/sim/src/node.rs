@@ -144,6 +144,8 @@ pub struct Node {
     pub cluster: ClusterVersion,
     /// The version for which the data directory is sealed.
     pub sealed: ClusterVersion,
+    /// The store has heard, in this or an earlier process, that range 1 has registered it.
+    pub has_registered: bool,
     seed: u64,
     tuning: Tuning,
     door: DoorConfig,
@@ -192,6 +194,7 @@ impl Node {
             upgraded_at: 0,
             cluster: ClusterVersion::CURRENT,
             sealed: ClusterVersion::CURRENT,
+            has_registered: false,
             seed,
             tuning,
             door,

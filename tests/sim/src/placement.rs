@@ -418,7 +418,11 @@ impl Cluster {
             (Purpose::Register, Ok(reply)) => {
                 let reply = PlacementReply::decode(reply).unwrap_or_default();
                 placement.registering = false;
-                placement.registered = reply.error.is_empty() && reply.state.is_some();
+                let state = reply.state.filter(|_| reply.error.is_empty());
+                placement.registered = state.is_some();
+                if let Some(state) = state {
+                    self.note_registration(node, rangekv_pd::version::of(&state));
+                }
             }
             (Purpose::Register, Err(_)) => placement.registering = false,
             (Purpose::Heartbeat(ticket), Err(_)) => placement.heartbeats.failed(ticket),

@@ -4,10 +4,12 @@
 //! With a placement driver, the cluster's version rises as in `src/node`. Without one, each store learns of the new
 //! version at its own time.
 //!
-//! Checked: no store uses a version for which another store is not sealed.
+//! Checked: no store uses a version for which another member of the cluster is not sealed.
 
+use crate::admin::Led;
 use crate::cluster::{trace, Cluster};
 use crate::faults::Class;
+use crate::node::Node;
 use crate::random::stream_of;
 use rand::Rng;
 use rangekv_pd::version::StoreVersions;
@@ -59,6 +61,12 @@ impl Cluster {
         self.keep_version(node, version, version);
     }
 
+    /// A store seals its directory for the version that the answer to its registration names.
+    pub(crate) fn note_registration(&mut self, node: usize, cluster: ClusterVersion) {
+        self.nodes[node].has_registered = true;
+        self.keep_version(node, cluster, cluster);
+    }
+
     /// Processes a reply of the placement driver: the cluster's version, and the version to seal for.
     pub(crate) fn learn_version(
         &mut self,
@@ -70,10 +78,17 @@ impl Cluster {
         for other in self.nodes.iter().filter(|n| !n.wiped) {
             let (store, sealed) = (other.store, other.sealed);
             assert!(
-                sealed >= cluster,
+                sealed >= cluster || !self.is_member(other),
                 "n{node} uses cluster version {cluster}, and store {store} is sealed for {sealed}"
             );
         }
+    }
+
+    /// A founding store that has lost all its replicas before it could register is unknown to range 1. It comes in as a
+    /// joining store does, and is refused then if its program is too old.
+    fn is_member(&self, node: &Node) -> bool {
+        let is_on_it = |(range, _): &Led| range.replica_on(node.store).is_some();
+        node.has_registered || self.led().iter().any(is_on_it)
     }
 
     fn keep_version(&mut self, node: usize, cluster: ClusterVersion, seal: ClusterVersion) {

@@ -86,6 +86,7 @@ pub struct StartArgs {
     #[arg(long, alias = "dynamoAddress", value_name = "HOST:PORT")]
     pub dynamo_address: Option<String>,
 
+    #[allow(rustdoc::bare_urls, reason = "a text of --help")]
     /// Sites whose web pages may use the DynamoDB address: https://app.example.com,… or * for all
     /// [default: pages of the browser's own machine, such as http://localhost:3000].
     #[arg(

@@ -236,7 +236,7 @@ fn about(endpoint: &str, status: &Status) -> String {
 }
 
 /// Whether another endpoint, or the same one later, may answer. A connection that broke is
-/// `Unknown` or `Cancelled`; see [`super::wire`] for why repeating does no harm.
+/// `Unknown` or `Cancelled`; see [`crate::operator::wire`] for why repeating does no harm.
 fn may_be_asked_again(status: &Status) -> bool {
     let again = [
         Code::Unavailable,

@@ -9,7 +9,7 @@
 //!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
 //!   changes that were decided by a version of the catalog.
 //!
-//! A [`Failure`](failure::Failure) says why something was not done, and what would help.
+//! A [`Failure`] says why something was not done, and what would help.
 
 pub mod failure;
 pub mod wire;

@@ -1,7 +1,7 @@
 //! Code for all collections. Each has a metadata record. A collection without elements does not exist.
 //!
 //! Elements are stored in one of two forms. A small hash, set or sorted set is
-//! [`packed`](super::packed) into its key's own record: a command reads one record and writes one, and
+//! [`packed`] into its key's own record: a command reads one record and writes one, and
 //! removed members leave no tombstones for later scans to step over. A larger collection, and every
 //! list, is *spread*: each element has its own record, so using one element costs the same at any
 //! size.

@@ -24,7 +24,7 @@
 //! Invariants:
 //! - All commands are evaluated over one view, each on top of the writes of those before it. No
 //!   command of another connection comes between them. All their writes are one entry of the log.
-//! - If it replies with an error of its own, or with a null, the whole transaction is [refused](Txn::refuse).
+//! - If it replies with an error of its own, or with a null, the whole transaction is [refused](crate::eval::Txn::refuse).
 //! - As in Redis, a command that fails writes nothing, and its error is its element of the reply.
 //!   The other commands take effect.
 //! - Unless every watched key is certainly unchanged since its `WATCH`, nothing is written and the

@@ -5,7 +5,7 @@
 //!
 //! | arguments after the name | reply |
 //! |---|---|
-//! | `\0KEYS` start, limit, [pattern](pattern), type (empty = any) | `[next, [user key, …]]` |
+//! | `\0KEYS` start, limit, [pattern], type (empty = any) | `[next, [user key, …]]` |
 //! | `\0COUNT` start, limit | `[next, number of keys]` |
 //! | `\0FIGURES` start, limit | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds]]` |
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |

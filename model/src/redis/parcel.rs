@@ -82,7 +82,7 @@ impl Stored {
     }
 }
 
-/// Evaluates a command over the [`records`](super::records) of its sources, whichever ranges they came from. Returns its
+/// Evaluates a command over the [`records`] of its sources, whichever ranges they came from. Returns its
 /// reply, and what it does to the record key `destination`.
 pub fn store_over(
     records: &BTreeMap<Bytes, Bytes>,

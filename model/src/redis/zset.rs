@@ -3,7 +3,7 @@
 //! [`zset_algebra`](super::zset_algebra), `ZPOPMIN` and its kin in [`zset_pop`](super::zset_pop).
 //!
 //! A small sorted set is [`packed`](super::packed) in the order of scores. In a large one each
-//! member has two records: one to find its score, and one in the order of scores. [`rank`] keeps
+//! member has two records: one to find its score, and one in the order of scores. [`mod@rank`] keeps
 //! counts beside them.
 //!
 //! The two zeros are equal as scores. Only large sets answer a negative zero as such, because

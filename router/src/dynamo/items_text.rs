@@ -16,7 +16,7 @@ pub fn write(out: &mut Vec<u8>, items: &EncodedItems) -> Option<()> {
     })
 }
 
-/// Appends one item, as [`write`] does.
+/// Appends one item, as [`write()`] does.
 pub fn write_one(out: &mut Vec<u8>, item: &[u8]) -> Option<()> {
     let mut input = Input(item);
     let attributes = input.count()?;

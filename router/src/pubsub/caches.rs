@@ -35,7 +35,7 @@ pub struct Cacher {
     pub outbox: Arc<Outbox>,
     /// The connection that hears of changes in its place: its id, the client, and its messages.
     pub redirect: Option<(u64, Weak<Client>, Arc<Outbox>)>,
-    /// Its number as an [author](Hub::author) if it does not want to hear of its own writes; otherwise 0.
+    /// Its number as an [author](super::Hub::author) if it does not want to hear of its own writes; otherwise 0.
     pub author: u64,
     /// It hears of all keys with one of these prefixes; `None`: of the keys that it has read.
     pub prefixes: Option<BTreeSet<Bytes>>,

@@ -1,6 +1,6 @@
 //! `SCAN`: its cursor is valid on any node, even if ranges, leaders and keys change between calls.
 //!
-//! A cursor names a *place*: a slot, and a hash within it. No node keeps state for it. [`cursor`](super::cursor) says
+//! A cursor names a *place*: a slot, and a hash within it. No node keeps state for it. [`cursor`] says
 //! how places are encoded below 2^53.
 //!
 //! - `hash` = 0: go on at the first key of `slot`. A page visits keys in record order, which is by slot. It returns the

@@ -12,7 +12,7 @@
 //!   or applied meanwhile. A snapshot for another replica carries the same index. It can't wait: it may be what a new
 //!   leader needs to commit an entry, which ends an incomplete write.
 //! - A follower applies nothing else meanwhile. The leader does, since it holds the units that the parts touch: no
-//!   other entry writes to them. [`Marks`](crate::moment::Marks) tell readers on other threads which units are held.
+//!   other entry writes to them. [`Marks`] tell readers on other threads which units are held.
 //!   Evaluations that read other units as well, such as a walk over many keys, read through the parts that the engine
 //!   does not show yet ([`super::unwritten`]).
 

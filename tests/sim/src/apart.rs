@@ -5,7 +5,7 @@
 //! - **Accounts** change by transfers. Whoever reads all at once must find that nothing is missing.
 //! - **Equals** are set together. Whoever reads all at once must find one value.
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
-//! - **A [lease](crate::lease)** expires unless a transaction keeps it. Once gone, it must stay so.
+//! - **A [lease]** expires unless a transaction keeps it. Once gone, it must stay so.
 //!
 //! A part of the transactions over lists and accounts are scripts. Some of them make the names of their keys themselves.
 //! Some transactions over lists also count all keys, which must not change their place in a pipeline.

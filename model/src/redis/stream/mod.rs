@@ -13,7 +13,7 @@
 //!
 //! | file | commands |
 //! |---|---|
-//! | [`write`] | `XADD XDEL XTRIM XSETID` |
+//! | [`mod@write`] | `XADD XDEL XTRIM XSETID` |
 //! | [`read`] | `XLEN XRANGE XREVRANGE XREAD` |
 //! | [`group`] | `XGROUP`, and how groups are stored |
 //! | [`deliver`] | `XREADGROUP XACK` |

@@ -59,6 +59,11 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations: {summary: "a transaction on {{ $labels.instance }} holds keys, and waits for a range that does not answer"}
+      - alert: RangeKVHotKeys
+        expr: histogram_quantile(0.9, rate(rangekv_transaction_wait_seconds_bucket[5m])) > 0.02 and rate(rangekv_transaction_wait_seconds_sum[5m]) > 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "transactions across ranges wait long for hot keys on {{ $labels.instance }}"}
       - alert: RangeKVElections
         expr: rate(rangekv_leaders_elected_total[10m]) > 0.5
         for: 10m

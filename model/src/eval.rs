@@ -11,6 +11,7 @@
 //! - It may be [given up](give_up) at any point, and begun again.
 //! - It never fails: an invalid command gets an error reply.
 
+use crate::footprint::Footprint;
 use crate::intake::{make, RECORD_BYTES};
 use crate::patience;
 use crate::redis::script::messages::Message;
@@ -214,6 +215,7 @@ pub struct Clearing<'a> {
 /// The effects of a part of an evaluation.
 pub struct Done {
     lookups: Lookups,
+    footprint: Footprint,
     writes: BTreeMap<Bytes, Option<Bytes>>,
     new_prefixes: BTreeSet<Vec<u8>>,
     refused: bool,
@@ -238,6 +240,7 @@ pub struct Txn<'a> {
     refused: bool,
     seeds: u32,
     lookups: Cell<Lookups>,
+    footprint: Footprint,
     messages: Vec<Message>,
     parking: Option<Parking>,
     has_room: bool,
@@ -266,6 +269,7 @@ impl<'a> Txn<'a> {
             refused: false,
             seeds: 1,
             lookups: Cell::default(),
+            footprint: Footprint::default(),
             messages: Vec::new(),
             parking: None,
             has_room: true,
@@ -528,6 +532,17 @@ impl<'a> Txn<'a> {
         self.lookups.get()
     }
 
+    /// Says that the command uses `key` together with all other keys that are named here. If they lay in several ranges,
+    /// it would be a transaction across ranges.
+    pub fn uses(&mut self, key: &[u8]) {
+        self.footprint.add(key);
+    }
+
+    /// The keys that are [used](Self::uses) so far.
+    pub fn footprint(&self) -> Footprint {
+        self.footprint
+    }
+
     /// Says that only this evaluation writes keys that begin with `prefix`, so that reading them back needs no look at
     /// the view. No such prefix may begin with another one.
     pub fn begin_prefix(&self, prefix: Vec<u8>) {
@@ -548,6 +563,7 @@ impl<'a> Txn<'a> {
     /// Adds the effects of a part of this evaluation, which was evaluated on top of it.
     pub fn take_over(&mut self, part: Done) {
         self.count(part.lookups);
+        self.footprint.join(part.footprint);
         self.refused |= part.refused;
         self.publish(part.messages);
         if !part.notes.is_empty() {
@@ -561,6 +577,7 @@ impl<'a> Txn<'a> {
     pub fn into_done(self) -> Done {
         Done {
             lookups: self.lookups.get(),
+            footprint: self.footprint,
             writes: self.writes,
             new_prefixes: self.new_prefixes.into_inner(),
             refused: self.refused,

@@ -2,6 +2,8 @@
 
 pub mod dynamo;
 pub mod eval;
+pub mod footprint;
 pub mod intake;
+pub mod keyspace;
 pub mod patience;
 pub mod redis;

@@ -54,6 +54,8 @@ pub struct Vitals {
     pub stopping: bool,
     /// How quick the store is.
     pub pace: Pace,
+    /// The part of a core that the busiest worker takes.
+    pub busy_percent: u64,
 }
 
 /// The contents of a reply.
@@ -236,6 +238,7 @@ impl HeartbeatState {
             stopping: vitals.stopping,
             pace: Some(vitals.pace),
             slow: self.slow.clone(),
+            busy_percent: vitals.busy_percent,
         };
         self.ticket += 1;
         self.urgent = false;
@@ -368,6 +371,9 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         || moved(known.keys, now.keys, 1_000)
         || moved(known.reads, now.reads, 10)
         || moved(known.writes, now.writes, 10)
+        || moved(known.divided_percent, now.divided_percent, 0)
+        // Few ranges have such requests, and the rates that matter are low.
+        || known.transactions != now.transactions
 }
 
 #[cfg(test)]

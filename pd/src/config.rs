@@ -66,6 +66,8 @@ pub struct Setting {
 const MIB: u64 = 1 << 20;
 const SECOND: u64 = 1_000;
 const HOUR: u64 = 3_600 * SECOND;
+/// Ranges with transactions are split at this size, unless `range-split-size` is set.
+const TRANSACTING_SPLIT_BYTES: u64 = 4 * 1024 * MIB;
 const ON_OFF: &[&str] = &["on", "off"];
 
 /// All settings, in alphabetical order.
@@ -119,22 +121,28 @@ pub const SETTINGS: &[Setting] = &[
         help: "voters of the placement driver's own range; auto = the largest odd number ≤ min(stores, 5); manual = whoever was put there by hand",
     },
     Setting {
+        name: "range-gather",
+        default: "on",
+        kind: Kind::Word(ON_OFF),
+        help: "whether ranges with many transactions between them get their leaders on one store, and are merged",
+    },
+    Setting {
         name: "range-merge",
         default: "on",
         kind: Kind::Word(ON_OFF),
-        help: "whether small cold neighbours are merged",
+        help: "whether neighbours are merged: small cold ones, and gathered ones",
     },
     Setting {
         name: "range-merge-after",
         default: "3600000",
         kind: Kind::Millis(SECOND, 30 * 24 * HOUR),
-        help: "how long the bounds of a range must have been the same before it is merged",
+        help: "how long the bounds of a cold range must have been the same before it is merged, and how long a manual split stays",
     },
     Setting {
         name: "range-merge-size",
         default: "16777216",
         kind: Kind::Bytes(0, 1024 * MIB),
-        help: "size below which two neighbours together are merged",
+        help: "size below which two neighbours together are merged; unless it is set, gathered ones are merged up to half of their split size",
     },
     Setting {
         name: "range-split",
@@ -152,7 +160,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "range-split-size",
         default: "268435456",
         kind: Kind::Bytes(MIB, 16 * 1024 * MIB),
-        help: "size from which on a range is split in two",
+        help: "size from which on a range is split in two; unless it is set, 4GiB for ranges with transactions",
     },
     Setting {
         name: "replica-balance",
@@ -219,6 +227,9 @@ pub const SETTINGS: &[Setting] = &[
 /// The configuration as the schedulers use it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
+    /// Size below which two gathered neighbours together are merged: half of the size at which they would be split again,
+    /// or `range-merge-size` if that is set and less.
+    pub gathered_merge_bytes: u64,
     /// `heartbeat-interval`.
     pub heartbeat_interval_ms: u64,
     /// `leader-balance-tolerance`.
@@ -253,6 +264,8 @@ pub struct Config {
     pub store_silent_after_ms: u64,
     /// `store-snapshots-max`.
     pub store_snapshots_max: u64,
+    /// Size from which on a range with transactions is split: `range-split-size` if that is set.
+    pub transacting_split_bytes: u64,
 }
 
 impl Config {
@@ -269,7 +282,12 @@ impl Config {
                 .unwrap_or_else(|| setting.default.to_owned())
         };
         let number = |name: &str| value(name).parse().expect("a canonical number");
+        let if_set = |name: &str| pairs.iter().any(|(n, _)| *n == name).then(|| number(name));
+        let transacting_split_bytes = if_set("range-split-size").unwrap_or(TRANSACTING_SPLIT_BYTES);
+        let merge_bytes = if_set("range-merge-size").unwrap_or(u64::MAX);
         Config {
+            gathered_merge_bytes: merge_bytes.min(transacting_split_bytes / 2),
+            transacting_split_bytes,
             heartbeat_interval_ms: number("heartbeat-interval"),
             leader_balance_tolerance: number("leader-balance-tolerance"),
             leader_transfer_cooldown_ms: number("leader-transfer-cooldown"),
@@ -453,6 +471,25 @@ mod tests {
         let unknown = check("replicas", "3").unwrap_err();
         assert!(unknown.starts_with("unknown configuration name \"replicas\"; known names: heart"));
         assert!(unknown.contains("replication-factor"));
+    }
+
+    #[test]
+    fn a_size_that_is_set_holds_for_ranges_with_transactions_too() {
+        let sizes = |set: &[(&str, &str)]| {
+            let set: Vec<(String, String)> = set
+                .iter()
+                .map(|(n, v)| (n.to_string(), v.to_string()))
+                .collect();
+            let config = Config::from_pairs(set.iter().map(|(name, value)| (name, value)));
+            (
+                config.transacting_split_bytes / MIB,
+                config.gathered_merge_bytes / MIB,
+            )
+        };
+        assert_eq!(sizes(&[]), (4_096, 2_048));
+        assert_eq!(sizes(&[("range-split-size", "256MiB")]), (256, 128));
+        assert_eq!(sizes(&[("range-split-size", "16GiB")]), (16_384, 8_192));
+        assert_eq!(sizes(&[("range-merge-size", "0")]), (4_096, 0));
     }
 
     #[test]

@@ -15,10 +15,11 @@
 //! 1. Read the placement state through range 1 *in the term in which the store believes that it
 //!    leads range 1*. The reply proves that it does.
 //! 2. Call [`Leader::heartbeat`] with the monotonic time in ms, and send back the result.
+//! 3. Send [`Leader::version_to_raise`] and [`Leader::transactions_to_note`] to range 1.
 //!
 //! At the other end, [`HeartbeatState::reply`](crate::client::HeartbeatState::reply) returns the
 //! orders. For each order:
-//! 1. Get [`Order::ids_needed`] ids from range 1.
+//! 1. Send [`Order::ids_needed`] to range 1.
 //! 2. Send [`Order::request`] to this store's own replica.
 //! 3. Pass the outcome to [`HeartbeatState::outcome`](crate::client::HeartbeatState::outcome).
 //!
@@ -31,21 +32,25 @@ mod stopping;
 pub use manual::STOPPED_BY_HAND;
 pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 
+use crate::affinity::Affinity;
 use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
+use crate::hints;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
 use crate::operators::Operators;
 use crate::routes::ReportedRoutes;
+use crate::schedule::split_ranges::DIVIDED_PERCENT_MAX;
 use crate::schedule::{self, Reason};
 use crate::slow::SlowStores;
 use crate::state::{check_incarnation, StoreRole, StoreState};
 use crate::version::{self, StoreVersions};
 use crate::view::{ClusterView, RangeView, StoreView};
 use bytes::Bytes;
+use rangekv_proto::internal::placement_command::NoteTransactions;
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Pace, PlacementState, RangeReport, ReplicaReport, Slowness,
-    StoreRecord,
+    StoreRecord, TransactionLoad,
 };
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
@@ -62,7 +67,7 @@ pub const HELD_MS: u64 = 10 * 60_000;
 /// A range is split because of its load only after the load has lasted this long.
 pub const HOT_MS: u64 = 10_000;
 
-/// A store with fewer free bytes gets no more replicas.
+/// A store gets no replica that would leave it fewer free bytes.
 pub const DISK_FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A store's state according to its heartbeats.
@@ -86,6 +91,8 @@ pub struct StoreStatus {
     pub stopping: bool,
     /// How quick the store is; `None` = it has not said so.
     pub pace: Option<Pace>,
+    /// The part of a core that the store's busiest worker takes.
+    pub busy_percent: u64,
 }
 
 /// A range's state according to the last report of its leader.
@@ -107,9 +114,14 @@ pub struct RangeStatus {
     pub missed: BTreeMap<ReplicaId, u64>,
     /// A key that divides the load; empty = none is known.
     pub load_key: Bytes,
+    /// The part of the range's work that a split at `load_key` would leave to transactions across ranges.
+    pub divided_percent: u64,
+    /// The requests that use several keys.
+    pub transactions: TransactionLoad,
     /// When the range's bounds last changed, as far as this leader knows.
     pub reshaped_ms: u64,
-    /// Since when the load has been a burden to the leader, or at or above `range-split-qps`; `None` = it is not.
+    /// Since when the load has been a burden to the leader, or at or above `range-split-qps`, and a split would have
+    /// divided little of it; `None` = that is not so.
     pub hot_since_ms: Option<u64>,
 }
 
@@ -128,6 +140,9 @@ pub struct Leader {
     complete: BTreeSet<StoreId>,
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
+    affinity: Affinity,
+    /// Keyspaces whose transactions range 1 should remember.
+    to_note: BTreeSet<u64>,
     operators: Operators,
     /// Until when the schedulers leave a range as a person arranged it.
     held: BTreeMap<RangeId, u64>,
@@ -203,6 +218,13 @@ impl Leader {
     /// The term of this soft state; 0 = none yet.
     pub fn term(&self) -> u64 {
         self.term
+    }
+
+    /// The command that makes range 1 remember which keyspaces have transactions, if one is due. If it is lost, the next
+    /// round has it again.
+    pub fn transactions_to_note(&mut self) -> Option<NoteTransactions> {
+        let keyspaces: Vec<u64> = std::mem::take(&mut self.to_note).into_iter().collect();
+        (!keyspaces.is_empty()).then_some(NoteTransactions { keyspaces })
     }
 
     /// The known routes.
@@ -297,7 +319,14 @@ impl Leader {
                 .map(|route| self.range_view(now_ms, route, &config))
                 .collect(),
             config,
+            groups: Vec::new(),
         };
+        if let Some(hints) = &state.hints {
+            for range in &mut view.ranges {
+                range.split_by_hand = hints::is_manual(hints, range.range.id, &view.config);
+                range.has_transacted = hints::has_transacted(hints, &range.range);
+            }
+        }
         // A range that is about to be absorbed is as busy as the range that absorbs it.
         for operator in self.operators.running() {
             if let Goal::Merge(right, _) = operator.goal {
@@ -308,7 +337,7 @@ impl Leader {
                 }
             }
         }
-        view
+        self.affinity.inform(view)
     }
 
     fn store_views(&self, now_ms: u64, state: &PlacementState, config: &Config) -> Vec<StoreView> {
@@ -326,7 +355,8 @@ impl Leader {
                 live,
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
                 draining: StoreState::of(s) == StoreState::Draining,
-                full: status.is_some_and(StoreStatus::is_full),
+                room_bytes: status.map_or(u64::MAX, StoreStatus::room_bytes),
+                busy_percent: status.map_or(0, |s| s.busy_percent),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
                 is_slow_too: self.slow.of(id).is_none() && self.slow.is_next(id, now_ms),
@@ -349,7 +379,8 @@ impl Leader {
             live: false,
             lost: now_ms.saturating_sub(self.began_ms) >= config.max_store_down_ms,
             draining: false,
-            full: false,
+            room_bytes: u64::MAX,
+            busy_percent: 0,
             placement: any_placement && !data.contains(&id),
             slow: None,
             is_slow_too: false,
@@ -370,13 +401,15 @@ impl Leader {
         let status = self.ranges.get(&id).cloned().unwrap_or_default();
         let operator = self.operators.of(id);
         let since = |ms: u64| now_ms.saturating_sub(ms);
-        let moved_ms = self.operators.leader_moved_ms(id);
+        let moved = self.operators.leader_moved(id);
+        let moved = moved.filter(|(ms, _)| since(*ms) < config.leader_transfer_cooldown_ms);
         RangeView {
             range: route.range.clone(),
             leader: route.leader.filter(|_| status.led).map(|l| l.store),
             goal: operator.map(|o| o.goal.clone()),
             goal_of: operator.map(|o| o.scheduler),
-            cooling: moved_ms.is_some_and(|ms| since(ms) < config.leader_transfer_cooldown_ms),
+            cooling: moved.is_some(),
+            led_by_hand: moved.is_some_and(|(_, by)| by == Scheduler::Manual),
             backing_off: self.operators.is_backing_off(now_ms, id),
             held: self.held.get(&id).is_some_and(|until| now_ms < *until),
             reshaped: since(status.reshaped_ms) < config.range_merge_after_ms,
@@ -386,6 +419,10 @@ impl Leader {
             writes: status.writes,
             load_key: status.load_key,
             hot: status.hot_since_ms.is_some_and(|ms| since(ms) >= HOT_MS),
+            divided_percent: status.divided_percent,
+            transactions: status.transactions,
+            // The rest needs the replicated state or the other ranges, and no step of an operator depends on it.
+            ..RangeView::default()
         }
     }
 
@@ -404,6 +441,7 @@ impl Leader {
             },
             stopping: heartbeat.stopping,
             pace: heartbeat.pace,
+            busy_percent: heartbeat.busy_percent,
         };
         self.stores.insert(store, status);
         if let Some(said) = &heartbeat.slow {
@@ -469,6 +507,7 @@ impl Leader {
         {
             let known = self.ranges.get(&range.id);
             let busy = report.is_burden || report.reads + report.writes >= config.range_split_qps;
+            let busy = busy && report.divided_percent <= DIVIDED_PERCENT_MAX;
             let hot_since_ms = known.and_then(|s| s.hot_since_ms).unwrap_or(now_ms);
             let reshaped_ms = if before == version(&self.routes) {
                 known.map_or(now_ms, |s| s.reshaped_ms)
@@ -488,6 +527,8 @@ impl Leader {
                     .map(|m| (ReplicaId(m.replica), m.entries))
                     .collect(),
                 load_key: report.load_key.clone(),
+                divided_percent: report.divided_percent,
+                transactions: report.transactions.clone().unwrap_or_default(),
                 reshaped_ms,
                 hot_since_ms: busy.then_some(hot_since_ms),
             };
@@ -496,7 +537,8 @@ impl Leader {
     }
 
     fn schedule(&mut self, now_ms: u64, state: &PlacementState, config: &Config) {
-        self.operators.time_out(now_ms);
+        let size_bytes = |range| self.ranges.get(&range).map_or(0, |r| r.size_bytes);
+        self.operators.time_out(now_ms, size_bytes);
         self.held.retain(|_, until| now_ms < *until);
         self.note_drains(state);
         if !self.is_ready(state) {
@@ -513,7 +555,10 @@ impl Leader {
         let pace = |store| reports.get(&store)?.pace.as_ref();
         self.slow.judge(now_ms, &stores, config, pace);
         self.keep_leaders_from_slow(now_ms);
-        let mut view = self.view(now_ms, state);
+        let view = self.view(now_ms, state);
+        self.affinity.judge(now_ms, &view);
+        let mut view = self.affinity.inform(view);
+        self.note_transactions(&view, state);
         self.reasons.clear();
         for (scheduler, verdict) in schedule::schedule(&view) {
             let enabled = scheduler.setting().is_none_or(|s| config.is_on(s));
@@ -522,6 +567,11 @@ impl Leader {
             self.reasons.extend(verdict.reasons);
             view.assume(&verdict.proposals);
             for proposal in verdict.proposals {
+                // A split by size leaves the key to the range's leader.
+                if matches!(&proposal.goal, Goal::Split(key) if !key.is_empty()) {
+                    let range = view.range(proposal.range).expect("a range of the view");
+                    self.affinity.split_by_load(now_ms, &view, range);
+                }
                 self.begin(now_ms, proposal);
             }
         }
@@ -529,6 +579,21 @@ impl Leader {
         let mut missed = self.entries_behind();
         missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
         self.catching_up.observe(now_ms, missed);
+    }
+
+    fn note_transactions(&mut self, view: &ClusterView, state: &PlacementState) {
+        let ranges = view
+            .ranges
+            .iter()
+            .filter(|r| r.transacts() || r.home.is_some());
+        let keyspaces = ranges.flat_map(|r| r.transactions.keyspaces.iter().copied());
+        let is_due = |keyspace: &u64| {
+            state
+                .hints
+                .as_ref()
+                .is_some_and(|h| hints::is_due(h, *keyspace))
+        };
+        self.to_note = keyspaces.filter(is_due).collect();
     }
 
     /// Leaders that are on their way to the slow store stay where they are, unless a person has sent them.
@@ -644,10 +709,14 @@ pub(crate) fn present(state: &PlacementState) -> impl Iterator<Item = &StoreReco
 }
 
 impl StoreStatus {
-    /// Whether the disk is nearly full. With less free space, even compaction could fail.
-    fn is_full(&self) -> bool {
-        let all = self.disk_used_bytes + self.disk_free_bytes;
-        all > 0 && (self.disk_free_bytes < DISK_FREE_BYTES_MIN || self.disk_free_bytes < all / 20)
+    /// Bytes that the disk can take before it is nearly full. With less free space, even compaction could fail.
+    fn room_bytes(&self) -> u64 {
+        match self.disk_used_bytes + self.disk_free_bytes {
+            0 => u64::MAX,
+            all => self
+                .disk_free_bytes
+                .saturating_sub(DISK_FREE_BYTES_MIN.max(all / 20)),
+        }
     }
 }
 

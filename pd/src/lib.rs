@@ -4,7 +4,7 @@
 //! clocks and threads. In reading order:
 //! - [`bootstrap`]: the first range descriptors of a new cluster.
 //! - [`state`]: the state that is replicated in range 1. [`keys`] has its key layout, [`config`]
-//!   its settings.
+//!   its settings, [`hints`] what it remembers about the bounds of ranges.
 //! - [`version`]: the cluster version, which all stores support.
 //! - [`leader`]: the soft state on the store that leads range 1. It receives heartbeats and sends
 //!   out [`routes`] and operators.
@@ -13,16 +13,18 @@
 //! - [`operator`]: the changes under way. [`plan`]: the next step of a change. [`operators`]: all
 //!   operators of a term.
 //! - [`client`]: the other end of the heartbeat, on every store. [`pace`]: how quick the store is, by its own measure.
-//!   [`slow`]: which store is much slower than the others.
+//!   [`slow`]: which store is much slower than the others. [`affinity`]: which ranges transact together.
 //!
 //! **Architecture invariant:** the placement driver never touches user data, and no client request
 //! waits for it.
 
+pub mod affinity;
 pub mod bootstrap;
 pub mod catching_up;
 pub mod client;
 pub mod config;
 mod credentials;
+pub mod hints;
 pub mod keys;
 pub mod leader;
 pub mod moves;

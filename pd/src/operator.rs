@@ -76,6 +76,8 @@ pub struct Order {
     pub step: Step,
     /// The operator's reason, for people.
     pub reason: String,
+    /// Whether a person has requested the operator.
+    pub is_manual: bool,
 }
 
 /// The source of an operator. The schedulers are in order of urgency.
@@ -99,6 +101,8 @@ pub enum Scheduler {
     DrainReplicas,
     /// Splits ranges that are too large or too busy.
     SplitRanges,
+    /// Moves the leaders of ranges that transact together to one store, and merges the ranges.
+    GatherRanges,
     /// Merges small cold neighbours.
     MergeRanges,
     /// Evens out the number of leaders per store.
@@ -111,7 +115,7 @@ pub enum Scheduler {
 
 impl Scheduler {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 12] = [
+    pub const ALL: [Scheduler; 13] = [
         Self::FinishJoint,
         Self::ReplaceLost,
         Self::AddMissing,
@@ -120,6 +124,7 @@ impl Scheduler {
         Self::EvictLeaders,
         Self::DrainReplicas,
         Self::SplitRanges,
+        Self::GatherRanges,
         Self::MergeRanges,
         Self::BalanceLeaders,
         Self::BalanceReplicas,
@@ -138,6 +143,7 @@ impl Scheduler {
             Self::EvictLeaders => "evict-leaders",
             Self::DrainReplicas => "drain-replicas",
             Self::SplitRanges => "split-ranges",
+            Self::GatherRanges => "gather-ranges",
             Self::BalanceLeaders => "balance-leaders",
             Self::BalanceReplicas => "balance-replicas",
             Self::SpreadHotLeaders => "spread-hot-leaders",
@@ -155,6 +161,7 @@ impl Scheduler {
             Self::RelieveSlow => "slow-store-relief",
             Self::EvictLeaders | Self::DrainReplicas => "store-drain",
             Self::SplitRanges => "range-split",
+            Self::GatherRanges => "range-gather",
             Self::BalanceLeaders => "leader-balance",
             Self::BalanceReplicas => "replica-balance",
             Self::SpreadHotLeaders => "hot-leader-spread",
@@ -171,6 +178,7 @@ impl Scheduler {
                 | Self::BalanceLeaders
                 | Self::BalanceReplicas
                 | Self::SpreadHotLeaders
+                | Self::GatherRanges
                 | Self::MergeRanges
         )
     }

@@ -6,7 +6,8 @@
 //! nothing has been heard of it for a while.
 
 use crate::operator::{
-    Goal, Operator, OperatorId, Order, Progress, Proposal, Step, StepTaken, STEPS_KEPT_MAX,
+    Goal, Operator, OperatorId, Order, Progress, Proposal, Scheduler, Step, StepTaken,
+    STEPS_KEPT_MAX,
 };
 use crate::plan::{next, Next};
 use crate::view::{RangeView, StoreView};
@@ -24,6 +25,9 @@ pub const BRIEF_MS: u64 = 20_000;
 /// A placement is given up after this long without progress. It is long because a snapshot may take
 /// a while.
 pub const LONG_MS: u64 = 15 * 60_000;
+/// A placement also gets the time to copy its range at this rate, the least that a store can be set to. Otherwise the move
+/// of a large range could be given up and begun again for ever.
+const COPIED_BYTES_PER_MS: u64 = (1 << 20) / 1_000;
 /// After a failure a range is left alone for this long. The time doubles with each further failure.
 pub const BACKOFF_MS: u64 = 5_000;
 /// Maximum time for which a range is left alone.
@@ -35,8 +39,8 @@ pub struct Operators {
     running: BTreeMap<RangeId, Operator>,
     history: VecDeque<Operator>,
     failures: BTreeMap<RangeId, Failures>,
-    /// When the last leader transfer of a range ended.
-    leader_moved: BTreeMap<RangeId, u64>,
+    /// When the last leader transfer of a range ended, and who had wanted it.
+    leader_moved: BTreeMap<RangeId, (u64, Scheduler)>,
     last_id: u64,
 }
 
@@ -78,8 +82,8 @@ impl Operators {
             .is_some_and(|f| now_ms < f.until_ms)
     }
 
-    /// When the last leader transfer of `range` ended, successfully or not.
-    pub fn leader_moved_ms(&self, range: RangeId) -> Option<u64> {
+    /// When the last leader transfer of `range` ended, successfully or not, and who had wanted it.
+    pub fn leader_moved(&self, range: RangeId) -> Option<(u64, Scheduler)> {
         self.leader_moved.get(&range).copied()
     }
 
@@ -170,11 +174,11 @@ impl Operators {
         }
     }
 
-    /// Ends operators that have made no progress for too long.
-    pub fn time_out(&mut self, now_ms: u64) {
+    /// Ends operators that have made no progress for too long. `size_bytes` gives the size of a range.
+    pub fn time_out(&mut self, now_ms: u64, size_bytes: impl Fn(RangeId) -> u64) {
         let late = |o: &&Operator| {
             let patience = match o.goal {
-                Goal::Place { .. } => LONG_MS,
+                Goal::Place { .. } => LONG_MS + size_bytes(o.range) / COPIED_BYTES_PER_MS,
                 _ => BRIEF_MS,
             };
             now_ms.saturating_sub(o.moved_ms) >= patience
@@ -211,7 +215,8 @@ impl Operators {
             Progress::Cancelled(_) | Progress::Running(_) => {}
         }
         if matches!(operator.goal, Goal::Lead(_)) {
-            self.leader_moved.insert(range, now_ms);
+            self.leader_moved
+                .insert(range, (now_ms, operator.scheduler));
         }
         operator.progress = progress;
         operator.finished_ms = Some(now_ms);
@@ -286,6 +291,7 @@ impl Operator {
             epoch,
             step: self.steps.last().expect("just ordered").step.clone(),
             reason: self.reason.clone(),
+            is_manual: self.scheduler == Scheduler::Manual,
         }
     }
 }

@@ -9,6 +9,7 @@
 //! - A replica moves only to a store that is live, isn't draining, has room, and isn't receiving
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
+//! - Nothing that is gathered for transactions is moved to even out. Such leaders count as one.
 //! - The same view always gives the same result. Ties go to the lower id.
 
 pub mod members;
@@ -22,6 +23,7 @@ pub mod drain_replicas;
 pub mod evict_leaders;
 pub mod relieve_slow;
 
+pub mod gather_ranges;
 pub mod merge_ranges;
 pub mod split_ranges;
 
@@ -87,6 +89,7 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         Scheduler::EvictLeaders => evict_leaders::schedule(view),
         Scheduler::DrainReplicas => drain_replicas::schedule(view),
         Scheduler::SplitRanges => split_ranges::schedule(view),
+        Scheduler::GatherRanges => gather_ranges::schedule(view),
         Scheduler::MergeRanges => merge_ranges::schedule(view),
         Scheduler::BalanceLeaders => balance_leaders::schedule(view),
         Scheduler::BalanceReplicas => balance_replicas::schedule(view),
@@ -135,6 +138,8 @@ pub enum Obstacle {
     NoVoter,
     /// The voter on the store lags or is down.
     Lagging,
+    /// The leader belongs with those of the ranges that it transacts with.
+    Gathered,
     /// Range 1 isn't moved for balance, because its new leader would start without any soft state.
     Placement,
 }
@@ -147,6 +152,7 @@ impl fmt::Display for Obstacle {
             Self::Cooling => "cooling down",
             Self::NoVoter => "without a voter there",
             Self::Lagging => "lagging there",
+            Self::Gathered => "gathered for transactions",
             Self::Placement => "the placement driver's own",
         })
     }
@@ -154,11 +160,16 @@ impl fmt::Display for Obstacle {
 
 impl RangeView {
     /// What prevents the leader from moving to `store` to even out the cluster. Such a move also
-    /// waits while the range is as a person arranged it, and after an earlier move of the leader.
+    /// waits while the range is as a person arranged it or is gathered, and after an earlier move of the leader.
     /// The store must be one that can lead.
     pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
-        self.obstacle(store).into_iter().chain(cooling).min()
+        let home = self.home.and_then(|home| self.range.replica_on(home));
+        let gathered = home.map(|_| Obstacle::Gathered);
+        [self.obstacle(store), cooling, gathered]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// What prevents the leader from moving to `store`, however urgent the move is. The store must

@@ -19,7 +19,8 @@
 //! needs the soft state; see [`Leader::check_removal`](crate::leader::Leader::check_removal).
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
-use crate::{config, credentials, data_founding, keys, tables, version};
+use crate::config::Config;
+use crate::{config, credentials, data_founding, hints, keys, tables, version};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
@@ -128,7 +129,7 @@ pub fn encode(kind: Kind) -> Bytes {
     PlacementCommand { kind: Some(kind) }.encode_to_vec().into()
 }
 
-/// Reads the whole state. The error names a record that this version can't read.
+/// Reads the whole state, except for the [`hints`]. The error names a record that this version can't read.
 pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
     let mut stores = Vec::new();
     let mut unreadable = None;
@@ -164,6 +165,7 @@ pub fn read_state(view: &dyn View) -> Result<PlacementState, String> {
         stores,
         config: settings.into_iter().collect(),
         cluster_version: version::read(view)?,
+        hints: None,
     })
 }
 
@@ -200,14 +202,33 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
     let state = read_state(txn)?;
     let (mut first_id, mut ranges) = (0, Vec::new());
     match kind {
-        Kind::ReadState(_) => {}
-        Kind::AllocateIds(c) => {
+        Kind::ReadState(_) => {
+            let hints = Some(hints::Stored::read(txn, now_ms)?.into_hints());
             return Ok(PlacementReply {
-                first_id: allocate_ids(&state, c.count, txn)?,
+                state: Some(PlacementState { hints, ..state }),
                 ..Default::default()
-            })
+            });
         }
-        Kind::RegisterStore(c) => (first_id, ranges) = register_store(&state, c, txn)?,
+        Kind::AllocateIds(c) => {
+            let hints = hints::Stored::read(txn, now_ms)?;
+            let first_id = allocate_ids(&state, c.count, txn)?;
+            if c.is_manual_split {
+                hints.note_manual(first_id..first_id + c.count, &Config::of(&state), txn);
+            }
+            return Ok(PlacementReply {
+                first_id,
+                ..Default::default()
+            });
+        }
+        Kind::NoteTransactions(c) => {
+            hints::Stored::read(txn, now_ms)?.note_transactions(&c.keyspaces, txn);
+        }
+        Kind::RegisterStore(c) => {
+            let hints = hints::Stored::read(txn, now_ms)?;
+            (first_id, ranges) = register_store(&state, c, txn)?;
+            let given = ranges.iter().map(|range| range.id);
+            hints.registered(state.next_id, given, &Config::of(&state), txn);
+        }
         Kind::SetStoreState(c) => set_store_state(&state, c, now_ms, txn)?,
         Kind::RaiseVersion(c) => version::raise(&state, &c, txn)?,
         Kind::CreateTable(_)

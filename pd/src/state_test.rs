@@ -226,7 +226,12 @@ fn the_first_registration_names_the_cluster() {
 #[test]
 fn refusals() {
     let mut range = Range1::default();
-    let allocate = |count| Kind::AllocateIds(AllocateIds { count });
+    let allocate = |count| {
+        Kind::AllocateIds(AllocateIds {
+            count,
+            ..AllocateIds::default()
+        })
+    };
     assert_eq!(
         range.run(allocate(0)).error,
         "0 ids at once; expected 1 to 1048576"
@@ -316,7 +321,10 @@ fn a_corrupt_record_refuses_every_command_and_changes_nothing() {
     ] {
         let mut range = Range1::default();
         range.0.insert(key, Bytes::copy_from_slice(value));
-        let reply = range.run(Kind::AllocateIds(AllocateIds { count: 1 }));
+        let reply = range.run(Kind::AllocateIds(AllocateIds {
+            count: 1,
+            ..AllocateIds::default()
+        }));
         assert!(reply.error.ends_with("is unreadable"), "{reply:?}");
     }
 }
@@ -342,11 +350,12 @@ impl Reference {
             | Kind::UpdateTable(_)
             | Kind::RemoveTable(_)
             | Kind::ReadTables(_) => unreachable!("tables.rs has tests of its own"),
+            Kind::NoteTransactions(_) => unreachable!("hints.rs has tests of its own"),
             Kind::ReadCredentials(_) | Kind::WriteCredentials(_) => {
                 unreachable!("credentials.rs has tests of its own")
             }
             Kind::ReadState(_) => Some(0),
-            Kind::AllocateIds(AllocateIds { count }) => {
+            Kind::AllocateIds(AllocateIds { count, .. }) => {
                 let first = FIRST_ALLOCATED_ID + self.handed_out;
                 (1..=ALLOCATE_IDS_MAX)
                     .contains(count)
@@ -451,6 +460,7 @@ impl Reference {
             stores: self.stores.values().cloned().collect(),
             config: self.config.clone().into_iter().collect(),
             cluster_version: self.version,
+            hints: None,
         }
     }
 }
@@ -513,7 +523,7 @@ fn any_kind() -> impl Strategy<Value = Kind> {
             Kind::SetStoreState(SetStoreState { store, state })
         }),
         2 => prop_oneof![0u64..4, Just(u64::MAX), Just(ALLOCATE_IDS_MAX)]
-            .prop_map(|count| Kind::AllocateIds(AllocateIds { count })),
+            .prop_map(|count| Kind::AllocateIds(AllocateIds { count, ..AllocateIds::default() })),
         1 => (name, value).prop_map(|(name, value)| set_config(&name, value)),
         1 => (0u64..4).prop_map(|expected| Kind::BumpCatalog(BumpCatalog { expected })),
         1 => (OLDEST - 1..OLDEST + 3, prop::collection::vec(0u64..5, 0..5)).prop_map(|(version, sealed)| {
@@ -540,7 +550,8 @@ proptest! {
             if let (Some(first), Kind::AllocateIds(a)) = (accepted, &kind) {
                 windows.push((first, first + a.count));
             } else if accepted.is_some() {
-                prop_assert_eq!(reply.state.as_ref(), Some(&after));
+                let state = reply.state.map(|state| PlacementState { hints: None, ..state });
+                prop_assert_eq!(state.as_ref(), Some(&after));
             }
             prop_assert!(after.catalog_version >= before.catalog_version);
             prop_assert!(after.next_id >= before.next_id);

@@ -3,12 +3,17 @@
 //! Running operators count as finished: a range with an operator has the leader and the replicas
 //! that are the operator's goal. So a later decision never repeats an earlier one.
 
+use crate::affinity::AffinityGroup;
 use crate::config::{Config, ReplicationFactor};
 use crate::operator::{Goal, Proposal, Scheduler};
 use bytes::Bytes;
+use rangekv_proto::internal::TransactionLoad;
 use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_proto::{RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// From so many requests on several keys per second on, a range counts as one with transactions.
+pub const TRANSACTING_QPS_MIN: u64 = 10;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +25,8 @@ pub struct ClusterView {
     pub ranges: Vec<RangeView>,
     /// The current configuration: limits, tolerances and switches.
     pub config: Config,
+    /// The ranges that transact together. Set them with [`with_groups`](Self::with_groups).
+    pub groups: Vec<AffinityGroup>,
 }
 
 /// A store as a scheduler sees it.
@@ -35,8 +42,10 @@ pub struct StoreView {
     pub lost: bool,
     /// The store is being emptied.
     pub draining: bool,
-    /// The store's disk is too full for more replicas.
-    pub full: bool,
+    /// How many bytes of further replicas the store's disk can take; 0 = it is too full for any.
+    pub room_bytes: u64,
+    /// The part of a core that the store's busiest worker takes.
+    pub busy_percent: u64,
     /// The store is a placement node: it may hold range 1 and nothing else.
     pub placement: bool,
     /// Why the store counts as slow, and is to lead no data; `None` = it doesn't.
@@ -65,12 +74,16 @@ pub struct RangeView {
     pub goal_of: Option<Scheduler>,
     /// The leader was moved not long ago, and should stay unless a move is necessary.
     pub cooling: bool,
+    /// That was because a person wanted it.
+    pub led_by_hand: bool,
     /// An operator on the range failed not long ago. The range is left alone.
     pub backing_off: bool,
     /// A person changed the range not long ago. It is only repaired.
     pub held: bool,
     /// The range's bounds changed not long ago.
     pub reshaped: bool,
+    /// A person wanted the range to begin where it does, less than `range-merge-after` ago.
+    pub split_by_hand: bool,
     /// Replicas that lag or are down, according to the leader.
     pub lagging: BTreeSet<ReplicaId>,
     /// Approximate size.
@@ -81,11 +94,40 @@ pub struct RangeView {
     pub writes: u64,
     /// A key that divides the load; empty = none is known.
     pub load_key: Bytes,
-    /// The load has been a burden to the leader, or at or above `range-split-qps`, for some time.
+    /// The part of the range's work that a split at `load_key` would leave to transactions across ranges.
+    pub divided_percent: u64,
+    /// For some time, the load has been a burden to the leader or at or above `range-split-qps`, and a split would have
+    /// divided little of it.
     pub hot: bool,
+    /// The requests that use several keys.
+    pub transactions: TransactionLoad,
+    /// The range holds keys of a keyspace that has had many such requests within a day.
+    pub has_transacted: bool,
+    /// Splits by load have been undone twice just now, because they slowed its clients down.
+    pub is_kept_whole: bool,
+    /// The store on which the leaders of the range's [group](AffinityGroup) are gathered.
+    pub home: Option<StoreId>,
 }
 
 impl ClusterView {
+    /// This view with `groups`. Their ranges learn their homes.
+    pub fn with_groups(mut self, groups: Vec<AffinityGroup>) -> Self {
+        for range in &mut self.ranges {
+            let group = groups.iter().find(|g| g.ranges.contains(&range.range.id));
+            range.home = group.and_then(AffinityGroup::home);
+        }
+        ClusterView { groups, ..self }
+    }
+
+    /// The size from which on `range` is split.
+    pub fn split_bytes(&self, range: &RangeView) -> u64 {
+        if range.has_transacted || range.transacts() || range.home.is_some() {
+            self.config.transacting_split_bytes
+        } else {
+            self.config.range_split_bytes
+        }
+    }
+
     /// Adds `proposals` to the view as running operators.
     pub fn assume(&mut self, proposals: &[Proposal]) {
         for proposal in proposals {
@@ -168,9 +210,20 @@ impl ClusterView {
         stores.filter(move |s| all || self.belongs(id, s.id))
     }
 
-    /// Leaders per store, counting running operators as finished. A store without leaders has 0.
+    /// Leaders per store, counting running operators as finished. A store without leaders has 0. The gathered leaders of
+    /// a group count as one.
     pub fn leaders(&self) -> BTreeMap<StoreId, u64> {
-        self.count(|range| range.expected_leader().into_iter().collect())
+        let mut leaders = self.count(|range| {
+            let leader = range.expected_leader();
+            leader
+                .filter(|_| leader != range.home)
+                .into_iter()
+                .collect()
+        });
+        for home in self.groups.iter().filter_map(AffinityGroup::home) {
+            leaders.entry(home).and_modify(|count| *count += 1);
+        }
+        leaders
     }
 
     /// Replicas per store, counting running operators as finished.
@@ -245,6 +298,22 @@ pub fn name(stores: &[StoreView], id: StoreId) -> String {
 }
 
 impl RangeView {
+    /// Requests per second.
+    pub fn qps(&self) -> u64 {
+        self.reads + self.writes
+    }
+
+    /// Requests per second that use several keys, here or in other ranges too.
+    pub fn multi_key_qps(&self) -> u64 {
+        let load = &self.transactions;
+        load.local_reads + load.local_writes + load.parts
+    }
+
+    /// Whether so many requests use several keys that the range is split later, see [`ClusterView::split_bytes`].
+    pub fn transacts(&self) -> bool {
+        self.multi_key_qps() >= TRANSACTING_QPS_MIN
+    }
+
     /// Whether the running operator may be interrupted for a more urgent one.
     pub fn goal_can_wait(&self) -> bool {
         self.goal_of.is_some_and(Scheduler::can_wait)

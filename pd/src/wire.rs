@@ -6,6 +6,7 @@ use rangekv_proto::internal as pb;
 use rangekv_proto::internal::admin_command::{
     ChangeKind, ChangeReplicas, Kind, Merge, Split, TransferLeader,
 };
+use rangekv_proto::internal::placement_command::AllocateIds;
 use rangekv_proto::{
     Body, Epoch, Mark, RangeId, Replica, ReplicaId, ReplicaRole, Request, StoreId,
 };
@@ -37,6 +38,7 @@ impl From<&Order> for pb::Order {
             version: order.epoch.version,
             reason: order.reason.clone(),
             operator: order.operator.0,
+            is_manual: order.is_manual,
             step: Some(step),
         }
     }
@@ -72,6 +74,7 @@ impl TryFrom<&pb::Order> for Order {
             },
             step,
             reason: order.reason.clone(),
+            is_manual: order.is_manual,
         })
     }
 }
@@ -113,9 +116,10 @@ fn change_from_wire(change: &pb::admin_command::Change) -> Change {
 }
 
 impl Order {
-    /// The number of ids needed to carry out the order on a range with `replicas` replicas.
-    pub fn ids_needed(&self, replicas: usize) -> u64 {
-        match &self.step {
+    /// The command to range 1 for the ids that the order needs on a range with `replicas` replicas; `None` = it needs
+    /// none.
+    pub fn ids_needed(&self, replicas: usize) -> Option<AllocateIds> {
+        let count = match &self.step {
             Step::TransferLeader(_) | Step::LeaveJoint | Step::Merge(..) => 0,
             Step::Change(changes) => {
                 let added = changes
@@ -124,11 +128,15 @@ impl Order {
                 added.count() as u64
             }
             Step::Split(_) => 1 + replicas as u64,
-        }
+        };
+        (count > 0).then_some(AllocateIds {
+            count,
+            is_manual_split: self.is_manual && matches!(self.step, Step::Split(_)),
+        })
     }
 
-    /// The request that makes the range's leader carry out the order. New ids start at `first_id`;
-    /// their number is [`ids_needed`](Self::ids_needed). A split without a key must be given one
+    /// The request that makes the range's leader carry out the order. The ids that it
+    /// [needs](Self::ids_needed) start at `first_id`. A split without a key must be given one
     /// first.
     pub fn request(&self, first_id: u64, replicas: usize) -> Request {
         let kind = match &self.step {

@@ -2,6 +2,8 @@
 
 mod convergence;
 mod schedule;
+mod steady;
 
 // Shared by the tests.
+mod loaded;
 mod model;

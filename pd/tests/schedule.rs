@@ -104,7 +104,8 @@ fn command(script: &mut Script, line: &str) {
                 live: !is("silent") && !is("lost"),
                 lost: is("lost"),
                 draining: is("draining"),
-                full: is("full"),
+                room_bytes: if is("full") { 0 } else { u64::MAX },
+                busy_percent: 0,
                 placement: is("placement"),
                 slow: is("slow").then(|| "syncs take long".into()),
                 is_slow_too: false,
@@ -276,7 +277,8 @@ fn any_view() -> impl Strategy<Value = ClusterView> {
                 live,
                 lost: false,
                 draining,
-                full: false,
+                room_bytes: u64::MAX,
+                busy_percent: 0,
                 placement,
                 slow: (id == slow).then(String::new),
                 is_slow_too: false,
@@ -320,7 +322,7 @@ fn any_view() -> impl Strategy<Value = ClusterView> {
         ClusterView {
             stores,
             ranges: ranges.collect(),
-            config: Config::default(),
+            ..ClusterView::default()
         }
     })
 }

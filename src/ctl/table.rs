@@ -121,7 +121,7 @@ fn status(status: &Status, names: &Names) -> String {
         [] => String::new(),
         stores => format!(", held back by {}", stores.join(", ")),
     };
-    let notes = notes(status.moves, &status.stores);
+    let notes = across_ranges(status.cross_range_per_10_000) + &notes(status.moves, &status.stores);
     format!(
         "cluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {} ({health}), catalog version {}\n{notes}\n{}",
         status.cluster,
@@ -135,6 +135,15 @@ fn status(status: &Status, names: &Names) -> String {
 /// Lines about all that is unusual.
 fn notes(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
     moves(moving) + &catching_up(stores) + &wrong_clocks(stores) + &troubles_of(stores)
+}
+
+/// A line about transactions across ranges; nothing if there are none.
+fn across_ranges(per_10_000: u64) -> String {
+    if per_10_000 == 0 {
+        return String::new();
+    }
+    let percent = per_10_000 as f64 / 100.0;
+    format!("across ranges     {percent} % of the requests\n")
 }
 
 fn at_this_pace(left_ms: Option<u64>) -> String {
@@ -536,6 +545,10 @@ mod tests {
             keys: 40,
             reads: 0,
             writes: 0,
+            multi_key: 0,
+            cross_range: 0,
+            split_bytes: 0,
+            not_split: None,
         }
     }
 
@@ -598,6 +611,7 @@ mod tests {
             ranges: 9,
             ranges_without_leader: 2,
             ranges_under_replicated: 0,
+            cross_range_per_10_000: 0,
             stores: vec![],
         };
         let store = |id, name: &str| StoreInfo {

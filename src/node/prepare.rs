@@ -18,6 +18,7 @@ use super::placement::Placement;
 use super::pubsub::Inbound;
 use super::running::Running;
 use super::snapshots::receive::SnapshotReceiver;
+use super::snapshots::room::Room;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
 use super::transactions::{self, Orphanage};
@@ -253,8 +254,8 @@ fn bulk_work(
     orphanage: Orphanage,
 ) -> anyhow::Result<(StorePost, SnapshotReceiver)> {
     let Heartbeats {
+        seat,
         stores,
-        book,
         engine,
         tracer,
         ..
@@ -265,15 +266,18 @@ fn bulk_work(
         RATE_MIN..=options.snapshot_bytes_per_second,
         stores.mailbox.clone(),
     );
+    let path = seat.path().to_path_buf();
+    let room = Room::new(move || disk::free_bytes(&path), options.disk_reserve_bytes);
     let receiver = SnapshotReceiver::new(
         engine.clone(),
         stores.mailbox.clone(),
         stores.shared.metrics.clone(),
         tracer.clone(),
         allowance.clone(),
+        room,
         options.snapshots_max,
     );
-    let post = StorePost::start(options, me, stores, book, tracer, orphanage, allowance)?;
+    let post = StorePost::start(options, me, parts, orphanage, allowance)?;
     Ok((post, receiver))
 }
 
@@ -494,12 +498,11 @@ impl StorePost {
     fn start(
         options: &NodeOptions,
         me: &Identity,
-        stores: &NodeStores,
-        book: &Arc<AddressBook>,
-        tracer: &Option<Arc<Tracer>>,
+        parts: &Heartbeats,
         orphanage: Orphanage,
         allowance: Arc<Allowance>,
     ) -> anyhow::Result<Self> {
+        let Heartbeats { stores, tracer, .. } = parts;
         let (mailbox, metrics) = (&stores.mailbox, &stores.shared.metrics);
         Ok(StorePost {
             transport: stores.transport.clone(),
@@ -507,10 +510,7 @@ impl StorePost {
                 options.snapshots_max,
                 allowance,
                 me.clone(),
-                book.clone(),
-                mailbox.clone(),
-                metrics.clone(),
-                tracer.clone(),
+                parts,
                 Handle::current(),
             )
             .context("the snapshot threads")?,

@@ -19,10 +19,13 @@ use crate::clock::{now_ms, wall_ms};
 use crate::hex::{hex, unhex};
 use crate::node::calls::Target;
 use crate::node::running::Running;
+use rangekv_pd::affinity::Load;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
+use rangekv_pd::schedule::split_ranges::Unsplit;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
+use rangekv_pd::view::ClusterView;
 use rangekv_proto::internal::{PlacementState, ReplicaStatus, StoreRecord};
 use rangekv_proto::{
     Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
@@ -202,11 +205,23 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
         left_bytes: moves.left_bytes,
         left_ms: moves.left_ms,
     });
+    add_transactions(&mut overview, &leader.view(now, state));
     overview.settings = settings(state);
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
     overview.operators = operators.map(info).collect();
     overview
+}
+
+/// Adds the requests on several keys, and what follows from them. Both have the ranges in key order.
+fn add_transactions(overview: &mut Overview, view: &ClusterView) {
+    let share = Load::of_cluster(view).cross_range_share();
+    overview.status.cross_range_per_10_000 = (share * 10_000.0).ceil() as u64;
+    for (info, range) in overview.ranges.iter_mut().zip(&view.ranges) {
+        (info.multi_key, info.cross_range) = (range.multi_key_qps(), range.transactions.parts);
+        info.split_bytes = view.split_bytes(range);
+        info.not_split = Unsplit::of(view, range).map(|why| why.text(view, range));
+    }
 }
 
 /// As this store sees it: what it last heard of the placement driver, and its own connections.
@@ -265,6 +280,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Over
                 .filter(|known| known.descriptor.id != PLACEMENT_RANGE)
                 .filter(under_replicated)
                 .count() as u64,
+            cross_range_per_10_000: 0,
             stores: stores.iter().map(info).collect(),
         },
         ranges: ranges.iter().map(KnownRange::info).collect(),
@@ -354,6 +370,10 @@ pub fn range_info(
         keys: 0,
         reads: 0,
         writes: 0,
+        multi_key: 0,
+        cross_range: 0,
+        split_bytes: 0,
+        not_split: None,
     }
 }
 

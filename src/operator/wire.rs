@@ -266,6 +266,9 @@ pub struct Status {
     pub ranges_without_leader: u64,
     /// Those with fewer healthy voters than they should have. A voter that lags is not healthy.
     pub ranges_under_replicated: u64,
+    /// Of ten thousand requests, so many are transactions across ranges.
+    #[serde(default)]
+    pub cross_range_per_10_000: u64,
     /// `None` = no replica is being copied.
     #[serde(default)]
     pub moves: Option<MovesInfo>,
@@ -516,6 +519,18 @@ pub struct RangeInfo {
     /// Writes per second, over the last few seconds.
     #[serde(default)]
     pub writes: u64,
+    /// Of these reads and writes, those that use several keys, here or in other ranges too.
+    #[serde(default)]
+    pub multi_key: u64,
+    /// Of those, the parts of transactions across ranges.
+    #[serde(default)]
+    pub cross_range: u64,
+    /// The size from which on the range is split; 0 = not known.
+    #[serde(default)]
+    pub split_bytes: u64,
+    /// Why the range stays whole although it is large or busy; `None` = it is neither, or is about to be split.
+    #[serde(default)]
+    pub not_split: Option<String>,
 }
 
 /// A member of a range.

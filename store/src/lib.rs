@@ -20,6 +20,7 @@ pub mod load;
 pub mod locks;
 pub mod log;
 pub mod meta;
+pub mod meter;
 pub mod metrics;
 pub mod moment;
 mod nesting;

@@ -1,21 +1,24 @@
-//! Samples the keys that requests touch, and finds the key at which to split a range so that both
-//! halves get their part of the load.
+//! Samples the keys that requests touch, and finds the key at which to split a range: both halves get their part of the
+//! load, and as few requests as possible get keys on both sides. CockroachDB's splitter by load has the same two aims.
 //!
-//! One request in [`SAMPLED`] leaves its first key, and the newest [`KEPT`] keys are kept. A
-//! request that is not sampled only pays for one load of a counter that it increments anyway.
+//! One request in [`SAMPLED`] leaves its first key. Requests on several keys may be few and still take much of the
+//! time, so they are sampled apart, with their lowest and highest key. A request that is not sampled only pays for one
+//! load of a counter that it increments anyway.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Evaluator, View, Visitor};
+use rangekv_model::footprint::Footprint;
+use rangekv_model::keyspace::Keyspace;
 use rangekv_proto::{RangeDescriptor, PLACEMENT_RANGE};
 use std::cell::OnceCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
 /// One request in this many is sampled.
 pub const SAMPLED: u64 = 256;
 
-/// Number of sampled keys that are kept.
+/// Number of samples of each kind that are kept.
 pub const KEPT: usize = 128;
 
 /// Least number of samples that a decision needs.
@@ -24,45 +27,78 @@ const KEPT_MIN: usize = 32;
 /// Each half must get at least one part in this many of the load.
 const PART: usize = 4;
 
-/// Keys of the newest sampled requests of one range.
+/// The newest sampled requests of one range.
 #[derive(Debug, Default)]
-pub struct Samples(Mutex<VecDeque<Bytes>>);
+pub struct Samples {
+    first_keys: Mutex<VecDeque<Bytes>>,
+    footprints: Mutex<VecDeque<Footprint>>,
+}
+
+/// A key at which to split a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// The first key of the right half.
+    pub key: Bytes,
+    /// How many of a hundred requests on several keys would have keys on both sides.
+    pub divided_percent: u64,
+}
 
 impl Samples {
-    /// Keeps the key of a sampled request in place of the oldest.
+    /// Keeps the first key of a sampled request in place of the oldest.
     pub fn add(&self, key: Bytes) {
-        let mut keys = self.0.lock();
-        if keys.len() == KEPT {
-            keys.pop_front();
-        }
-        keys.push_back(key);
+        keep(&mut self.first_keys.lock(), key);
+    }
+
+    /// Keeps the footprint of a request on several keys in place of the oldest.
+    pub fn add_footprint(&self, footprint: Footprint) {
+        keep(&mut self.footprints.lock(), footprint);
     }
 
     /// Drops all samples, because the range's bounds have changed.
     pub fn clear(&self) {
-        self.0.lock().clear();
+        self.first_keys.lock().clear();
+        self.footprints.lock().clear();
     }
 
-    /// A boundary of `model` strictly inside `range`, as near to the middle of the samples as
-    /// possible, with at least a quarter of them on either side. `None` if there is none.
-    pub fn dividing_key(&self, range: &RangeDescriptor, model: &dyn Evaluator) -> Option<Bytes> {
-        let mut keys: Vec<Bytes> = self.0.lock().iter().cloned().collect();
+    /// The keyspaces that the sampled requests on several keys have used.
+    pub fn keyspaces(&self) -> BTreeSet<Keyspace> {
+        let footprints = self.footprints.lock();
+        footprints.iter().flat_map(Footprint::keyspaces).collect()
+    }
+
+    /// A boundary of one of the `models` strictly inside `range`, with at least a quarter of the samples on either side.
+    /// Of those that divide the fewest requests, it is the nearest to the middle. `None` if there is none.
+    pub fn best_cut(&self, range: &RangeDescriptor, models: &[&dyn Evaluator]) -> Option<Cut> {
+        let mut keys: Vec<Bytes> = self.first_keys.lock().iter().cloned().collect();
         keys.retain(|key| range.contains(key));
         if range.id == PLACEMENT_RANGE || keys.len() < KEPT_MIN {
             return None;
         }
         keys.sort_unstable();
-        let mut near = keys.clone();
-        near.dedup();
-        let cuts = near.iter().filter_map(|key| {
-            let cut = model.split_key(&range.start, &range.end, key)?;
-            let inside = range.contains(&cut) && cut != range.start;
-            inside.then(|| (keys.partition_point(|key| *key < cut), cut))
+        let footprints = self.footprints.lock().clone();
+        let cuts = models.iter().flat_map(|model| {
+            let cut = |near: &Bytes| model.split_key(&range.start, &range.end, near);
+            keys.iter().filter_map(cut)
         });
-        let (left, cut) = cuts.min_by_key(|(left, _)| left.abs_diff(keys.len() / 2))?;
-        let least = keys.len() / PART;
-        (left >= least && keys.len() - left >= least).then_some(cut)
+        let judge = |cut: Bytes| {
+            let left = keys.partition_point(|key| *key < cut);
+            let is_even = left.min(keys.len() - left) >= keys.len() / PART;
+            let divided = footprints.iter().filter(|f| f.is_divided_by(&cut)).count();
+            is_even.then(|| (divided, left.abs_diff(keys.len() / 2), cut))
+        };
+        let (divided, _, key) = cuts.filter_map(judge).min()?;
+        Some(Cut {
+            key,
+            divided_percent: (divided * 100).div_ceil(footprints.len().max(1)) as u64,
+        })
     }
+}
+
+fn keep<T>(samples: &mut VecDeque<T>, sample: T) {
+    if samples.len() == KEPT {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
 }
 
 /// A view that remembers the first key that was read.
@@ -137,7 +173,17 @@ mod tests {
     }
 
     fn cut(keys: &[(&'static str, usize)]) -> Option<String> {
+        cut_beside(keys, &[]).map(|(key, _)| key)
+    }
+
+    /// The cut, and the percent of the `pairs` of keys that it divides.
+    fn cut_beside(keys: &[(&'static str, usize)], pairs: &[[&str; 2]]) -> Option<(String, u64)> {
         let samples = Samples::default();
+        for pair in pairs {
+            let mut footprint = Footprint::default();
+            pair.iter().for_each(|key| footprint.add(key.as_bytes()));
+            samples.add_footprint(footprint);
+        }
         for (key, times) in keys {
             (0..*times).for_each(|_| samples.add(Bytes::from_static(key.as_bytes())));
         }
@@ -148,8 +194,9 @@ mod tests {
             epoch: Epoch::default(),
             replicas: vec![],
         };
-        let key = samples.dividing_key(&range, &Pairs)?;
-        Some(String::from_utf8(key.to_vec()).unwrap())
+        let cut = samples.best_cut(&range, &[&Pairs])?;
+        let key = String::from_utf8(cut.key.to_vec()).unwrap();
+        Some((key, cut.divided_percent))
     }
 
     #[test]
@@ -173,11 +220,22 @@ mod tests {
     }
 
     #[test]
+    fn cuts_where_the_fewest_requests_are_divided() {
+        let even = [("aax", 20), ("bbx", 20), ("ccx", 20), ("ddx", 20)];
+        let cut = |pairs: &[[&str; 2]]| cut_beside(&even, pairs).unwrap();
+        assert_eq!(cut(&[["aax", "ccx"]]), ("dd".into(), 0));
+        assert_eq!(cut(&[["bbx", "ddx"]]), ("bb".into(), 0));
+        assert_eq!(cut(&[["ccx", "ccy"]]), ("cc".into(), 0));
+        assert_eq!(cut(&[["aax", "ddx"]]), ("cc".into(), 100));
+        assert_eq!(cut(&[["aax", "ddx"], ["aax", "aay"]]), ("cc".into(), 50));
+    }
+
+    #[test]
     fn only_the_newest_count() {
         let samples = Samples::default();
         (0..1_000).for_each(|i: usize| samples.add(i.to_be_bytes().to_vec().into()));
-        assert_eq!(samples.0.lock().len(), KEPT);
+        assert_eq!(samples.first_keys.lock().len(), KEPT);
         samples.clear();
-        assert!(samples.0.lock().is_empty());
+        assert!(samples.first_keys.lock().is_empty());
     }
 }

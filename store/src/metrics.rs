@@ -252,6 +252,8 @@ pub struct Metrics {
     pub parts_ended: Counters<Ending>,
     /// Requests that waited for a unit that a transaction, or a command that takes long, had to itself.
     pub lock_waits: Counter,
+    /// How long transactions across ranges have waited for units.
+    pub transaction_waits: Histogram,
     /// How often this store has asked for the end of a transaction.
     pub orphans: Counter,
     /// Parts of transactions and reservations in ranges that this store leads, and requests that wait for them.
@@ -327,6 +329,7 @@ impl Default for Metrics {
             votes: Counters::default(),
             parts_ended: Counters::default(),
             lock_waits: Counter::default(),
+            transaction_waits: durations(),
             orphans: Counter::default(),
             transactions: Gauge::default(),
             old_transactions: Gauge::default(),
@@ -454,6 +457,12 @@ impl Metrics {
                 "rangekv_lock_waits_total",
                 "Requests that waited for a key that another command or transaction had to itself.",
                 self.lock_waits.get(),
+            ),
+            Family::histogram(
+                "rangekv_transaction_wait_seconds",
+                "Time for which a transaction across ranges has waited here for keys that others held. Those that did not wait are not counted.",
+                Unit::Seconds,
+                &self.transaction_waits,
             ),
             Family::counter(
                 "rangekv_transactions_orphaned_total",

@@ -141,6 +141,9 @@ fn evaluate(
     let mut txn = txn.with_steps(STEPS).with_wishes(wishes);
     let reply = briefly(|| model.evaluate(context, command, &mut txn))?;
     let (read_only, lookups) = (txn.is_read_only(), txn.lookups());
+    if read_only {
+        cell.count_keys(txn.footprint(), STEPS - txn.steps_left(), false);
+    }
     drop(txn);
     if let Some(key) = first.into_key() {
         cell.samples.add(key);

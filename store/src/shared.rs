@@ -8,11 +8,13 @@
 use crate::clocks;
 use crate::event::Now;
 use crate::load::{Samples, SAMPLED};
+use crate::meter::TransactionCounters;
 use crate::metrics::Metrics;
 use crate::moment::Marks;
 use crate::notices::Notices;
 use crate::sync::{AtomicI64, AtomicU32, AtomicU64, RwLock};
 use rangekv_model::eval::Lookups;
+use rangekv_model::footprint::Footprint;
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
 };
@@ -39,6 +41,8 @@ pub struct RangeCell {
     missed: RwLock<Vec<(ReplicaId, u64)>>,
     /// Keys of sampled requests.
     pub samples: Samples,
+    /// Counts the requests on several keys.
+    pub transactions: TransactionCounters,
     /// Reads served on the callers' own threads since the start.
     pub local_reads: AtomicU64,
     /// Lookups of these local reads.
@@ -83,6 +87,13 @@ impl RangeCell {
     pub fn read_locally(&self, lookups: Lookups) {
         self.local_reads.fetch_add(1, Ordering::Relaxed);
         self.lookups.count(lookups);
+    }
+
+    /// A command has used the keys of `footprint` in so many steps. Nothing is counted for a single key.
+    #[inline]
+    pub fn count_keys(&self, footprint: Footprint, steps: u64, writes: bool) {
+        let counters = &self.transactions;
+        counters.command(footprint, steps, writes, &self.samples);
     }
 
     fn found_and_missed(&self) -> [u64; 2] {

@@ -34,6 +34,8 @@ mod reshaping;
 
 mod placing;
 
+mod gathering;
+
 mod steering;
 
 mod recovering;

@@ -192,9 +192,11 @@ pub(super) fn apply(
     txn: &mut Txn<'_>,
 ) -> Result<(), Stop> {
     for effect in all {
-        if !is_inside(context, &effect.unit().0) {
+        let (unit, _) = effect.unit();
+        if !is_inside(context, &unit) {
             return Err(Stop::OutsideRange);
         }
+        txn.uses(&unit);
         match effect {
             Effect::Entry(key, Some(record)) => txn.put(key, record),
             Effect::Entry(key, None) => txn.delete(key),

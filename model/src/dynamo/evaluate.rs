@@ -250,6 +250,9 @@ pub(super) fn together(
     effects: &mut Effects,
     txn: &mut Txn<'_>,
 ) -> Result<Reply, Stop> {
+    for key in all.iter().filter_map(|one| key_of(&one.table, &one.item)) {
+        txn.uses(&key);
+    }
     // Each operation sees the items as they were, because no two are about the same item.
     let ended = all.iter().map(|one| operate(context, one, effects, txn));
     let ended = ended.collect::<Result<Vec<_>, _>>()?;
@@ -273,6 +276,7 @@ fn once(
     if !is_inside(context, &at) {
         return Err(Stop::OutsideRange);
     }
+    txn.uses(&at);
     // The token comes before the items, because some of the items may lie in another range by now.
     if let Some(record) = txn.get(&at) {
         let (at_ms, seen) = token::read(&record).ok_or_else(|| unreadable(&at))?;
@@ -318,6 +322,9 @@ fn operate(
     let writes = !matches!(one.verb, Verb::Get | Verb::Check);
     if writes {
         effects.begin(context, one.table.id, txn)?;
+        if !effects.are_none() {
+            txn.uses(&key);
+        }
     }
     let e = &one.expressions;
     let is_blind = e.condition.is_none() && !(one.want_old || one.want_new) && effects.are_none();

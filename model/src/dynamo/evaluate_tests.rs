@@ -611,3 +611,48 @@ fn what_makes_room_is_told_from_what_may_grow() {
         );
     }
 }
+
+#[test]
+fn transactions_and_effects_use_several_keys_and_batches_do_not() {
+    let uses_several = |records: &Records, command: &Command| {
+        let context = Context {
+            now_ms: NOW_MS,
+            latest_ms: NOW_MS,
+            seed: 0,
+            start: b"",
+            end: b"",
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
+        };
+        let mut txn = Txn::new(records);
+        DynamoModel.evaluate(&context, &command.encode(), &mut txn);
+        txn.footprint().has_several_keys()
+    };
+    let put = |pk| operation(Verb::Put, item(pk, 1, &[]));
+    let mut records = Records::new();
+    assert!(!uses_several(&records, &Command::One(put("a"))));
+    assert!(!uses_several(
+        &records,
+        &Command::Each(vec![put("a"), put("b")])
+    ));
+    assert!(uses_several(
+        &records,
+        &Command::All(vec![put("a"), put("b")])
+    ));
+    let stream = stream::Stream {
+        generation: 10,
+        shards: 1,
+        has_old: false,
+        has_new: false,
+    };
+    let plan = plan::Plan {
+        version: 1,
+        indexes: Vec::new(),
+        stream: Some(stream),
+    };
+    run(&mut records, &Command::Publish(table().id, plan));
+    assert!(uses_several(&records, &Command::One(put("a"))));
+    assert!(!uses_several(
+        &records,
+        &Command::One(operation(Verb::Get, item("a", 1, &[])))
+    ));
+}

@@ -117,6 +117,7 @@ impl Call<'_, '_> {
         let Context { start, end, .. } = *self.context;
         let inside = key >= start && (end.is_empty() || key < end);
         self.outside |= !inside;
+        self.txn.uses(key);
         inside
     }
 }

@@ -5,6 +5,7 @@ use super::codec::{encode_command, Protocol};
 use super::collection::Collection;
 use super::{keys, value, RedisModel};
 use crate::eval::{Clearing, Context, Evaluator, Txn, View, Visitor};
+use crate::footprint::Footprint;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
 use std::cell::Cell;
@@ -39,6 +40,8 @@ pub(crate) struct Keyspace {
     pub reads: usize,
     /// How many records the last command wrote or removed.
     pub writes: usize,
+    /// The keys that the last command used.
+    pub footprint: Footprint,
 }
 
 impl Keyspace {
@@ -60,6 +63,7 @@ impl Keyspace {
             cleared: 0,
             reads: 0,
             writes: 0,
+            footprint: Footprint::default(),
         }
     }
 
@@ -95,6 +99,7 @@ impl Keyspace {
         };
         let command = encode_command(Protocol::Resp2, self.db, args);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
+        self.footprint = txn.footprint();
         let notes = txn.take_notes();
         let cleared = txn.take_cleared();
         let writes = txn.into_writes();

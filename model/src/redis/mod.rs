@@ -344,6 +344,39 @@ mod tests {
     }
 
     #[test]
+    fn a_footprint_has_the_keys_of_a_command_and_not_their_elements() {
+        let mut keyspace = Keyspace::new();
+        let members: String = (0..600).map(|n| format!(" {n} m{n}")).collect();
+        let mut uses_several = |line: &str| {
+            assert!(!keyspace.run(line).starts_with('-'), "{line}");
+            keyspace.footprint.has_several_keys()
+        };
+        for line in [
+            "SET k v",
+            "INCR n",
+            "SETRANGE long 3000000 x",
+            "RPUSH list a b c",
+            &format!("ZADD zset{members}"),
+            &format!("HSET hash{members}"),
+            "ZPOPMIN zset 300",
+            "XADD stream * a b",
+            "DEL hash",
+            "MGET k k",
+            "EVAL redis.call('incr','n')redis.call('incr','n') 0",
+        ] {
+            assert!(!uses_several(line), "{line}");
+        }
+        for line in [
+            "MSET k v l w",
+            "MGET k l",
+            "LMOVE list other LEFT LEFT",
+            "EVAL redis.call('get','k')redis.call('incr','n') 0",
+        ] {
+            assert!(uses_several(line), "{line}");
+        }
+    }
+
+    #[test]
     fn every_command_of_the_data_is_evaluated() {
         for spec in spec::all() {
             use spec::Scope::{Connection, Keyspace as Walk, Node};

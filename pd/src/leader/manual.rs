@@ -36,8 +36,8 @@ impl Leader {
         let range = self.range_view(now_ms, route, &config);
         let view = ClusterView {
             stores: self.store_views(now_ms, state, &config),
-            ranges: Vec::new(),
             config,
+            ..ClusterView::default()
         };
         if let Some(busy) = self
             .operators
@@ -243,7 +243,7 @@ fn vacant(range: &RangeView, view: &ClusterView, store: StoreId) -> Result<(), S
         )),
         () if !to.live => Err(format!("{name} is silent")),
         () if to.draining => Err(format!("{name} is draining")),
-        () if to.full => Err(format!("{name} is short of disk")),
+        () if to.room_bytes <= range.size_bytes => Err(format!("{name} is short of disk")),
         () => Ok(()),
     }
 }

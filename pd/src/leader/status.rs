@@ -4,6 +4,7 @@ use super::{present, Leader};
 use crate::operator::{Progress, Scheduler};
 use crate::schedule::{Reason, Verdict};
 use crate::state::StoreState;
+use crate::view::{ClusterView, RangeView};
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, ReplicaRole, StoreId};
 use std::collections::BTreeMap;
@@ -112,7 +113,7 @@ impl Leader {
     /// Ranges with fewer healthy voters than their target, in key order.
     pub fn under_replicated(&self, now_ms: u64, state: &PlacementState) -> Vec<UnderReplicated> {
         let view = self.view(now_ms, state);
-        let status = |range: &crate::view::RangeView| {
+        let status = |range: &RangeView| {
             let voters = range.range.replicas.iter();
             let voters = voters.filter(|r| r.role == ReplicaRole::Voter);
             let healthy = voters.filter(|r| range.is_healthy(&view.stores, r.store));
@@ -129,7 +130,8 @@ impl Leader {
     /// Explains the placement of `range`: the running operator, what prevents changes, and the
     /// schedulers' reasons in their last round. Empty if there is no such range.
     pub fn why(&self, now_ms: u64, state: &PlacementState, range: RangeId) -> Vec<Reason> {
-        let Some(view) = self.view(now_ms, state).range(range).cloned() else {
+        let cluster = self.view(now_ms, state);
+        let Some(view) = cluster.range(range) else {
             return Vec::new();
         };
         let mut reasons = Vec::new();
@@ -184,7 +186,13 @@ impl Leader {
         }
         let about = |r: &&Reason| r.range == Some(range);
         reasons.extend(self.reasons.iter().filter(about).cloned());
-        if reasons.is_empty() {
+        let has_own = !reasons.is_empty();
+        reasons.extend(transactions(&cluster, view).map(|text| Reason {
+            scheduler: Scheduler::GatherRanges,
+            range: Some(range),
+            text,
+        }));
+        if !has_own {
             reasons.extend(self.reasons.iter().filter(|r| r.range.is_none()).cloned());
         }
         reasons
@@ -213,4 +221,20 @@ impl Leader {
             .map(|p| (p.store, p.replicas_at_first))
             .collect();
     }
+}
+
+/// What the requests on several keys are to `range`, and to its group.
+fn transactions(view: &ClusterView, range: &RangeView) -> impl Iterator<Item = String> {
+    let percent = |qps: u64| 100.0 * qps as f64 / range.qps().max(qps).max(1) as f64;
+    let shares = (range.multi_key_qps() > 0).then(|| {
+        format!(
+            "of its {} requests/s, {:.1} % use several keys, and {:.1} % cross ranges",
+            range.qps(),
+            percent(range.multi_key_qps()),
+            percent(range.transactions.parts)
+        )
+    });
+    let mut groups = view.groups.iter();
+    let group = groups.find(|group| group.ranges.contains(&range.range.id));
+    shares.into_iter().chain(group.map(|g| g.describe(view)))
 }

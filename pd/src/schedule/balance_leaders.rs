@@ -104,7 +104,7 @@ fn best_move<'a>(
         {
             let movable = led_by(view, from).filter(|r| obstacle(r, to).is_none());
             // Take the least busy range: spread_hot_leaders.rs balances load.
-            let busy = |r: &&RangeView| (r.reads + r.writes) / 100;
+            let busy = |r: &&RangeView| r.qps() / 100;
             if let Some(range) = movable.min_by_key(|r| (busy(r), r.range.id)) {
                 return Some((range, from, to));
             }

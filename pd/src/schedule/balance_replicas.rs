@@ -9,7 +9,7 @@
 //!
 //! Load doesn't matter here. It is spread by splits, and by moving leaders (spread_hot_leaders.rs),
 //! which costs nothing. Range 1 counts but stays, because its members are not chosen for balance.
-//! Placement nodes take no part.
+//! Placement nodes take no part. A range that is gathered keeps the replica of its leader.
 
 use super::members::Chooser;
 use super::Verdict;
@@ -30,6 +30,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     if let Some(range) = view.ranges.iter().find(|r| needs_repair(view, r)) {
         let text = format!("range {} is to be repaired first", range.range.id);
         return Verdict::quiet(ME, text);
+    }
+    let is_gathered = |r: &RangeView| r.goal_of == Some(Scheduler::GatherRanges);
+    if view.ranges.iter().any(is_gathered) {
+        return Verdict::quiet(ME, "ranges are gathered first");
     }
     let mut held = weights(view);
     if held.len() < 2 {
@@ -105,7 +109,7 @@ fn needs_repair(view: &ClusterView, range: &RangeView) -> bool {
 
 /// Whether all stores are live and have room. Otherwise a range may lack voters for a long time.
 fn is_whole(view: &ClusterView) -> bool {
-    view.stores.iter().all(|s| s.live && !s.full)
+    view.stores.iter().all(|s| s.live && s.room_bytes > 0)
 }
 
 /// The weight of a replica of `range`.
@@ -168,6 +172,7 @@ fn best_move<'a>(
                 let voters = r.expected_voters();
                 is_movable(r)
                     && voters.contains(&from)
+                    && r.home != Some(from)
                     && gap >= weight(view, r) * 5 / 4
                     && chooser.refusal(r, &voters, to).is_none()
             };

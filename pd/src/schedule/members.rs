@@ -17,7 +17,7 @@ pub enum Refusal {
     Silent,
     /// It is being emptied.
     Draining,
-    /// Its disk is too full.
+    /// Its disk has no room for the range, beside those that it is receiving.
     Full,
     /// It is receiving its maximum number of replicas.
     Busy,
@@ -42,13 +42,21 @@ pub struct Chooser<'a> {
     view: &'a ClusterView,
     replicas: BTreeMap<StoreId, u64>,
     arriving: BTreeMap<StoreId, u64>,
+    arriving_bytes: BTreeMap<StoreId, u64>,
 }
 
 impl<'a> Chooser<'a> {
     /// Starts with the counts in `view`.
     pub fn new(view: &'a ClusterView) -> Self {
+        let mut arriving_bytes = BTreeMap::new();
+        for range in &view.ranges {
+            for store in range.arriving() {
+                *arriving_bytes.entry(store).or_default() += range.size_bytes;
+            }
+        }
         Chooser {
             view,
+            arriving_bytes,
             replicas: view.replicas(),
             arriving: view.arriving(),
         }
@@ -68,12 +76,13 @@ impl<'a> Chooser<'a> {
             return Some(Refusal::Holds);
         }
         let arriving = self.arriving.get(&store).copied().unwrap_or(0);
+        let arriving_bytes = self.arriving_bytes.get(&store).copied().unwrap_or(0);
         match s {
             _ if !self.view.belongs(range.range.id, store) => Some(Refusal::Role),
             _ if !s.live => Some(Refusal::Silent),
             _ if s.draining => Some(Refusal::Draining),
             _ if learner => None,
-            _ if s.full => Some(Refusal::Full),
+            _ if s.room_bytes <= arriving_bytes + range.size_bytes => Some(Refusal::Full),
             _ if arriving >= self.view.config.store_snapshots_max => Some(Refusal::Busy),
             _ => None,
         }
@@ -104,6 +113,7 @@ impl<'a> Chooser<'a> {
         *self.replicas.entry(store).or_default() += 1;
         if !has_learner(range, store) {
             *self.arriving.entry(store).or_default() += 1;
+            *self.arriving_bytes.entry(store).or_default() += range.size_bytes;
         }
     }
 

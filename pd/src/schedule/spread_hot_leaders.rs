@@ -23,7 +23,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mut load: BTreeMap<StoreId, u64> = view.can_lead_data().map(|s| (s, 0)).collect();
     for range in &view.ranges {
         if let Some(sum) = range.expected_leader().and_then(|s| load.get_mut(&s)) {
-            *sum += qps(range);
+            *sum += range.qps();
         }
     }
     if load.len() < 2 {
@@ -65,10 +65,6 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     verdict
 }
 
-fn qps(range: &RangeView) -> u64 {
-    range.reads + range.writes
-}
-
 /// The leader that moves, and the leader that moves back in exchange, if one must.
 fn best(
     view: &ClusterView,
@@ -91,10 +87,11 @@ fn best(
     };
     let pairs = movable(from, to).flat_map(|hot| back.iter().map(move |cold| (hot, *cold)));
     let moved = |(hot, cold): &(&RangeView, Option<&RangeView>)| {
-        qps(hot).saturating_sub(cold.map_or(0, qps))
+        hot.qps().saturating_sub(cold.map_or(0, RangeView::qps))
     };
     pairs
         .filter(|pair| moved(pair) > 0 && gap >= moved(pair) * 5 / 4)
-        .filter(|pair| moved(pair) >= QPS_MIN / 4)
+        // Ranges with the same load seem to differ a little, since reports are rounded and of different seconds.
+        .filter(|pair| moved(pair) >= QPS_MIN.max(pair.0.qps()) / 4)
         .min_by_key(|pair| (gap.abs_diff(2 * moved(pair)), pair.0.range.id))
 }

@@ -174,6 +174,7 @@ impl Snapshot {
                 "catalog_version": status.catalog_version,
                 "ranges_without_leader": status.ranges_without_leader,
                 "ranges_under_replicated": status.ranges_under_replicated,
+                "cross_range_per_10_000": status.cross_range_per_10_000,
                 "stores": status.stores,
                 "ranges": ranges,
                 "operators": self.overview.operators,
@@ -315,6 +316,10 @@ pub mod tests {
             keys: 1_000,
             reads: 20,
             writes: 10,
+            multi_key: 0,
+            cross_range: 0,
+            split_bytes: 0,
+            not_split: None,
         };
         let overview = Overview {
             status: Status {
@@ -327,6 +332,7 @@ pub mod tests {
                 ranges: 3,
                 ranges_without_leader: 1,
                 ranges_under_replicated: 2,
+                cross_range_per_10_000: 0,
                 stores: vec![store(1, "up"), store(2, "up"), store(3, "down")],
             },
             ranges: vec![

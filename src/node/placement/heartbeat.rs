@@ -34,6 +34,7 @@ use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::meta::spans;
+use rangekv_store::meter::Meter;
 use rangekv_store::size::approximate_keys;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
@@ -48,8 +49,6 @@ const LOOK: Duration = Duration::from_millis(50);
 const SIZES_EVERY_MS: u64 = 10_000;
 /// The other stores are asked this often how long the way to them is.
 const TRIPS_EVERY: Duration = Duration::from_millis(250);
-/// Load is averaged over at least this long.
-const LOAD_OVER_MS: u64 = 2_000;
 
 /// See the module's documentation.
 pub struct Heartbeats {
@@ -102,24 +101,14 @@ pub struct Standing {
 type AllFigures = BTreeMap<RangeId, RangeFigures>;
 
 /// Figures of one led range, between heartbeats.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct RangeFigures {
     size_bytes: u64,
     keys: u64,
     /// Of the bounds that were measured.
     version: u64,
     sized_ms: u64,
-    reads: u64,
-    writes: u64,
-    counted_ms: u64,
-    reads_per_second: u64,
-    writes_per_second: u64,
-}
-
-impl RangeFigures {
-    fn qps(&self) -> u64 {
-        self.reads_per_second + self.writes_per_second
-    }
+    meter: Meter,
 }
 
 impl Heartbeats {
@@ -341,27 +330,29 @@ impl Heartbeats {
         for (d, _) in &led {
             self.measure(d, figures.entry(d.id).or_default());
         }
-        let led_qps = figures.values().map(RangeFigures::qps).sum();
+        let led_qps = figures.values().map(|f| f.meter.qps()).sum();
         let busy_percent = self.stores.mailbox.busy_percent.load(Ordering::Relaxed);
         let split_qps = self.state.lock().config().range_split_qps;
         let report = |(d, term): (RangeDescriptor, u64)| {
             let figures = &figures[&d.id];
-            let is_burden = is_burden(figures.qps(), led_qps, busy_percent);
-            let is_hot = is_burden || figures.qps() >= split_qps;
+            let meter = &figures.meter;
+            let is_burden = is_burden(meter.qps(), led_qps, busy_percent);
+            let is_hot = is_burden || meter.qps() >= split_qps;
+            let cut = is_hot.then(|| self.load_key(&d, meter)).flatten();
+            let (load_key, divided_percent) = cut.unwrap_or_default();
             RangeReport {
                 range: Some((&d).into()),
                 leader_store: me.0,
                 term,
                 size_bytes: figures.size_bytes,
                 keys: figures.keys,
-                reads: figures.reads_per_second,
-                writes: figures.writes_per_second,
+                reads: meter.reads,
+                writes: meter.writes,
+                transactions: meter.transactions.clone(),
                 lagging: self.lagging(&d),
                 missed: self.missed(&d),
-                load_key: is_hot
-                    .then(|| self.load_key(&d))
-                    .flatten()
-                    .unwrap_or_default(),
+                load_key,
+                divided_percent,
                 is_burden,
             }
         };
@@ -379,6 +370,7 @@ impl Heartbeats {
             },
             stopping: self.standing.stopping.load(Ordering::Relaxed),
             pace: self.pace(),
+            busy_percent,
         }
     }
 
@@ -405,11 +397,10 @@ impl Heartbeats {
         troubles.into_iter().flatten().collect()
     }
 
-    /// A key that divides the load.
-    fn load_key(&self, d: &RangeDescriptor) -> Option<Bytes> {
-        let samples = &self.stores.shared.cell(d.id)?.samples;
-        let key = samples.dividing_key(d, &RedisModel);
-        key.or_else(|| samples.dividing_key(d, &DynamoModel))
+    /// As [`Meter::load_key`].
+    fn load_key(&self, d: &RangeDescriptor, meter: &Meter) -> Option<(Bytes, u64)> {
+        let cell = self.stores.shared.cell(d.id)?;
+        meter.load_key(&cell, d, &[&RedisModel, &DynamoModel])
     }
 
     /// Members of which the leader, which is here, doesn't know that they keep up.
@@ -437,17 +428,8 @@ impl Heartbeats {
             figures.keys = approximate_keys(&*self.engine, d);
             (figures.version, figures.sized_ms) = (d.epoch.version, now);
         }
-        let Some(cell) = self.stores.shared.cell(d.id) else {
-            return;
-        };
-        let (reads, writes) = (cell.reads(), cell.writes.load(Ordering::Relaxed));
-        let elapsed = now.saturating_sub(figures.counted_ms);
-        if figures.counted_ms == 0 {
-            (figures.reads, figures.writes, figures.counted_ms) = (reads, writes, now);
-        } else if elapsed >= LOAD_OVER_MS {
-            figures.reads_per_second = reads.saturating_sub(figures.reads) * 1000 / elapsed;
-            figures.writes_per_second = writes.saturating_sub(figures.writes) * 1000 / elapsed;
-            (figures.reads, figures.writes, figures.counted_ms) = (reads, writes, now);
+        if let Some(cell) = self.stores.shared.cell(d.id) {
+            figures.meter.read(now, &cell);
         }
     }
 }

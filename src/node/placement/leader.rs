@@ -74,10 +74,14 @@ impl Placement {
     async fn heartbeat(&self, heartbeat: Bytes) -> Response {
         let invalid = |e| RequestError::Invalid(format!("not a heartbeat: {e}"));
         let heartbeat = Heartbeat::decode(heartbeat).map_err(invalid)?;
-        let (mut reply, raise) = self
+        let (mut reply, raise, note) = self
             .inspect(|leader, term, state| {
                 let reply = leader.heartbeat(now_ms(), term, &heartbeat, state);
-                (reply, leader.version_to_raise(state))
+                (
+                    reply,
+                    leader.version_to_raise(state),
+                    leader.transactions_to_note(),
+                )
             })
             .await?;
         if let Some(raise) = raise {
@@ -91,6 +95,11 @@ impl Placement {
                 }
                 // The next heartbeat asks again.
                 Err(error) => tracing::info!(%error, "the cluster's version is not raised yet"),
+            }
+        }
+        if let Some(note) = note {
+            if let Err(error) = self.command(Kind::NoteTransactions(note)).await {
+                tracing::info!(%error, "the keyspaces with transactions are not noted yet");
             }
         }
         Ok(reply.encode_to_vec().into())

@@ -49,8 +49,8 @@ impl Hands {
         }
         let replicas = range.replicas.len();
         let first_id = match order.ids_needed(replicas) {
-            0 => 0,
-            count => self.allocate(count).await?,
+            None => 0,
+            Some(ids) => self.allocate(ids).await?,
         };
         let (sink, response) = once();
         let request = Request {
@@ -74,8 +74,8 @@ impl Hands {
         key.ok_or_else(|| "no key divides the range".into())
     }
 
-    async fn allocate(&self, count: u64) -> Result<u64, String> {
-        let allocate = Kind::AllocateIds(AllocateIds { count });
+    async fn allocate(&self, ids: AllocateIds) -> Result<u64, String> {
+        let allocate = Kind::AllocateIds(ids);
         let reply = self.calls.placement(allocate, IDS_TIME_MAX).await;
         match reply {
             Ok(reply) if reply.error.is_empty() => Ok(reply.first_id),

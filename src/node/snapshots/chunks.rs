@@ -89,6 +89,7 @@ impl Encoder {
             chunks: if last { self.chunks } else { 0 },
             last,
             may_wait: false,
+            size_bytes: 0,
         }
     }
 }

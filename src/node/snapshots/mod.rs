@@ -4,6 +4,7 @@
 pub mod chunks;
 mod queue;
 pub mod receive;
+pub mod room;
 pub mod send;
 
 pub use send::SnapshotSender;

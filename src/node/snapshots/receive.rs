@@ -2,8 +2,12 @@
 //!
 //! Staging compresses and writes all of a range's records, and nobody waits for it. So each snapshot has a thread of
 //! low priority. It can't be one of the runtime's, which serve clients afterwards.
+//!
+//! A range may hold gigabytes, and its old records stay until the new ones are complete. A store that runs out of disk
+//! must stop. So a snapshot is refused at its first chunk if the disk has no room for it.
 
 use super::chunks::Decoder;
+use super::room::Room;
 use crate::node::allowance::{least_rate, Allowance};
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
@@ -41,6 +45,7 @@ pub struct SnapshotReceiver {
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
     allowance: Arc<Allowance>,
+    room: Arc<Room>,
     /// Each writes a file: more at once would only slow each other down.
     slots: Arc<Semaphore>,
 }
@@ -53,6 +58,7 @@ impl SnapshotReceiver {
         metrics: Arc<Metrics>,
         tracer: Option<Arc<Tracer>>,
         allowance: Arc<Allowance>,
+        room: Room,
         at_once: usize,
     ) -> Self {
         SnapshotReceiver {
@@ -61,6 +67,7 @@ impl SnapshotReceiver {
             metrics,
             tracer,
             allowance,
+            room: Arc::new(room),
             slots: Arc::new(Semaphore::new(at_once)),
         }
     }
@@ -74,6 +81,7 @@ impl SnapshotReceiver {
         let (engine, mailbox, runtime) =
             (self.engine.clone(), self.mailbox.clone(), Handle::current());
         let (metrics, allowance) = (self.metrics.clone(), self.allowance.clone());
+        let room = self.room.clone();
         let work = self
             .tracer
             .as_ref()
@@ -82,7 +90,9 @@ impl SnapshotReceiver {
         let receive = move || {
             let _slot = slot;
             lower_priority(BACKGROUND);
-            let staged = stage(&*engine, &mailbox, &metrics, &allowance, &runtime, chunks);
+            let staged = stage(
+                &*engine, &mailbox, &metrics, &allowance, &room, &runtime, chunks,
+            );
             if let Some(mut work) = work {
                 if let Ok((range, records)) = &staged {
                     work = work
@@ -122,6 +132,7 @@ fn stage(
     mailbox: &Mailbox,
     metrics: &Metrics,
     allowance: &Allowance,
+    room: &Room,
     runtime: &Handle,
     mut chunks: Streaming<SnapshotChunk>,
 ) -> Result<(RangeId, u64), String> {
@@ -136,6 +147,7 @@ fn stage(
     let mut chunk = next()?.ok_or("a snapshot without chunks")?;
     let envelope = one_envelope(&chunk)?;
     let mut decoder = Decoder::default();
+    let mut claim = room.claim(chunk.size_bytes)?;
     let mut stager = engine.stage().map_err(|e| e.to_string())?;
     loop {
         received.add(chunk.records.len() as u64);
@@ -148,6 +160,7 @@ fn stage(
         for (key, value) in decoder.records(&chunk).map_err(|e| e.to_string())? {
             stager.add(key, value).map_err(|e| e.to_string())?;
         }
+        claim.wrote(chunk.records.len() as u64)?;
         match next()? {
             Some(following) => chunk = following,
             None => break,

@@ -10,13 +10,15 @@ use super::queue::Queue;
 use crate::node::allowance::{least_rate, Allowance};
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::Identity;
+use crate::node::placement::heartbeat::Heartbeats;
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
+use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, SnapshotToSend};
 use rangekv_store::metrics::{Direction, Metrics};
-use rangekv_store::wire;
+use rangekv_store::{meta, wire};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,7 +35,8 @@ const SLOW_MAX: Duration = Duration::from_millis(rangekv_pd::operators::LONG_MS 
 /// Snapshots that wait, per thread. Each holds a view of the whole state, which keeps old
 /// versions of records alive.
 const WAITING_PER_THREAD: usize = 2;
-/// Further snapshots give up their views, and wait for so long. Then they fail, and raft makes them anew.
+/// Further snapshots give up their views, and wait for so long. Then they fail, and raft makes them anew. So do those that
+/// the receiver has refused.
 const PUT_OFF: Duration = Duration::from_secs(3);
 
 /// Hands snapshots to the threads.
@@ -47,6 +50,7 @@ pub struct SnapshotSender {
 struct Shared {
     me: Identity,
     book: Arc<AddressBook>,
+    engine: Arc<dyn StateEngine>,
     mailbox: Arc<Mailbox>,
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
@@ -56,24 +60,22 @@ struct Shared {
 
 impl SnapshotSender {
     /// Starts `threads` threads.
-    #[allow(clippy::too_many_arguments)]
     pub fn spawn(
         threads: usize,
         allowance: Arc<Allowance>,
         me: Identity,
-        book: Arc<AddressBook>,
-        mailbox: Arc<Mailbox>,
-        metrics: Arc<Metrics>,
-        tracer: Option<Arc<Tracer>>,
+        parts: &Heartbeats,
         runtime: Handle,
     ) -> std::io::Result<Self> {
         let queue = Arc::new(Queue::new(threads * WAITING_PER_THREAD));
+        let mailbox = parts.stores.mailbox.clone();
         let shared = Arc::new(Shared {
             me,
-            book,
+            book: parts.book.clone(),
+            engine: parts.engine.clone(),
             mailbox: mailbox.clone(),
-            metrics,
-            tracer,
+            metrics: parts.stores.shared.metrics.clone(),
+            tracer: parts.tracer.clone(),
             runtime: runtime.clone(),
             allowance,
         });
@@ -94,11 +96,7 @@ impl SnapshotSender {
     pub fn send(&self, snapshot: SnapshotToSend) {
         let is_urgent = snapshot.is_urgent;
         if let Some(refused) = self.queue.push(snapshot, is_urgent) {
-            let (mailbox, failed) = (self.mailbox.clone(), outcome(&refused, false));
-            self.runtime.spawn(async move {
-                tokio::time::sleep(PUT_OFF).await;
-                mailbox.push(failed);
-            });
+            put_off(&refused, &self.mailbox, &self.runtime);
         }
     }
 }
@@ -117,6 +115,24 @@ fn outcome(snapshot: &SnapshotToSend, ok: bool) -> Event {
     }
 }
 
+/// Lets a snapshot fail after [`PUT_OFF`].
+fn put_off(snapshot: &SnapshotToSend, mailbox: &Arc<Mailbox>, runtime: &Handle) {
+    let (mailbox, failed) = (mailbox.clone(), outcome(snapshot, false));
+    runtime.spawn(async move {
+        tokio::time::sleep(PUT_OFF).await;
+        mailbox.push(failed);
+    });
+}
+
+/// Why a snapshot was not delivered.
+#[derive(Debug, thiserror::Error)]
+enum NotSent {
+    #[error("refused: {0}")]
+    Refused(String),
+    #[error("{0}")]
+    Broken(String),
+}
+
 impl Shared {
     fn run(&self, queue: &Queue<SnapshotToSend>) {
         lower_priority(BACKGROUND);
@@ -132,22 +148,26 @@ impl Shared {
                 work.with("rangekv.range", group as i64)
                     .with("rangekv.to", to as i64)
                     .with("rangekv.bytes", *sent.as_ref().unwrap_or(&0) as i64)
-                    .end(sent.clone().err());
+                    .end(sent.as_ref().err().map(NotSent::to_string));
             }
             match &sent {
                 Ok(bytes) => {
                     tracing::info!(group, to, bytes, elapsed = ?began.elapsed(), "snapshot sent");
                 }
-                Err(error) => tracing::warn!(group, to, error, "snapshot not sent"),
+                Err(error) => tracing::warn!(group, to, %error, "snapshot not sent"),
             }
-            self.mailbox.push(outcome(&snapshot, sent.is_ok()));
+            match sent {
+                Err(NotSent::Refused(_)) => put_off(&snapshot, &self.mailbox, &self.runtime),
+                sent => self.mailbox.push(outcome(&snapshot, sent.is_ok())),
+            }
         }
     }
 
     /// Sends all chunks and waits for the receiver's word; the bytes sent.
-    fn stream(&self, snapshot: &SnapshotToSend) -> Result<u64, String> {
+    fn stream(&self, snapshot: &SnapshotToSend) -> Result<u64, NotSent> {
         let entry = self.book.get(snapshot.to).filter(|e| !e.grpc.is_empty());
-        let entry = entry.ok_or("the receiver's address is unknown")?;
+        let entry =
+            entry.ok_or_else(|| NotSent::Broken("the receiver's address is unknown".into()))?;
         let greeting = self.me.greeting(snapshot.to, entry.incarnation);
         // Two chunks under way: one is read from disk while the other travels.
         let (chunks, stream) = mpsc::channel::<SnapshotChunk>(2);
@@ -164,8 +184,11 @@ impl Shared {
 
         let began = Instant::now();
         let mut encoder = Encoder::new(wire::encode([&snapshot.envelope]));
+        let (start, end) = meta::spans(&snapshot.range).data;
+        let mut size_bytes = self.engine.approximate_size(&start, &end);
         let mut bytes = 0;
         let mut push = |mut chunk: SnapshotChunk| {
+            chunk.size_bytes = std::mem::take(&mut size_bytes);
             chunk.may_wait = !snapshot.is_urgent && began.elapsed() < SLOW_MAX;
             let rate_min = least_rate(chunk.may_wait);
             bytes += chunk.records.len() as u64;
@@ -193,10 +216,12 @@ impl Shared {
         abort.abort();
         match ended {
             Ok(Ok(Ok(SnapshotAck { accepted: true, .. }))) if taken => Ok(bytes),
-            Ok(Ok(Ok(ack))) => Err(format!("refused: {}", ack.reason)),
-            Ok(Ok(Err(status))) => Err(status.message().to_string()),
-            Ok(Err(lost)) => Err(lost.to_string()),
-            Err(_) => Err(format!("no answer within {FINISH_MAX:?} of the last chunk")),
+            Ok(Ok(Ok(ack))) => Err(NotSent::Refused(ack.reason)),
+            Ok(Ok(Err(status))) => Err(NotSent::Broken(status.message().to_string())),
+            Ok(Err(lost)) => Err(NotSent::Broken(lost.to_string())),
+            Err(_) => Err(NotSent::Broken(format!(
+                "no answer within {FINISH_MAX:?} of the last chunk"
+            ))),
         }
     }
 }

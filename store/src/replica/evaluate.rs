@@ -320,8 +320,8 @@ impl Replica {
         let heeds = !lead.table.is_empty();
         let touching = Touching::over(&view, &**model);
         let below: &dyn View = if heeds { &touching } else { &view };
-        let first = FirstKey::of(below);
-        let txn = if self.cell.is_sampled() {
+        let (first, is_sampled) = (FirstKey::of(below), self.cell.is_sampled());
+        let txn = if is_sampled {
             Txn::new(&first)
         } else {
             Txn::new(below)
@@ -349,9 +349,12 @@ impl Replica {
         let (watched, lookups) = (txn.take_watched(), txn.lookups());
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
+        let (footprint, steps_left) = (txn.footprint(), txn.steps_left());
         let writes = txn.into_writes();
-        if let Some(key) = first.into_key() {
-            self.cell.samples.add(key);
+        if is_sampled {
+            // A plain SET reads nothing.
+            let key = first.into_key().or_else(|| writes.keys().next().cloned());
+            key.into_iter().for_each(|key| self.cell.samples.add(key));
         }
         // The removal of an expired record is a write like all others (only-the-holder-writes).
         let removes_only = read_only && !writes.is_empty();
@@ -386,6 +389,8 @@ impl Replica {
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }
+        let steps = ctx.config.evaluation_steps_max - steps_left;
+        self.cell.count_keys(footprint, steps, !written.is_empty());
         let evaluation = Evaluation {
             reply,
             written,

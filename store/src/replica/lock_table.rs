@@ -408,12 +408,13 @@ impl<W> LockTable<W> {
         self.waiting.get(&place).map(|waiting| &waiting.touched)
     }
 
-    /// The request at `place` has had its turn. Unless it waits again, it gives up its place.
-    pub fn end_turn(&mut self, place: u64) {
-        let is_over = |waiting: &Waiting<W>| waiting.request.is_none();
-        if self.waiting.get(&place).is_some_and(is_over) {
-            self.leave(place);
-        }
+    /// The request at `place` has had its turn. Unless it waits again, it gives up its place. Then the result says when
+    /// it began to wait, monotonic ns.
+    pub fn end_turn(&mut self, place: u64) -> Option<u64> {
+        let over = self.waiting.get(&place).filter(|w| w.request.is_none());
+        let since_ns = over?.since_ns;
+        self.leave(place);
+        Some(since_ns)
     }
 
     /// Removes a request from all queues.

@@ -44,8 +44,9 @@ use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::footprint::Footprint;
 use rangekv_model::intake::{guarded, is_safe, Counted, Guard};
-use rangekv_proto::{ClusterVersion, RangeId, RequestError, WriteId};
+use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -113,6 +114,8 @@ struct CommandDone {
     written: Written,
     cleared: Vec<(Bytes, Bytes)>,
     lookups: Lookups,
+    footprint: Footprint,
+    steps: u64,
     watched: Vec<Bytes>,
     touched: Touched,
     notes: Vec<u8>,
@@ -173,6 +176,7 @@ impl LongEvaluation {
                 let (watched, lookups) = (txn.take_watched(), txn.lookups());
                 let (notes, author) = (txn.take_notes(), txn.author());
                 let cleared = txn.take_cleared();
+                let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
                 let writes = txn.into_writes();
                 Done::Command(Box::new(CommandDone {
                     reply,
@@ -181,6 +185,8 @@ impl LongEvaluation {
                     touched: touching.into_touched(&writes),
                     written: Written::new(writes, model, limits),
                     lookups,
+                    footprint,
+                    steps,
                     notes,
                     author,
                 }))
@@ -603,6 +609,10 @@ impl Replica {
         let running = running.remove(at.expect("it runs until its end is taken in"));
         lead.table
             .release(Holder::Evaluation(number), &running.units);
+        if let Done::Command(done) = &evaluated.result {
+            let writes = !done.written.is_empty();
+            self.cell.count_keys(done.footprint, done.steps, writes);
+        }
         let version = self.epoch().version;
         match evaluated.result {
             _ if !running.reads && version != running.waiter.request.version => {
@@ -839,16 +849,24 @@ impl Replica {
             let Some(Turn { request, place }) = lead.table.next_turn(may_take_long) else {
                 return;
             };
+            let is_part = matches!(request.request.body, Body::Txn(_));
             // Hundreds of reads may have waited for one large value, and each gets a copy.
             if is_read_only(&request) && !is_safe(0) {
                 self.refuse_for_memory(request, None);
             } else {
                 self.admit(ctx, Waiter { place, ..request }, false);
             }
-            if let Some(lead) = self.lead.as_mut() {
-                lead.table.end_turn(place);
+            let since_ns = self.lead.as_mut().and_then(|l| l.table.end_turn(place));
+            if let Some(since_ns) = since_ns.filter(|_| is_part) {
+                self.count_wait(ctx, ctx.now.mono_ns.saturating_sub(since_ns));
             }
         }
+    }
+
+    /// A transaction across ranges has waited so long for units.
+    pub(super) fn count_wait(&self, ctx: &Ctx<'_>, waited_ns: u64) {
+        ctx.metrics.transaction_waits.observe(waited_ns);
+        self.cell.transactions.waited(waited_ns);
     }
 
     /// Tells the clients of long requests, and of those that wait for them, that their requests are being worked on.

@@ -14,7 +14,8 @@
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
 //! - [`failover`] measures how soon a lost leader is replaced, [`reshape`] how long clients wait while ranges change,
-//!   and [`limp`] how soon a slow store leads no data. [`narrow`] gives snapshots little bandwidth.
+//!   and [`limp`] how soon a slow store leads no data. [`narrow`] gives snapshots little bandwidth. [`gather`] shows that
+//!   the placement comes to rest, with transactions across ranges and without.
 //! - [`run`] runs seeds, and reduces failing ones.
 //!
 //! Threads, sockets and RocksDB are left out. Tests with real processes cover them.
@@ -33,6 +34,7 @@ pub mod ending;
 pub mod failover;
 pub mod faults;
 mod finisher;
+pub mod gather;
 pub mod groups;
 pub mod history;
 pub mod items;

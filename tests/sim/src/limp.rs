@@ -189,17 +189,6 @@ impl Cluster {
         self.nodes.iter().filter_map(pace).collect()
     }
 
-    /// The operators that ended in the present term of range 1, and those that run.
-    fn placement_history(&self) -> String {
-        let leaders = self.nodes.iter().filter_map(|n| n.process.as_ref());
-        let newest = leaders.max_by_key(|p| p.placement.leader.term());
-        let leader = newest.map(|process| &process.placement.leader);
-        let all = leader
-            .into_iter()
-            .flat_map(|l| l.history().chain(l.operators()));
-        all.map(|operator| format!("\n  {operator:?}")).collect()
-    }
-
     fn leader_of_range_1(&self) -> Result<StoreId, String> {
         let led = self.led();
         let range_1 = led.iter().find(|(d, _)| d.id == PLACEMENT_RANGE);

@@ -24,7 +24,7 @@ use rangekv_pd::leader::Leader;
 use rangekv_pd::operator::{Order, Step};
 use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::{
-    AllocateIds, Kind, ReadState, RegisterStore, SetConfig, SetStoreState,
+    Kind, ReadState, RegisterStore, SetConfig, SetStoreState,
 };
 use rangekv_proto::internal::{
     Heartbeat, HeartbeatReply, Pace, PlacementReply, PlacementState, RangeReport, ReplicaReport,
@@ -36,6 +36,7 @@ use rangekv_proto::{
 };
 use rangekv_router::cache::SentTo;
 use rangekv_store::event::Event as StoreEvent;
+use rangekv_store::meter::Meter;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::size::split_key;
 use rangekv_store::wire::{self, Envelope, Payload};
@@ -100,6 +101,8 @@ pub struct Placement {
     next_call: u64,
     readings: BTreeMap<u64, Reading>,
     orders: BTreeMap<u64, Order>,
+    /// The rates of the ranges that the store leads.
+    meters: BTreeMap<RangeId, Meter>,
     /// The last state that was read; only for a planted bug.
     last_state: Option<PlacementState>,
 }
@@ -116,6 +119,7 @@ impl Placement {
             next_call: 0,
             readings: BTreeMap::new(),
             orders: BTreeMap::new(),
+            meters: BTreeMap::new(),
             last_state: None,
         }
     }
@@ -237,17 +241,27 @@ impl Cluster {
     fn vitals(&mut self, node: usize) -> Vitals {
         let pace = self.pace(node);
         let me = self.nodes[node].store;
+        let now_ms = self.nodes[node].now(self.schedule.now()).mono_ns / MS;
+        let mut meters = std::mem::take(&mut self.nodes[node].process().placement.meters);
         let shared = self.nodes[node].process.as_ref().expect("it runs").shared();
-        let (mut led, mut followed) = (Vec::new(), Vec::new());
+        let (mut led, mut followed, mut measured) = (Vec::new(), Vec::new(), BTreeMap::new());
         for Route { range, leader } in shared.routes() {
             match (leader, range.replica_on(me)) {
-                (Some(hint), _) if hint.store == me => led.push(RangeReport {
-                    range: Some((&range).into()),
-                    leader_store: me.0,
-                    term: hint.term,
-                    lagging: lagging(shared, &range, me),
-                    ..RangeReport::default()
-                }),
+                (Some(hint), _) if hint.store == me => {
+                    let mut meter = meters.remove(&range.id).unwrap_or_default();
+                    meter.read(now_ms, &shared.cell(range.id).expect("it has a route"));
+                    led.push(RangeReport {
+                        range: Some((&range).into()),
+                        leader_store: me.0,
+                        term: hint.term,
+                        lagging: lagging(shared, &range, me),
+                        reads: meter.reads,
+                        writes: meter.writes,
+                        transactions: meter.transactions.clone(),
+                        ..RangeReport::default()
+                    });
+                    measured.insert(range.id, meter);
+                }
                 (_, Some(replica)) => followed.push(ReplicaReport {
                     range: range.id.0,
                     replica: replica.id.0,
@@ -256,6 +270,7 @@ impl Cluster {
                 _ => {}
             }
         }
+        self.nodes[node].process().placement.meters = measured;
         Vitals {
             led,
             followed,
@@ -267,6 +282,7 @@ impl Cluster {
             versions: self.versions(node),
             stopping: false,
             pace,
+            busy_percent: 0,
         }
     }
 
@@ -489,9 +505,9 @@ impl Cluster {
             }
         }
         match order.ids_needed(route.range.replicas.len()) {
-            0 => self.give_order(node, order, 0),
-            count => {
-                let call = placement_request(Kind::AllocateIds(AllocateIds { count }));
+            None => self.give_order(node, order, 0),
+            Some(ids) => {
+                let (count, call) = (ids.count, placement_request(Kind::AllocateIds(ids)));
                 self.placement_call(node, Purpose::Ids(order, count), call, CALL_TIME_MAX);
             }
         }
@@ -642,8 +658,10 @@ impl Cluster {
         let now_ms = self.nodes[node].now(self.schedule.now()).mono_ns / MS;
         let leader = &mut self.nodes[node].process().placement.leader;
         let reply = leader.heartbeat(now_ms, reading.term, &reading.heartbeat, state);
-        if let Some(raise) = leader.version_to_raise(state) {
-            let call = placement_request(Kind::RaiseVersion(raise));
+        let raise = leader.version_to_raise(state).map(Kind::RaiseVersion);
+        let note = leader.transactions_to_note().map(Kind::NoteTransactions);
+        for command in raise.into_iter().chain(note) {
+            let call = placement_request(command);
             self.placement_call(node, Purpose::Command, call, CALL_TIME_MAX);
         }
         self.respond(node, reading.answer_to, Ok(reply.encode_to_vec().into()))
@@ -676,13 +694,24 @@ impl Cluster {
         running.map(|operator| format!("{operator:?} is under way"))
     }
 
+    /// The soft state of the newest term of range 1 among the running stores.
+    pub(crate) fn placement_leader(&self) -> Option<&Leader> {
+        let running = self.nodes.iter().filter_map(|n| n.process.as_ref());
+        let leaders = running.map(|process| &process.placement.leader);
+        leaders.max_by_key(|leader| leader.term())
+    }
+
+    /// The operators that ended in the present term of range 1, and those that run.
+    pub(crate) fn placement_history(&self) -> String {
+        let leader = self.placement_leader().into_iter();
+        let all = leader.flat_map(|l| l.history().chain(l.operators()));
+        all.map(|operator| format!("\n  {operator:?}")).collect()
+    }
+
     /// The placement driver's reasons for doing nothing, and its operators.
     pub(crate) fn placement_reasons(&self) -> String {
-        let leaders = self.nodes.iter().filter_map(|n| n.process.as_ref());
-        let newest = leaders.max_by_key(|p| p.placement.leader.term());
-        newest.map_or(String::new(), |process| {
-            let reasons = process.placement.leader.reasons();
-            let operators = process.placement.leader.operators();
+        self.placement_leader().map_or(String::new(), |leader| {
+            let (reasons, operators) = (leader.reasons(), leader.operators());
             let operators = operators.map(|o| format!("\n  under way: {o:?}"));
             let reasons = reasons.iter().map(|r| format!("\n  {r:?}"));
             operators.chain(reasons).collect()

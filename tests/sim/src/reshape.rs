@@ -122,7 +122,7 @@ fn adjoins(left: &RangeDescriptor, right: &RangeDescriptor) -> bool {
 
 impl Cluster {
     /// Makes `change` on a random range, and returns when it is complete.
-    fn reshape(&mut self, change: Change) -> Result<(), String> {
+    pub(crate) fn reshape(&mut self, change: Change) -> Result<(), String> {
         let until = self.schedule.now() + CHANGE_MAX;
         let range = self.find_for_change(change)?;
         loop {

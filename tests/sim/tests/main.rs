@@ -3,6 +3,7 @@
 //! A failing seed prints the command that repeats it.
 
 use rangekv_sim::failover::failover;
+use rangekv_sim::gather::{settle, Steady};
 use rangekv_sim::limp::{all_limp, limp, Limp};
 use rangekv_sim::narrow::drain_slowly;
 use rangekv_sim::run::{run, Report, Run};
@@ -287,6 +288,21 @@ fn a_store_that_limps_leads_no_data() {
         times.sort_unstable();
         let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
         println!("{how:?}: median {median} ms, longest {longest} ms");
+    }
+}
+
+#[test]
+fn ranges_are_gathered_for_queues_and_the_placement_comes_to_rest() {
+    for steady in [
+        Steady::Queues,
+        Steady::QueuesWithoutMerges,
+        Steady::SingleKeys,
+    ] {
+        let settled = |seed| {
+            settle(seed, steady).unwrap_or_else(|e| panic!("settle({seed}, {steady:?}): {e}"))
+        };
+        let times: Vec<u64> = (1..5).map(|seed| settled(seed) / MS).collect();
+        println!("{steady:?}: the last operators began at {times:?} ms");
     }
 }
 

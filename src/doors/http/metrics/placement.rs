@@ -3,8 +3,10 @@
 use super::{Family, Kind, Unit, Value};
 use crate::clock::now_ms;
 use crate::node::running::Running;
+use rangekv_pd::affinity::Load;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::moves::MoveProgress;
+use rangekv_pd::schedule::split_ranges::Unsplit;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;
 use std::borrow::Cow;
@@ -24,6 +26,12 @@ pub(super) struct Facts {
     pub(super) moves: MoveProgress,
     /// The log entries that all live stores miss, and the longest time that one of them needs for its own, ms.
     pub(super) catching_up: (u64, u64),
+    /// The part of all requests that are transactions across ranges.
+    pub(super) cross_range_share: f64,
+    /// Number of ranges that are gathered for transactions.
+    pub(super) gathered: u64,
+    /// The reason of each range that is large or busy, and stays whole.
+    pub(super) unsplit: Vec<Unsplit>,
 }
 
 /// The metrics, if this store leads the placement driver.
@@ -45,7 +53,12 @@ impl Facts {
         let names = status.iter().map(|s| s.scheduler.name());
         let stores = state.stores.iter().map(|record| StoreId(record.store));
         let lags = stores.filter_map(|store| leader.catching_up(store));
+        let view = leader.view(now_ms(), state);
+        let ranges = || view.ranges.iter();
         Facts {
+            cross_range_share: Load::of_cluster(&view).cross_range_share(),
+            gathered: ranges().filter(|r| r.home.is_some()).count() as u64,
+            unsplit: ranges().filter_map(|r| Unsplit::of(&view, r)).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
                 (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))
             }),
@@ -116,7 +129,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         "How long the stores need for these entries at their pace so far; 0 if there is no estimate.",
     );
     let (entries, missed_ms) = facts.catching_up;
-    vec![
+    let mut all = vec![
         missed_entries.with(Value::Whole(entries)),
         missed_seconds.with(Value::Whole(missed_ms.div_ceil(1_000))),
         left_bytes.with(Value::Whole(facts.moves.left_bytes)),
@@ -124,5 +137,38 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         running,
         proposed,
         under_replicated.with(Value::Whole(facts.under_replicated)),
+    ];
+    all.extend(of_transactions(facts));
+    all
+}
+
+/// How transactions and the bounds of ranges affect each other.
+fn of_transactions(facts: &Facts) -> [Family; 3] {
+    let gauge = |name, help| Family::new(name, Kind::Gauge, Unit::Count, help);
+    let share = gauge(
+        "rangekv_placement_cross_range_ratio",
+        "The part of the cluster's requests that are transactions across ranges, from 0 to 1, over the last few seconds.",
+    );
+    let gathered = gauge(
+        "rangekv_placement_ranges_gathered",
+        "Ranges whose leaders are kept on one store, because transactions cross them.",
+    );
+    let mut unsplit = gauge(
+        "rangekv_placement_ranges_not_split",
+        "Ranges that are large or busy, and stay whole, by reason. transactions: they are split at a larger size; \
+         would_divide: a split would divide the requests that make the load; splits_undone: splits have slowed them down; \
+         hot_key: no key divides the load.",
+    );
+    for reason in Unsplit::ALL {
+        let count = facts.unsplit.iter().filter(|is| **is == reason).count();
+        unsplit.add(
+            [("reason", reason.name().into())],
+            Value::Whole(count as u64),
+        );
+    }
+    [
+        share.with(Value::Number(facts.cross_range_share)),
+        gathered.with(Value::Whole(facts.gathered)),
+        unsplit,
     ]
 }

@@ -138,6 +138,7 @@ impl Replica {
         }
         for (waiter, unit) in impatient {
             if let Body::Txn(_) = waiter.request.body {
+                self.count_wait(ctx, WAITS_NS);
                 self.answer_now(ctx, waiter, Answer::Locked(unit));
                 continue;
             }

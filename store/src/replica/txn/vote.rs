@@ -111,6 +111,8 @@ pub(in crate::replica) struct Outcome {
     pub touched: Touched,
     pub watched: Vec<Bytes>,
     lookups: Lookups,
+    /// The [steps](Txn::with_steps) that the evaluation took.
+    steps: u64,
     /// How many seeds were taken.
     seeds: u64,
     notes: Vec<u8>,
@@ -184,7 +186,7 @@ impl Task {
             }
         }
         let (is_refused, lookups) = (all.is_refused(), all.lookups());
-        let notes = all.take_notes();
+        let (notes, steps) = (all.take_notes(), steps_max - all.steps_left());
         let writes = all.into_writes();
         let touched = touching.into_touched(&writes);
         let change = if is_refused {
@@ -197,6 +199,7 @@ impl Task {
             touched,
             watched,
             lookups,
+            steps,
             seeds: seeds.max(1),
             notes,
             author,
@@ -441,6 +444,7 @@ impl Replica {
     ) {
         ctx.metrics.commands.add(task.commands.len() as u64);
         ctx.metrics.lookups.count(outcome.lookups);
+        self.cell.transactions.message(outcome.steps);
         let Task {
             attempt,
             prepare,
@@ -513,7 +517,9 @@ impl Replica {
             }
             Change::Prepare(locks) => {
                 self.clock_ms = latest_ms;
-                let anchor = prepare.expect("it was asked for").anchor;
+                let Prepare { anchor, parts, .. } = prepare.expect("it was asked for");
+                let anchors = parts.iter().map(|part| &part.anchor);
+                self.cell.transactions.prepared(anchors);
                 if !outcome.notes.is_empty() || outcome.author != 0 {
                     let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
                     workspace.notes.extend(outcome.notes);

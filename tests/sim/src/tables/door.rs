@@ -65,7 +65,10 @@ impl Door {
             stale: None,
         };
         // The first id is that of the table in `crate::items`.
-        door.place(Kind::AllocateIds(AllocateIds { count: 1 }));
+        door.place(Kind::AllocateIds(AllocateIds {
+            count: 1,
+            ..AllocateIds::default()
+        }));
         door
     }
 

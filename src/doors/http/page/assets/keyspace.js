@@ -20,13 +20,14 @@ export function drawKeyspace(next, chosen, open) {
   set(strip, "data-many", cells.length > 24);
   set(strip, "data-crowd", cells.length > 700);
   const most = Math.max(1, ...cluster.ranges.map((range) => range.reads + range.writes));
-  const full = cluster.splitBytes ?? Math.max(1, ...cluster.ranges.map((range) => range.size_bytes));
+  const full = Math.max(1, ...cluster.ranges.map((range) => range.size_bytes));
   if (!cells.some((cell) => cell.id === focused)) focused = cells.find((cell) => cell.id)?.id ?? null;
   sync(strip, cells, (cell) => cell.id ?? `hole-${cell.start}`, (cell) => create(cell, open), (element, cell) => {
     if (cell.id) update(element, cell, most, full);
   });
   legend();
-  const scale = cluster.splitBytes ? `full = ${bytes(full)}, where it is split` : `full = the largest, ${bytes(full)}`;
+  const sizes = [...new Set(cluster.ranges.map((range) => range.split_bytes))].sort((a, b) => a - b);
+  const scale = cluster.known ? `full = ${sizes.map((size) => bytes(size)).join(" or ")}, where it is split` : `full = the largest, ${bytes(full)}`;
   // The eye compares areas: the square root keeps a tenth of the load visible beside the whole.
   const tallest = most > 1 ? ` (the tallest: ${short(most)} per second; a tower half as high: a quarter)` : "";
   const ill = [...cluster.health.values()].some((range) => range.tone === "warn");
@@ -74,7 +75,7 @@ function update(element, range, most, full) {
   element.className = `cell ${colour(cluster, range.leader)}`;
   set(element, "data-tone", health.tone === "good" ? null : health.tone);
   set(element, "--load", Math.sqrt((range.reads + range.writes) / most).toFixed(3));
-  set(element, "--fill", Math.min(1, range.size_bytes / full).toFixed(3));
+  set(element, "--fill", Math.min(1, range.size_bytes / (range.split_bytes || full)).toFixed(3));
   say(element.querySelector(".name"), health.tone === "bad" ? String(range.id) : `${range.id} ${name(cluster, range.leader)}`);
   say(element.querySelector(".mark"), health.tone === "bad" ? "■" : "");
   set(element, "aria-selected", String(range.id === current));
@@ -86,6 +87,7 @@ function sentence(range) {
   const health = cluster.health.get(range.id);
   const words = [`range ${range.id}`, slots(range), range.leader ? `led by ${name(cluster, range.leader)}` : "no leader"];
   if (cluster.known) words.push(bytes(range.size_bytes), `${short(range.reads)} reads/s`, `${short(range.writes)} writes/s`);
+  if (range.not_split) words.push(range.not_split);
   words.push(...health.notes);
   return words;
 }

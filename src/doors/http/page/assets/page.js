@@ -32,7 +32,6 @@ function hear(page) {
     leader: page.source.placement_leader,
     known: page.source.seen_by === "placement-driver",
     wanted: setting("replication-factor") ? factor : 0,
-    splitBytes: Number(setting("range-split-size")) || null,
   };
   cluster.health = examine(cluster);
   const sum = (figure) => cluster.ranges.reduce((all, range) => all + range[figure], 0);
@@ -116,6 +115,7 @@ function drawFacts() {
     { key: "size", label: "Data, one copy", text: known(bytes(sum("size_bytes"))) },
     { key: "reads", label: "Reads per second", text: known(short(sum("reads"))), line: history.reads },
     { key: "writes", label: "Writes per second", text: known(short(sum("writes"))), line: history.writes },
+    { key: "across", label: "Requests across ranges", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
     { key: "leader", label: "Placement leader", text: cluster.leader ? name(cluster, cluster.leader.store) : "none" },
     { key: "version", label: "Catalog version", text: number(cluster.catalog_version) },
   ];

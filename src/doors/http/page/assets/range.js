@@ -44,6 +44,7 @@ function build(id, close) {
       make("span", { class: "quiet", "data-part": "figures" }),
       make("button", { type: "button", onclick: close }, "Close")),
     make("p", { class: "quiet bounds", "data-part": "bounds" }),
+    make("p", { class: "quiet", "data-part": "transactions" }),
     make("div", { class: "scroll" }, make("table", {},
       make("thead", {}, make("tr", {}, head.map((text, at) => make("th", at >= 2 ? { class: "n", scope: "col" } : { scope: "col" }, text)))),
       make("tbody", { "data-part": "replicas" }))),
@@ -53,6 +54,9 @@ function build(id, close) {
 function drawKnown(cluster, range) {
   const known = cluster.known ? ` · ${bytes(range.size_bytes)} · ${short(range.reads)} reads/s · ${short(range.writes)} writes/s` : "";
   say(part("figures"), `${slots(range)}${known}`);
+  const share = (some) => `${(100 * some / Math.max(1, some, range.reads + range.writes)).toFixed(1)} %`;
+  const shares = range.multi_key > 0 && `${share(range.multi_key)} of its requests use several keys, and ${share(range.cross_range)} cross ranges`;
+  say(part("transactions"), [shares, range.not_split].filter(Boolean).join(" · "));
   const bound = (key, open) => make("code", {}, key === "" ? open : shorten(key));
   part("bounds").replaceChildren("from ", bound(range.start, "the beginning"), " up to ", bound(range.end, "the end"),
     ` · epoch ${range.conf_version}.${range.version}`);

@@ -1,0 +1,117 @@
+//! The lowest and the highest key that a command has used. They say whether a split would make the command a
+//! transaction across ranges.
+//!
+//! Every command pays for this, so a key is kept as one number, made of its first and its last bytes. The first bytes
+//! hold the Redis slot, or the table and the hash of the partition. Keys that differ only in their middle count as one.
+//! Only the placement of ranges depends on a footprint.
+
+use crate::keyspace::Keyspace;
+
+/// Bytes that are kept of each end of a key.
+const END_BYTES: usize = 8;
+
+/// See the module's documentation. The default has no key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Footprint {
+    lowest: u128,
+    highest: u128,
+}
+
+impl Default for Footprint {
+    fn default() -> Self {
+        Footprint {
+            lowest: u128::MAX,
+            highest: 0,
+        }
+    }
+}
+
+impl Footprint {
+    /// Adds the key of a Redis key's own record, of an item, or of something that is written with an item.
+    pub fn add(&mut self, key: &[u8]) {
+        let last = key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end));
+        let number = u128::from(head(key)) << 64 | u128::from(last ^ key.len() as u64);
+        self.join(Footprint {
+            lowest: number,
+            highest: number,
+        });
+    }
+
+    /// Adds the keys of `other`.
+    pub fn join(&mut self, other: Footprint) {
+        self.lowest = self.lowest.min(other.lowest);
+        self.highest = self.highest.max(other.highest);
+    }
+
+    /// Whether there are at least two different keys.
+    pub fn has_several_keys(&self) -> bool {
+        self.lowest < self.highest
+    }
+
+    /// Whether a split at `cut` may put the keys into two ranges. The answer is exact if `cut` is the start of a slot.
+    pub fn is_divided_by(&self, cut: &[u8]) -> bool {
+        let [lowest, highest] = self.heads();
+        let is_above_lowest = lowest < head(cut) || lowest == head(cut) && cut.len() > END_BYTES;
+        self.has_several_keys() && is_above_lowest && head(cut) <= highest
+    }
+
+    /// The keyspaces of the lowest and the highest key.
+    pub fn keyspaces(&self) -> impl Iterator<Item = Keyspace> {
+        let keyspace = |head: u64| Keyspace::of(&head.to_be_bytes());
+        self.heads().into_iter().filter_map(keyspace)
+    }
+
+    fn heads(&self) -> [u64; 2] {
+        [self.lowest, self.highest].map(|number| (number >> 64) as u64)
+    }
+}
+
+/// The first bytes of a key, as a number that sorts as they do.
+fn head(key: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::keys::{record_key, slot, slot_start, SLOTS};
+    use proptest::prelude::*;
+
+    fn of(user_keys: &[&str]) -> Footprint {
+        let mut footprint = Footprint::default();
+        for key in user_keys {
+            footprint.add(&record_key(0, key.as_bytes()));
+        }
+        footprint
+    }
+
+    #[test]
+    fn one_key_is_not_several_however_often_it_is_used() {
+        assert!(!of(&[]).has_several_keys() && !of(&["k", "k"]).has_several_keys());
+        assert!(of(&["k", "l"]).has_several_keys());
+        assert!(of(&["{bull:mail}:id", "{bull:mail}:wait"]).has_several_keys());
+    }
+
+    #[test]
+    fn a_cut_inside_a_slot_may_divide_its_keys() {
+        let tagged = of(&["{bull:mail}:id", "{bull:mail}:wait"]);
+        assert!(tagged.is_divided_by(&record_key(0, b"{bull:mail}:meta")));
+        assert!(!tagged.is_divided_by(&record_key(0, b"other")));
+    }
+
+    proptest! {
+        #[test]
+        fn the_start_of_a_slot_divides_keys_on_both_sides(
+            keys in prop::collection::vec("(\\{t\\})?[a-z]{0,12}", 0..4),
+            near in 0usize..4,
+            offset in 0u16..3,
+        ) {
+            let slots: Vec<u16> = keys.iter().map(|key| slot(key.as_bytes())).collect();
+            let cut = (slots.get(near).map_or(8_000, |slot| slot + offset)).min(SLOTS);
+            let is_divided = slots.iter().any(|slot| *slot < cut) && slots.iter().any(|slot| *slot >= cut);
+            let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+            prop_assert_eq!(of(&keys).is_divided_by(&slot_start(cut)), is_divided);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! What the schedulers must know about the bounds of ranges beyond one term, and so is kept in range 1.
+//!
+//! - **Manual boundaries**, like the sticky bit of CockroachDB. A range keeps its first key for life: a split gives the
+//!   new id to the right half, and a merge keeps the id of the left one. So a boundary is named by the id of the range
+//!   that begins there. The command that hands out the ids for a manual split notes them, so no crash comes in between.
+//!   The ranges that exist at the first registration count as manual too. They are those of `--initial-ranges`, or of a
+//!   version that kept no hints.
+//! - **Keyspaces with transactions.** Queues rest at night, and their ranges must not be split meanwhile.
+//!
+//! Times are milliseconds since the Unix epoch, by the clock of range 1.
+
+use crate::config::Config;
+use crate::keys;
+use prost::Message;
+use rangekv_model::eval::{Txn, View};
+use rangekv_model::keyspace::Keyspace;
+use rangekv_proto::internal::layout_hints::ManualRanges;
+use rangekv_proto::internal::LayoutHints;
+use rangekv_proto::{RangeDescriptor, RangeId};
+use std::ops::Range;
+
+/// A keyspace is remembered for so long after its last transactions.
+pub const TRANSACTED_MS: u64 = 24 * 3_600_000;
+
+/// The time of a keyspace whose transactions go on is written again when it is so old.
+const RENEWED_MS: u64 = 10 * 60_000;
+
+/// Every heartbeat reads the hints. Beyond so many manual splits, the oldest ones share an entry.
+const MANUAL_MAX: usize = 256;
+
+/// Whether a person has wanted `range` to begin where it does, less than `range-merge-after` ago.
+pub fn is_manual(hints: &LayoutHints, range: RangeId, config: &Config) -> bool {
+    let has = |made: &ManualRanges| (made.first_id..made.end_id).contains(&range.0);
+    let is_recent = |made: &ManualRanges| age_ms(hints, made.made_ms) < config.range_merge_after_ms;
+    hints.manual.iter().any(|made| has(made) && is_recent(made))
+}
+
+/// Whether `range` holds keys of a keyspace that has had transactions within [`TRANSACTED_MS`].
+pub fn has_transacted(hints: &LayoutHints, range: &RangeDescriptor) -> bool {
+    let mut all = hints.transacted_ms.iter();
+    all.any(|(keyspace, ms)| {
+        age_ms(hints, *ms) < TRANSACTED_MS && Keyspace(*keyspace).overlaps(range)
+    })
+}
+
+/// Whether the transactions that `keyspace` has now should be noted.
+pub fn is_due(hints: &LayoutHints, keyspace: u64) -> bool {
+    let noted_ms = hints.transacted_ms.get(&keyspace);
+    noted_ms.is_none_or(|ms| age_ms(hints, *ms) >= RENEWED_MS)
+}
+
+fn age_ms(hints: &LayoutHints, ms: u64) -> u64 {
+    hints.now_ms.saturating_sub(ms)
+}
+
+/// The hints as they are stored, to be read or changed at one time.
+pub(crate) struct Stored {
+    hints: LayoutHints,
+    exists: bool,
+}
+
+impl Stored {
+    /// The error says that the record is unreadable.
+    pub fn read(view: &dyn View, now_ms: u64) -> Result<Stored, String> {
+        let record = view.get(keys::LAYOUT_HINTS);
+        let exists = record.is_some();
+        let hints = LayoutHints::decode(record.unwrap_or_default());
+        let hints = hints.map_err(|e| format!("the record of layout hints is unreadable: {e}"))?;
+        Ok(Stored {
+            hints: LayoutHints { now_ms, ..hints },
+            exists,
+        })
+    }
+
+    pub fn into_hints(self) -> LayoutHints {
+        self.hints
+    }
+
+    /// A store has registered. Before that, `next_id` was the next free id. `given` are the ids of the data ranges with
+    /// which the store begins.
+    pub fn registered(
+        self,
+        next_id: u64,
+        given: impl Iterator<Item = u64>,
+        config: &Config,
+        txn: &mut Txn<'_>,
+    ) {
+        let end_id = given.max().map_or(0, |last| last + 1).max(next_id);
+        let first_id = if self.exists { next_id } else { 0 };
+        if first_id < end_id {
+            self.note_manual(first_id..end_id, config, txn);
+        }
+    }
+
+    /// Notes that the ranges with these ids begin where a person wants it.
+    pub fn note_manual(mut self, ids: Range<u64>, config: &Config, txn: &mut Txn<'_>) {
+        let (now_ms, manual) = (self.hints.now_ms, &mut self.hints.manual);
+        manual.retain(|made| now_ms.saturating_sub(made.made_ms) < config.range_merge_after_ms);
+        manual.push(ManualRanges {
+            first_id: ids.start,
+            end_id: ids.end,
+            made_ms: now_ms,
+        });
+        if manual.len() > MANUAL_MAX {
+            let oldest = manual.remove(0);
+            manual[0].first_id = oldest.first_id;
+        }
+        self.write(txn);
+    }
+
+    /// Notes that these keyspaces have transactions now.
+    pub fn note_transactions(mut self, keyspaces: &[u64], txn: &mut Txn<'_>) {
+        let (now_ms, all) = (self.hints.now_ms, &mut self.hints.transacted_ms);
+        all.retain(|_, ms| now_ms.saturating_sub(*ms) < TRANSACTED_MS);
+        all.extend(keyspaces.iter().map(|keyspace| (*keyspace, now_ms)));
+        self.write(txn);
+    }
+
+    fn write(mut self, txn: &mut Txn<'_>) {
+        self.hints.now_ms = 0;
+        txn.put(keys::LAYOUT_HINTS, self.hints.encode_to_vec());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use std::collections::BTreeMap;
+
+    const HOUR: u64 = 3_600_000;
+
+    #[derive(Default)]
+    struct Range1(BTreeMap<Bytes, Bytes>);
+
+    impl Range1 {
+        fn change(&mut self, now_ms: u64, change: impl FnOnce(Stored, &mut Txn<'_>)) {
+            let mut txn = Txn::new(&self.0);
+            change(Stored::read(&self.0, now_ms).unwrap(), &mut txn);
+            let writes = txn.into_writes().into_iter();
+            self.0
+                .extend(writes.map(|(key, value)| (key, value.unwrap())));
+        }
+
+        fn at(&self, now_ms: u64) -> LayoutHints {
+            Stored::read(&self.0, now_ms).unwrap().into_hints()
+        }
+
+        fn manual(&self, now_ms: u64, ids: impl IntoIterator<Item = u64>) -> Vec<u64> {
+            let (hints, config) = (self.at(now_ms), Config::default());
+            let is_manual = |id: &u64| is_manual(&hints, RangeId(*id), &config);
+            ids.into_iter().filter(is_manual).collect()
+        }
+    }
+
+    #[test]
+    fn first_ranges_and_manual_splits_stay_for_an_hour_each() {
+        let (mut range, config) = (Range1::default(), Config::default());
+        range.change(0, |hints, txn| {
+            hints.registered(100, [].into_iter(), &config, txn)
+        });
+        range.change(5, |hints, txn| {
+            hints.registered(110, [].into_iter(), &config, txn)
+        });
+        range.change(6, |hints, txn| {
+            hints.registered(110, 111..113, &config, txn)
+        });
+        range.change(7, |hints, txn| {
+            hints.registered(120, 111..113, &config, txn)
+        });
+        range.change(HOUR / 2, |hints, txn| {
+            hints.note_manual(130..136, &config, txn)
+        });
+        let ids = [2, 100, 112, 119, 130, 136];
+        assert_eq!(range.manual(HOUR - 1, ids), [2, 112, 130]);
+        assert_eq!(range.manual(HOUR + 6, ids), [130]);
+        assert!(range.manual(2 * HOUR, ids).is_empty());
+    }
+
+    #[test]
+    fn many_manual_splits_take_bounded_room_and_none_is_lost() {
+        let (mut range, config) = (Range1::default(), Config::default());
+        let ids = || (0..1_000).map(|n| n * 10);
+        for id in ids() {
+            range.change(id, |hints, txn| hints.note_manual(id..id + 6, &config, txn));
+        }
+        assert_eq!(range.at(0).manual.len(), MANUAL_MAX);
+        assert_eq!(range.manual(HOUR - 1, ids()).len(), 1_000);
+    }
+
+    #[test]
+    fn a_keyspace_with_transactions_is_remembered_for_a_day() {
+        let (mut range, redis) = (Range1::default(), Keyspace::REDIS.0);
+        let all = RangeDescriptor::default();
+        let tables = RangeDescriptor {
+            start: Bytes::from_static(&[0x40]),
+            ..all.clone()
+        };
+        assert!(is_due(&range.at(0), redis));
+        range.change(HOUR, |hints, txn| hints.note_transactions(&[redis], txn));
+        assert!(!is_due(&range.at(HOUR + 1), redis) && is_due(&range.at(2 * HOUR), redis));
+        assert!(has_transacted(&range.at(24 * HOUR), &all));
+        assert!(!has_transacted(&range.at(24 * HOUR), &tables));
+        assert!(!has_transacted(&range.at(25 * HOUR), &all));
+    }
+}

@@ -1,0 +1,229 @@
+//! Counts the requests of a range that use several keys, and turns all of the range's counters into rates for the
+//! placement driver.
+//!
+//! Work is counted in [steps](rangekv_model::eval::Txn::with_steps), which need no clock. A request on one key counts as
+//! one step, so nothing more is counted for it.
+
+use crate::load::Samples;
+use crate::shared::RangeCell;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::eval::Evaluator;
+use rangekv_model::footprint::Footprint;
+use rangekv_model::keyspace::Keyspace;
+use rangekv_proto::internal::TransactionLoad;
+use rangekv_proto::RangeDescriptor;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Rates are averaged over at least this long.
+const AVERAGE_MS: u64 = 2_000;
+
+/// One request on several keys in this many is sampled. A prime, so that a job of a few requests shows all of them.
+const SAMPLED: u64 = 7;
+
+/// Steps that a message of a transaction across ranges costs besides its commands.
+const MESSAGE_STEPS: u64 = 2;
+
+/// Counters of the requests on several keys that a range has evaluated on this store.
+#[derive(Debug, Default)]
+pub struct TransactionCounters {
+    reads: Tally,
+    writes: Tally,
+    /// Counts the prepared parts, and the steps of all messages.
+    parts: Tally,
+    /// Transactions across ranges whose first part was prepared here.
+    cross_range: AtomicU64,
+    waited_ns: AtomicU64,
+    /// The keyspaces of all parts of those transactions, since a [`Meter`] took them.
+    keyspaces: Mutex<BTreeSet<Keyspace>>,
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    requests: AtomicU64,
+    steps: AtomicU64,
+}
+
+impl TransactionCounters {
+    /// Counts a command of this range alone, if it has used several keys. Some of these become `samples`.
+    #[inline]
+    pub fn command(&self, footprint: Footprint, steps: u64, writes: bool, samples: &Samples) {
+        if !footprint.has_several_keys() {
+            return;
+        }
+        let tally = if writes { &self.writes } else { &self.reads };
+        tally.steps.fetch_add(steps, Relaxed);
+        if tally.requests.fetch_add(1, Relaxed).is_multiple_of(SAMPLED) {
+            samples.add_footprint(footprint);
+        }
+    }
+
+    /// Counts the work for a `Step` or `Prepare` of a transaction across ranges.
+    pub fn message(&self, steps: u64) {
+        self.parts.steps.fetch_add(MESSAGE_STEPS + steps, Relaxed);
+    }
+
+    /// Counts a prepared part. Only the first part of a transaction knows the `anchors` of all parts.
+    pub fn prepared<'a>(&self, anchors: impl ExactSizeIterator<Item = &'a Bytes>) {
+        self.parts.requests.fetch_add(1, Relaxed);
+        if anchors.len() > 1 {
+            self.cross_range.fetch_add(1, Relaxed);
+            let keyspaces = anchors.filter_map(|anchor| Keyspace::of(anchor));
+            self.keyspaces.lock().extend(keyspaces);
+        }
+    }
+
+    /// Counts the time for which a transaction across ranges has waited for keys.
+    pub fn waited(&self, ns: u64) {
+        self.waited_ns.fetch_add(ns, Relaxed);
+    }
+}
+
+/// The rates of a range that this store leads. All are 0 until two readings are [`AVERAGE_MS`] apart.
+#[derive(Clone, Debug, Default)]
+pub struct Meter {
+    /// Reads per second.
+    pub reads: u64,
+    /// Writes per second.
+    pub writes: u64,
+    /// `None` = all requests use one key each.
+    pub transactions: Option<TransactionLoad>,
+    /// Steps per second of the commands on several keys, and of the parts of transactions across ranges.
+    work: (u64, u64),
+    /// The time and the counters of the last reading.
+    last: Option<(u64, [u64; 10])>,
+}
+
+impl Meter {
+    /// Reads the counters of `cell`, if that is due. `now_ms` is monotonic.
+    pub fn read(&mut self, now_ms: u64, cell: &RangeCell) {
+        if self.last.is_some_and(|(ms, _)| now_ms < ms + AVERAGE_MS) {
+            return;
+        }
+        let counters = &cell.transactions;
+        let now = [
+            cell.reads(),
+            cell.writes.load(Relaxed),
+            counters.reads.requests.load(Relaxed),
+            counters.reads.steps.load(Relaxed),
+            counters.writes.requests.load(Relaxed),
+            counters.writes.steps.load(Relaxed),
+            counters.parts.requests.load(Relaxed),
+            counters.parts.steps.load(Relaxed),
+            counters.cross_range.load(Relaxed) * 60,
+            counters.waited_ns.load(Relaxed) / 1_000_000,
+        ];
+        let mut keyspaces = std::mem::take(&mut *counters.keyspaces.lock());
+        let Some((began_ms, before)) = self.last.replace((now_ms, now)) else {
+            return;
+        };
+        let elapsed_ms = now_ms - began_ms;
+        let rate =
+            |at: usize| (now[at].saturating_sub(before[at]) * 1_000 + elapsed_ms / 2) / elapsed_ms;
+        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, part_work, cross_range_per_minute, waiting_ms] =
+            std::array::from_fn(rate);
+        if local_reads + local_writes > 0 {
+            keyspaces.extend(cell.samples.keyspaces());
+        }
+        let load = TransactionLoad {
+            local_reads,
+            local_writes,
+            parts,
+            cross_range_per_minute,
+            write_work: write_work + part_work,
+            waiting_ms,
+            keyspaces: keyspaces.iter().map(|keyspace| keyspace.0).collect(),
+        };
+        (self.reads, self.writes) = (reads, writes);
+        self.work = (read_work + write_work, part_work);
+        self.transactions = (load != TransactionLoad::default()).then_some(load);
+    }
+
+    /// Requests per second.
+    pub fn qps(&self) -> u64 {
+        self.reads + self.writes
+    }
+
+    /// The [best key](Samples::best_cut) at which to split `range` for its load. With it comes the part of the range's
+    /// work, percent, that would then be for transactions across ranges.
+    pub fn load_key(
+        &self,
+        cell: &RangeCell,
+        range: &RangeDescriptor,
+        models: &[&dyn Evaluator],
+    ) -> Option<(Bytes, u64)> {
+        let cut = cell.samples.best_cut(range, models)?;
+        let load = self.transactions.as_ref();
+        let several = load.map_or(0, |l| l.local_reads + l.local_writes + l.parts);
+        let (local, parts) = self.work;
+        let all = self.qps().saturating_sub(several) + local + parts;
+        let divided = local * cut.divided_percent + parts * 100;
+        Some((cut.key, divided / all.max(1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_model::redis::keys::record_key;
+    use rangekv_model::redis::RedisModel;
+    use rangekv_proto::RangeId;
+
+    /// The rates after two seconds of so many SETs, and of so many scripts of 30 steps on the keys `of_job`.
+    fn measure(sets: u64, jobs: u64, of_job: fn(u64) -> [String; 2]) -> (Meter, u64) {
+        let (cell, mut meter) = (RangeCell::default(), Meter::default());
+        meter.read(5_000, &cell);
+        cell.writes.fetch_add(sets + jobs, Relaxed);
+        for n in 0..128 {
+            let key = format!("key:{n}");
+            cell.samples.add(record_key(0, key.as_bytes()));
+        }
+        for n in 0..jobs {
+            let mut footprint = Footprint::default();
+            for key in of_job(n) {
+                footprint.add(&record_key(0, key.as_bytes()));
+            }
+            cell.transactions
+                .command(footprint, 30, true, &cell.samples);
+        }
+        meter.read(6_000, &cell);
+        assert_eq!(meter.qps(), 0, "too early");
+        meter.read(7_000, &cell);
+        let range = RangeDescriptor {
+            id: RangeId(2),
+            start: Bytes::from_static(&[0x10]),
+            ..RangeDescriptor::default()
+        };
+        let (_, divided_percent) = meter.load_key(&cell, &range, &[&RedisModel]).unwrap();
+        (meter, divided_percent)
+    }
+
+    #[test]
+    fn a_few_dear_scripts_are_much_of_the_work() {
+        // The slots are 3,300 and 15,495: every even cut divides them.
+        let far_apart = |_| ["b".into(), "a".into()];
+        let (meter, divided_percent) = measure(60_000, 1_000, far_apart);
+        let load = meter.transactions.unwrap();
+        assert_eq!((meter.writes, load.local_writes), (30_500, 500));
+        assert_eq!((load.write_work, divided_percent), (15_000, 33));
+        assert_eq!(load.keyspaces, [Keyspace::REDIS.0]);
+        assert_eq!(measure(60_000, 100, far_apart).1, 4);
+    }
+
+    #[test]
+    fn keys_with_one_hash_tag_are_not_divided() {
+        let (meter, divided_percent) =
+            measure(0, 5_000, |n| [format!("{{{n}}}a"), format!("{{{n}}}b")]);
+        assert_eq!(
+            (meter.transactions.unwrap().local_writes, divided_percent),
+            (2_500, 0)
+        );
+    }
+
+    #[test]
+    fn single_keys_are_no_transactions() {
+        let (meter, divided_percent) = measure(60_000, 1_000, |_| ["k".into(), "k".into()]);
+        assert_eq!((meter.transactions, divided_percent), (None, 0));
+    }
+}

@@ -13,6 +13,7 @@
 #   ./x check [--quick]   format, clippy, ./x test, docs. Changes no file
 #   ./x fix               what can be fixed by itself: format, clippy's suggestions
 #   ./x compare [...]     measure against etcd and Redis (deploy/bench/compare.sh)
+#   ./x compare --rtt 1ms measure job queues on five stores that are a network apart (add --help for its flags)
 #   ./x dist              make the tarball and the .deb, in dist/ of the build directory
 #   ./x cargo ARGS        run cargo with the build directory and the RocksDB of ./x
 #   ./x setup             install what is missing
@@ -328,6 +329,25 @@ dist() {
     python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [ $? -eq 77 ]
 }
 
+# Missing Debian packages for ./x compare --rtt.
+missing_for_distance() {
+    have etcd || echo etcd-server
+    have etcdctl || echo etcd-client
+    ruby -e 'require "sidekiq"' 2>/dev/null || echo ruby-sidekiq
+    python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+}
+
+compare() {
+    setup
+    if [[ " $* " == *" --rtt"[\ =]* ]]; then
+        install_missing missing_for_distance
+        python_packages "$CARGO_TARGET_DIR/applications" tests/redis/applications/requirements.txt
+    fi
+    # With the relay. The package `rangekv` decides the features of dependencies, see part_flags.
+    cargo build --release --locked --package rangekv --package rangekv-bench --bins
+    exec deploy/bench/compare.sh "$@"
+}
+
 command=${1:-}
 [ $# -gt 0 ] && shift
 target_dir
@@ -348,7 +368,7 @@ case $command in
         exec "$CARGO_TARGET_DIR/python/bin/python3" -B tests/acceptance/run.py "$CARGO_TARGET_DIR/debug/rangekv" "$@"
         ;;
     fix) setup; fix ;;
-    compare) setup; cargo build --release --locked; exec deploy/bench/compare.sh "$@" ;;
+    compare) compare "$@" ;;
     dist) dist ;;
     cargo) setup; exec cargo "$@" ;;
     setup) setup; setup_for_processes ;;

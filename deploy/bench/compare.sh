@@ -3,6 +3,10 @@
 #
 #   deploy/bench/compare.sh [--rounds 3] [--seconds 5] [--systems etcd,redis,rangekv3,rangekv1]
 #                           [--ranges N] [--sync-ms MS] [--out DIR]
+#   deploy/bench/compare.sh --rtt 1ms [--help]
+#
+# With --rtt, distance/main.py runs instead: job queues on five stores that are a network apart. It has its own
+# flags. The rest of this text is about the comparison without --rtt.
 #
 # Systems, all with fsync on, on 127.0.0.1:
 #   etcd      3 members. Clients use 3 connections to the leader only, because etcd is fastest that
@@ -27,6 +31,13 @@
 # and redis-server (only for the chosen systems), jq and perl. The binary is $RANGEKV; by default `rangekv` from
 # the release profile in the target directory.
 set -euo pipefail
+
+if [[ " $* " == *" --rtt"[\ =]* ]]; then
+    here=$(dirname "$0")
+    python=${CARGO_TARGET_DIR:-${RANGEKV_TARGET_DIR:-$here/../../target}}/applications/bin/python3
+    [ -x "$python" ] || { echo "compare.sh: no $python: './x compare --rtt 1ms' installs it" >&2; exit 1; }
+    exec "$python" -B "$here/distance/main.py" "$@"
+fi
 
 rounds=3
 seconds=5

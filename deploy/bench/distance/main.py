@@ -1,0 +1,232 @@
+"""Measures job queues on five stores that are a network apart. `./x compare --rtt 1ms` runs this.
+
+A relay delays the traffic between the stores, and between the members of etcd. Clients reach the doors directly, and
+are spread over all five. All systems sync every write:
+
+  redis    one Redis with `appendfsync always`
+  one      a new cluster with default settings: one range
+  grown    default settings; plain SETs load --other-mib of random values, so the cluster splits itself by size
+  split    default settings; plain SETs on a small keyspace split it by load
+  sixteen  `--initial-ranges 16` and `range-merge off`
+  etcd     five members. It gets no queues: only SET and GET, beside `one`
+  trips    a cluster of two ranges with a much longer delay. It shows how many round trips each kind of request takes
+
+Each workload runs by its real library ("library"), and by clients that replay the library's commands and cost little
+processor time ("fast"). After each run the jobs are counted in the store, and their keys are removed.
+
+`grown`, `split` and `sixteen` first have a settling phase. A workload runs until the cluster has one data range, or
+its ranges and leaders have been unchanged for 15 s, for at most 60 s.
+
+Then all systems run the whole time. A round measures one workload on each system in turn, and each round starts with
+another system. So other activity on the machine affects all of them.
+
+Writes compare.json (all runs) and compare.md (the tables). The status is 1 if a check has failed. The binary is
+$RANGEKV; by default `rangekv` from the release profile in the target directory.
+"""
+import argparse
+import json
+import os
+import pathlib
+import re
+import subprocess
+import sys
+import tempfile
+import time
+
+import layouts
+import recording
+import report
+import trips
+from lab import RANGEKV, Failure, Lab
+from libraries import Libraries
+from replay import Replay
+from runner import Runner
+from workloads import WORKLOADS
+
+SYSTEMS = ["redis", "one", "grown", "split", "sixteen", "etcd", "trips"]
+# Before a consumer's settling phase, its producer runs for this many seconds.
+STOCK_SECONDS = 15
+BEGAN = time.monotonic()
+
+
+def main():
+    flags = parse_flags()
+    kind = subprocess.run(["stat", "-f", "-c", "%T", tempfile.gettempdir()], capture_output=True, text=True).stdout
+    if kind.strip() in ("tmpfs", "ramfs"):
+        raise Failure(f"{tempfile.gettempdir()} is in memory, where fsync costs nothing: set TMPDIR to a disk")
+    out = pathlib.Path(flags.out)
+    out.mkdir(parents=True, exist_ok=True)
+    names = {*flags.workloads, flags.settle_with}
+    names |= {WORKLOADS[name].producer for name in names}
+    needed = [workload for workload in WORKLOADS.values() if workload.name in names]
+    with Libraries(flags.clients if "library" in flags.kinds else 1, needed) as libraries, Lab(flags.rtt) as lab:
+        comparison = Comparison(flags, lab, Runner(lab, libraries, Replay(flags.fast_clients), needed))
+        try:
+            comparison.run()
+        finally:
+            # A run that has failed keeps what it has measured.
+            (out / "compare.json").write_text(json.dumps(comparison.results, indent=1) + "\n")
+    tables = report.markdown(comparison.results)
+    (out / "compare.md").write_text(tables)
+    print(tables, end="")
+    return 1 if comparison.results["wrong"] else 0
+
+
+class Comparison:
+    """The phases of one run, and their results."""
+
+    def __init__(self, flags, lab, runner):
+        self.flags, self.lab, self.runner, self.systems = flags, lab, runner, {}
+        self.workloads = [WORKLOADS[name] for name in flags.workloads]
+        model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
+        self.results = {
+            "flags": vars(flags), "binary": RANGEKV,
+            "machine": {"cpu": model[1] if model else "an unknown processor", "cores": len(os.sched_getaffinity(0))},
+            "commands": {name: recording.names(one.steps) for name, one in runner.clients["fast"].recordings.items()},
+            "layouts": [], "warm_up": [], "settling": [], "runs": [], "single_keys": [], "trips": [],
+            "wrong": runner.wrong,
+        }
+
+    def run(self):
+        for name in self.flags.systems:
+            if name not in ("etcd", "trips"):
+                say(f"starting {name}")
+                self.systems[name] = self.start(name)
+        self.results["relay_round_trip_ms"] = self.lab.relay.round_trips_ms()
+        for workload in self.workloads:
+            for kind in self.flags.kinds:
+                self.measure_queue(workload, kind)
+        if "etcd" in self.flags.systems:
+            self.measure_single_keys([self.systems["one"], self.lab.etcd()])
+        if "trips" in self.flags.systems:
+            say("round trips")
+            self.results["trips"] = trips.measure()
+
+    def start(self, name):
+        """Starts a system, brings it into its layout, and lets it settle."""
+        if name == "redis":
+            return self.lab.redis()
+        cluster = self.lab.cluster(name, flags=["--initial-ranges", 16] if name == "sixteen" else [])
+        default = WORKLOADS[self.flags.settle_with]
+        if name == "grown":
+            self.settle(cluster, default, lambda: layouts.grow(cluster, self.flags.other_mib << 20))
+        elif name == "split":
+            # With --settle-each the default workload comes last, since others may leave the keyspace split.
+            others = [one for one in self.workloads if one != default and self.flags.settle_each]
+            for workload in [*others, default]:
+                self.settle(cluster, workload, lambda: layouts.split_by_load(cluster, self.flags.split_ranges))
+        elif name == "sixteen":
+            cluster.ctl("config", "set", "range-merge", "off")
+            cluster.wait_until_at_rest(quiet_seconds=3)
+            self.settle(cluster, default)
+        return cluster
+
+    def settle(self, cluster, workload, make_layout=None):
+        kind = self.flags.kinds[0]
+        # A consumer's jobs are added before the layout is made, or its producer would start the settling. The clients
+        # get no warm-up for the same reason, so the first seconds of the phase include their connects.
+        stock = self.runner.prepare(cluster, workload, STOCK_SECONDS)
+        if make_layout:
+            self.results["layouts"].append(layout := make_layout())
+            say(f"{cluster.name}: {layout['ranges']} ranges after {layout['seconds']:.0f} s")
+            if layout["ranges"] == 1:
+                self.runner.wrong.append(f"{cluster.name} had one range before {workload.name}, so its figures prove nothing")
+        self.results["settling"].append(row := layouts.settle(self.runner, cluster, workload, kind, stock))
+        say(f"{cluster.name}, {workload.name}: {row['ranges'][0]} → {row['ranges'][1]} ranges, {row['outcome']}, "
+            f"{row['seconds']:.1f} s, {sum(row['errors'].values())} errors")
+
+    def measure_queue(self, workload, kind):
+        systems = list(self.systems.values())
+        for system in systems:
+            if errors := self.runner.warm(system, workload, kind):
+                self.results["warm_up"].append({"system": system.name, "workload": workload.name, "errors": errors})
+        for number in range(self.flags.rounds):
+            rows = [self.runner.measure(one, workload, kind, self.flags.seconds) for one in rotated(systems, number)]
+            self.results["runs"] += [{"round": number + 1, **row} for row in rows]
+            rates = ", ".join(f"{row['system']} {row['rate']:,.0f}" for row in rows)
+            say(f"{workload.name}, {kind}, round {number + 1}: {rates}")
+
+    def measure_single_keys(self, systems):
+        """SET and GET. They come last, because their keys stay."""
+        keys = ["--keys", 5000, "--value-size", 128]
+        for system in systems:
+            system.bench(*keys, "--command", "get", "--preload", "--warmup", "0s", "--requests", 1)
+        for command in ("set", "get"):
+            for clients, where in ((1, "at the leader"), (1, "at a follower"), (64, "at the leader"), (64, "at all nodes")):
+                load = f"{command.upper()}, {clients} client{'s' * (clients > 1)} {where}"
+                say(load)
+                for number in range(self.flags.rounds):
+                    for system in rotated(systems, number):
+                        leader = system.leader_door()
+                        followers = [door for door in system.doors if door != leader]
+                        doors = {"at the leader": [leader], "at a follower": followers[:1]}.get(where)
+                        # As in compare.sh, three connections to the leader suit etcd best.
+                        shared = ["--connections", 3] if system.name == "etcd" and doors and clients > 1 else []
+                        found = system.bench(*keys, *shared, "--command", command, "--clients", clients,
+                                             "--warmup", "100ms", "--duration", f"{self.flags.seconds}s", doors=doors)
+                        self.results["single_keys"].append({
+                            "round": number + 1, "system": system.name, "load": load, "rate": found["throughput"],
+                            "latency_ms": found["latency_ms"],
+                            "errors": {kind: error["count"] for kind, error in found["errors"].items()},
+                        })
+
+
+def rotated(items, by):
+    return [items[(by + n) % len(items)] for n in range(len(items))]
+
+
+def say(text):
+    print(f"{time.monotonic() - BEGAN:4.0f} s  {text}", file=sys.stderr, flush=True)
+
+
+def parse_flags():
+    def milliseconds(text):
+        if not (found := re.fullmatch(r"(\d+(?:\.\d+)?)(ms|us)", text)):
+            raise argparse.ArgumentTypeError(f"'{text}': expected a time such as 1ms or 500us")
+        return float(found[1]) / (1000 if found[2] == "us" else 1)
+
+    def count(text):
+        if int(text) < 1:
+            raise argparse.ArgumentTypeError(f"'{text}': expected at least 1")
+        return int(text)
+
+    def add_list(flag, known, text):
+        def names(typed):
+            chosen = list(dict.fromkeys(filter(None, typed.split(","))))
+            if unknown := [name for name in chosen if name not in known]:
+                raise argparse.ArgumentTypeError(f"'{unknown[0]}': expected some of {', '.join(known)}")
+            return chosen
+        add(flag, type=names, default=",".join(known), metavar="NAME,…", help=text)
+
+    def add(flag, help, **more):
+        parser.add_argument(flag, help=help + (" [%(default)s]" if "default" in more else ""), **more)
+
+    parser = argparse.ArgumentParser("./x compare", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add("--rtt", type=milliseconds, required=True, metavar="TIME", help="round trip between two servers, such as 1ms")
+    add_list("--systems", SYSTEMS, "systems to compare")
+    add_list("--workloads", list(WORKLOADS), "workloads to measure; '' for none")
+    add_list("--kinds", list(report.KINDS), "kinds of client; the first one runs the settling phases")
+    add("--rounds", type=count, default=4, metavar="N", help="measurements of each workload on each system")
+    add("--seconds", type=float, default=0.6, metavar="S", help="length of one measurement")
+    add("--clients", type=count, default=16, metavar="N", help="clients of the real libraries")
+    add("--fast-clients", type=count, default=16, metavar="N", help="fast clients")
+    add("--other-mib", type=count, default=1024, metavar="N", help="other keys in `grown`, in MiB")
+    add("--split-ranges", type=count, default=4, metavar="N", help="ranges that the SETs make in `split`")
+    add("--settle-with", choices=WORKLOADS, default="bullmq-add", metavar="NAME", help="workload of the settling phases")
+    add("--settle-each", action="store_true", help="in `split`, split again and settle for each workload")
+    add("--out", default=".", metavar="DIR", help="directory for the results")
+    flags = parser.parse_args()
+    if "etcd" in flags.systems and "one" not in flags.systems:
+        parser.error("--systems: etcd is compared with `one`, so name both")
+    if not flags.kinds or not flags.systems:
+        parser.error("--kinds and --systems need at least one name")
+    return flags
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except Failure as failure:
+        sys.exit(f"compare: {failure}")
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -6,7 +6,8 @@
 //! such as those of a table that was made between another table and its index.
 //!
 //! - A group is gathered when many transactions cross its ranges for a while, and one store could serve its requests on
-//!   single keys with ease. [`gather_ranges`](crate::schedule::gather_ranges) then moves leaders and merges.
+//!   single keys with ease. If it can't become one range, the transactions must also meet on hot keys.
+//!   [`gather_ranges`](crate::schedule::gather_ranges) then moves leaders and merges.
 //! - It is spread when single keys are too much for that store, or when the transactions have stopped. Then the
 //!   balancers move its leaders like all others.
 //!
@@ -30,6 +31,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const GATHER_QPS_MIN: u64 = 20;
 /// Fewer do if they wait so long for keys in each second: then it is the waiting that keeps them few.
 const GATHER_WAITING_MS_MIN: u64 = 1_000;
+/// A group that can't become one range is gathered only if its transactions wait so long in each second, as those of a
+/// queue do. Others gain nothing from one leader, and would leave the other stores without any.
+const HOT_WAITING_MS_MIN: u64 = 200;
 /// A group is gathered when its transactions have lasted so long.
 pub const GATHER_AFTER_MS: u64 = 5_000;
 /// A group is gathered only if requests on one key would take less of a core on its home.
@@ -202,7 +206,9 @@ impl Affinity {
             let may_spread =
                 ranges.len() > 1 && !ranges.iter().any(|r| self.overloads.keeps_whole(r));
             if !phase.has_lasted(now_ms, may_spread && load.overloads(view, home), HOT_MS) {
-                if are_many(load, GATHER_QPS_MIN / 2) {
+                let is_wanted = gather_ranges::may_unite(view, ranges)
+                    || load.waiting_ms >= HOT_WAITING_MS_MIN / 4;
+                if is_wanted && are_many(load, GATHER_QPS_MIN / 2) {
                     phase.gathered_until_ms = gathered.gathered_until_ms;
                 }
                 return Standing::Gathered(home);
@@ -225,13 +231,19 @@ impl Affinity {
         let (qps, busy_percent) = (load.single_key_qps, load.single_key_busy_percent);
         if !are_many(load, GATHER_QPS_MIN) {
             Some(format!("that begins at {GATHER_QPS_MIN} a second"))
+        } else if load.waiting_ms < HOT_WAITING_MS_MIN && !gather_ranges::may_unite(view, ranges) {
+            Some(
+                "they can't become one range, and their transactions hardly wait for each other"
+                    .into(),
+            )
         } else if busy_percent >= GATHER_BUSY_PERCENT_MAX && qps >= BURDEN_QPS_MIN {
             Some(format!(
                 "single keys would keep one store {busy_percent} % busy"
             ))
-        } else if 3 * qps >= 2 * view.config.range_split_qps {
+        } else if 3 * load.local_qps >= 2 * view.config.range_split_qps {
             Some(format!(
-                "{qps} requests/s on single keys are near range-split-qps, or above"
+                "{} requests/s that cross no ranges are near range-split-qps, or above",
+                load.local_qps
             ))
         } else {
             let spread_qps = self.overloads.lasting(ranges, load)?;

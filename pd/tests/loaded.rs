@@ -84,6 +84,7 @@ struct Served {
     gets: f64,
     local_jobs: f64,
     crossing_jobs: f64,
+    do_jobs_wait: bool,
     /// The part of a core that the worker of each store takes.
     busy: BTreeMap<StoreId, f64>,
 }
@@ -259,6 +260,7 @@ impl Cluster {
             gets: demand.gets * slowed * swing,
             local_jobs: jobs * (1.0 - crossing) * rate * swing,
             crossing_jobs: jobs * crossing * rate * swing,
+            do_jobs_wait: jobs < demand.jobs,
             busy: stores().map(busy).collect(),
         }
     }
@@ -296,8 +298,14 @@ impl Cluster {
             parts: parts as u64,
             cross_range_per_minute: (served.crossing_jobs * part * 60.0) as u64,
             write_work: work as u64,
+            // Five clients wait all the time.
+            waiting_ms: if served.do_jobs_wait {
+                (5_000.0 * part) as u64
+            } else {
+                0
+            },
             keyspaces: vec![Keyspace::REDIS.0],
-            ..TransactionLoad::default()
+            local_reads: 0,
         };
         RangeReport {
             range: Some((&range.range).into()),

@@ -67,7 +67,7 @@ fn a_queue_is_not_split_by_its_own_load() {
     let mut cluster = after(QUEUE, 0);
     assert_eq!(cluster.data().len(), 1);
     cluster.assert_why("not split: 50 % of its work would cross ranges");
-    cluster.assert_why("100.0 % use several keys, and 0.0 % cross ranges");
+    cluster.assert_why("100.0 % use several keys, and 0.0 % write across ranges");
 }
 
 #[test]
@@ -180,6 +180,19 @@ fn few_transactions_gather_nothing() {
     };
     assert_eq!(cluster.shape_after(few, 120).0, 8);
     cluster.assert_why("not gathered: that begins at 20 a second");
+}
+
+#[test]
+fn transactions_without_hot_keys_are_gathered_only_into_one_range() {
+    let scattered = Demand {
+        jobs: 100.0,
+        crossing_max: None,
+        ..QUEUE
+    };
+    assert_eq!(after(sets(10.0), GIB).shape_after(scattered, 60), (1, 1));
+    let mut cluster = after(sets(10.0), 3 * GIB);
+    assert_eq!(cluster.shape_after(scattered, 120), (16, 5));
+    cluster.assert_why("not gathered: they can't become one range");
 }
 
 #[test]

@@ -242,7 +242,7 @@ class Drill(Base):
         for file in files:
             for panel in json.loads(file.read_text())["panels"] if file.suffix == ".json" else [file.read_text()]:
                 text = json.dumps(panel).replace('\\"', '"')
-                named = {re.sub("_bucket$", "", name) for name in re.findall(r"\b(?:rangekv|process)_[a-z0-9_]+", text)}
+                named = {re.sub("(?<=_seconds)_sum$|_bucket$", "", name) for name in re.findall(r"\b(?:rangekv|process)_[a-z0-9_]+", text)}
                 # OpenMetrics names a counter's family without the suffix `_total`.
                 unknown = {name for name in named if name not in families and name.removesuffix("_total") not in families}
                 assert not unknown, f"{file.name} names {unknown}"

@@ -60,15 +60,15 @@ impl Load {
         self.cross_range_per_minute as f64 / all_per_minute.max(1) as f64
     }
 
-    /// Whether the requests on one key are too many for `home`, which leads all the ranges. The bounds are those at
-    /// which a single range is split.
+    /// Whether the requests that cross no ranges are too many for `home`, which leads all the ranges. The bounds are
+    /// those at which a single range is split.
     pub(super) fn overloads(&self, view: &ClusterView, home: StoreId) -> bool {
         let busy_percent = view.store(home).map_or(0, |store| store.busy_percent);
         let work = self.single_key_writes + self.transaction_work;
         let is_burden = busy_percent * self.single_key_writes >= BUSY_PERCENT * work
             && self.single_key_writes >= BURDEN_QPS_MIN;
-        let are_many = self.single_key_qps >= view.config.range_split_qps
-            && self.transaction_work * 100 <= self.single_key_qps * DIVIDED_PERCENT_MAX;
+        let are_many = self.local_qps >= view.config.range_split_qps
+            && self.transaction_work * 100 <= self.local_qps * DIVIDED_PERCENT_MAX;
         is_burden || are_many
     }
 }

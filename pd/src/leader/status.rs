@@ -228,7 +228,7 @@ fn transactions(view: &ClusterView, range: &RangeView) -> impl Iterator<Item = S
     let percent = |qps: u64| 100.0 * qps as f64 / range.qps().max(qps).max(1) as f64;
     let shares = (range.multi_key_qps() > 0).then(|| {
         format!(
-            "of its {} requests/s, {:.1} % use several keys, and {:.1} % cross ranges",
+            "of its {} requests/s, {:.1} % use several keys, and {:.1} % write across ranges",
             range.qps(),
             percent(range.multi_key_qps()),
             percent(range.transactions.parts)

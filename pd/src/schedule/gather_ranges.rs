@@ -20,6 +20,7 @@ const ME: Scheduler = Scheduler::GatherRanges;
 
 /// Maximum number of merges that a round begins for one group.
 const MERGES_MAX: usize = 4;
+const MIB: f64 = (1 << 20) as f64;
 
 /// Proposes the next operators for each group that is gathered.
 pub fn schedule(view: &ClusterView) -> Verdict {
@@ -57,11 +58,16 @@ pub fn home(view: &ClusterView, ranges: &[&RangeView]) -> Option<StoreId> {
     view.can_lead_data().max_by_key(rank)
 }
 
-/// If all `ranges` may become one: the stores on which most of their data lies already.
-fn stores_of_union(view: &ClusterView, ranges: &[&RangeView]) -> Option<BTreeSet<StoreId>> {
+/// Whether all `ranges` may become one.
+pub fn may_unite(view: &ClusterView, ranges: &[&RangeView]) -> bool {
     let size_bytes: u64 = ranges.iter().map(|r| r.size_bytes).sum();
     let may_join = |pair: &[&RangeView]| boundary_stays(view, pair[0], pair[1]).is_none();
-    if size_bytes >= view.config.gathered_merge_bytes || !ranges.windows(2).all(may_join) {
+    size_bytes < view.config.gathered_merge_bytes && ranges.windows(2).all(may_join)
+}
+
+/// If all `ranges` may become one: the stores on which most of their data lies already.
+fn stores_of_union(view: &ClusterView, ranges: &[&RangeView]) -> Option<BTreeSet<StoreId>> {
+    if !may_unite(view, ranges) {
         return None;
     }
     let mut weights: BTreeMap<BTreeSet<StoreId>, u64> = BTreeMap::new();
@@ -87,9 +93,9 @@ fn boundary_stays(view: &ClusterView, left: &RangeView, right: &RangeView) -> Op
         }
         () if size_bytes >= most => {
             format!(
-                "together they hold {} MiB, and merges end at {} MiB",
-                size_bytes >> 20,
-                most >> 20
+                "together they hold {:.1} MiB, and merges end at {:.1} MiB",
+                size_bytes as f64 / MIB,
+                most as f64 / MIB
             )
         }
         () => return None,
@@ -174,8 +180,18 @@ impl Round {
                     "they lie on different stores".into()
                 }
                 None if !(is_here(left) && is_here(right)) => {
-                    "one of them is changing, has its leader elsewhere, or has a replica that lags"
-                        .into()
+                    let ill = |r: &RangeView| {
+                        r.voters()
+                            .map(|v| v.store)
+                            .find(|s| !r.is_healthy(&view.stores, *s))
+                    };
+                    match ill(left).or(ill(right)) {
+                        Some(store) => format!(
+                            "a merge needs all replicas, and {} is down or lags",
+                            view.name(store)
+                        ),
+                        None => "one of them is changing, or has its leader elsewhere".into(),
+                    }
                 }
                 None => {
                     if absorbed != Some(left.range.id) && proposals.len() < MERGES_MAX {

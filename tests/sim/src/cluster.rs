@@ -271,6 +271,8 @@ pub struct Cluster {
     /// If waits are measured: when each command through a front door was answered, and how long that took. No
     /// command may fail then.
     pub(crate) waits: Option<Vec<(Time, Time)>>,
+    /// Clients don't slow down as the history grows. That is for runs whose history is not checked.
+    pub(crate) keeps_pace: bool,
     /// What has happened so far, for the summary of the run.
     pub counts: Counts,
     pub(crate) position: u64,
@@ -383,6 +385,7 @@ impl Cluster {
             clients_stopped: false,
             tuning,
             waits: None,
+            keeps_pace: false,
             counts: Counts::default(),
             position: 0,
             next_token: 0,

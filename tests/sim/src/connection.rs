@@ -248,7 +248,7 @@ impl Cluster {
             let count = self.connections[c].depth as u64;
             let mean = if unread {
                 MS
-            } else if self.waits.is_some() {
+            } else if self.keeps_pace {
                 self.workload.think_mean * count
             } else {
                 // The history is checked. Slow down: long histories of one key are expensive to check and show

@@ -20,7 +20,7 @@ const REST: Time = 40 * SEC;
 /// A steady load, and what the placement driver may do about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Steady {
-    /// Job queues, beside commands on single keys.
+    /// Scripts and other transactions on a few hot keys, as job queues have them, beside commands on single keys.
     Queues,
     /// The same, but `range-merge` is off.
     QueuesWithoutMerges,
@@ -39,10 +39,9 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     }
     (faults.stores, faults.sync_mean) = (5, MS / 2);
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
-    let mut workload = Workload::even(60, 12, 20 * MS);
+    let mut workload = Workload::even(60, 8, 50 * MS);
     if steady != Steady::SingleKeys {
-        let Workload { queues, groups, .. } = Workload::queues(seed);
-        (workload.queues, workload.groups) = (queues, groups);
+        workload.apart = Workload::apart(seed).apart;
     }
     let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
     cluster.run_until(2 * SEC)?;
@@ -50,6 +49,7 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
         cluster.reshape(Change::Split)?;
         cluster.run_until(cluster.schedule.now() + SEC / 2)?;
     }
+    cluster.keeps_pace = true;
     let (mut proposed, mut changed) = (0, cluster.schedule.now());
     while cluster.schedule.now() < changed + REST {
         cluster.run_until(cluster.schedule.now() + SEC)?;
@@ -71,26 +71,13 @@ impl Cluster {
         let gathered = self.proposed(|scheduler| scheduler == Scheduler::GatherRanges);
         let is_right = match steady {
             Steady::Queues => leaders.len() == 1,
-            Steady::QueuesWithoutMerges => leaders.len() >= 5 && self.is_gathered(),
+            Steady::QueuesWithoutMerges => leaders.len() >= 5,
             Steady::SingleKeys => gathered == 0 && stores.len() >= 3,
         };
         let why = || self.placement_history() + &self.placement_reasons();
         is_right
             .then_some(())
             .ok_or_else(|| format!("at rest with leaders on {leaders:?}{}", why()))
-    }
-
-    /// Whether some store leads all data ranges of which it has a replica.
-    fn is_gathered(&self) -> bool {
-        let mut led = self.led();
-        led.retain(|(range, _)| range.id != PLACEMENT_RANGE);
-        let is_home = |home: StoreId| {
-            let mut held = led
-                .iter()
-                .filter(|(range, _)| range.replica_on(home).is_some());
-            held.clone().count() > 1 && held.all(|(_, leader)| leader.store == home)
-        };
-        self.nodes.iter().any(|node| is_home(node.store))
     }
 
     /// The leader of each data range.

@@ -29,7 +29,7 @@ pub fn drain_slowly(seed: u64) -> Result<Time, String> {
     }
     cluster.run_until(12 * SEC)?;
     cluster.transfers.piece_time = Some(PIECE);
-    cluster.waits = Some(Vec::new());
+    (cluster.waits, cluster.keeps_pace) = (Some(Vec::new()), true);
     cluster.drain();
     let store = cluster.draining.expect("one of four stores");
     let began = cluster.schedule.now();

@@ -84,7 +84,7 @@ pub fn reshape(seed: u64, change: Change) -> Result<Longest, String> {
     for connection in &mut cluster.connections {
         connection.pipeline(2);
     }
-    cluster.waits = Some(Vec::new());
+    (cluster.waits, cluster.keeps_pace) = (Some(Vec::new()), true);
     cluster.run_until(rng.random_range(6 * SEC..7 * SEC))?;
     if change == Change::Merge {
         cluster.reshape(Change::Split)?;

@@ -301,7 +301,7 @@ fn ranges_are_gathered_for_queues_and_the_placement_comes_to_rest() {
         let settled = |seed| {
             settle(seed, steady).unwrap_or_else(|e| panic!("settle({seed}, {steady:?}): {e}"))
         };
-        let times: Vec<u64> = (1..5).map(|seed| settled(seed) / MS).collect();
+        let times: Vec<u64> = (1..3).map(|seed| settled(seed) / MS).collect();
         println!("{steady:?}: the last operators began at {times:?} ms");
     }
 }

@@ -57,7 +57,9 @@ impl Facts {
         let ranges = || view.ranges.iter();
         Facts {
             cross_range_share: Load::of_cluster(&view).cross_range_share(),
-            gathered: ranges().filter(|r| r.home.is_some()).count() as u64,
+            gathered: ranges()
+                .filter(|r| r.home.is_some() && r.home == r.leader)
+                .count() as u64,
             unsplit: ranges().filter_map(|r| Unsplit::of(&view, r)).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
                 (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))

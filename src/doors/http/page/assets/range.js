@@ -55,7 +55,7 @@ function drawKnown(cluster, range) {
   const known = cluster.known ? ` · ${bytes(range.size_bytes)} · ${short(range.reads)} reads/s · ${short(range.writes)} writes/s` : "";
   say(part("figures"), `${slots(range)}${known}`);
   const share = (some) => `${(100 * some / Math.max(1, some, range.reads + range.writes)).toFixed(1)} %`;
-  const shares = range.multi_key > 0 && `${share(range.multi_key)} of its requests use several keys, and ${share(range.cross_range)} cross ranges`;
+  const shares = range.multi_key > 0 && `${share(range.multi_key)} of its requests use several keys, and ${share(range.cross_range)} write across ranges`;
   say(part("transactions"), [shares, range.not_split].filter(Boolean).join(" · "));
   const bound = (key, open) => make("code", {}, key === "" ? open : shorten(key));
   part("bounds").replaceChildren("from ", bound(range.start, "the beginning"), " up to ", bound(range.end, "the end"),

@@ -10,6 +10,7 @@ pub mod frames;
 pub mod grpc;
 pub mod http;
 pub mod json;
+pub mod lua;
 pub mod resp;
 
 // The binary has no library, and it needs RocksDB. So its parsers are included, under the names that they have there.
@@ -64,5 +65,6 @@ fn the_corpora_are_replayed() {
     replay("grpc", grpc::check);
     replay("http", http::check);
     replay("json", json::check);
+    replay("lua", lua::check);
     replay("resp", resp::check);
 }

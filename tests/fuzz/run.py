@@ -6,6 +6,7 @@ such a line: add it to the corpus when the fault is mended.
 """
 
 import argparse
+import os
 import resource
 import shutil
 import string
@@ -62,6 +63,10 @@ def main():
     parser.add_argument("--sanitizer", default="none", help="`address` needs RUSTUP_TOOLCHAIN=nightly")
     asked = parser.parse_args()
     flags = ["--fuzz-dir", HERE, "--sanitizer", asked.sanitizer] + ["--dev"] * asked.dev
+    if asked.sanitizer == "address":
+        # The interpreter for scripts is written in C. Its switch of stacks looks like a use after return.
+        os.environ["CFLAGS"] = "-fsanitize=address"
+        os.environ["ASAN_OPTIONS"] = "detect_stack_use_after_return=0"
     # The parsers of other crates are fuzzed in the versions that the binary has.
     shutil.copy(HERE / "../../Cargo.lock", HERE)
     failed = False

@@ -2,16 +2,18 @@
 //!
 //! Invariants:
 //! - Nothing that a script has changed is left for the next one: it can't write to tables that outlast it.
-//! - A script can be ended at any instruction ([`give_up`], [`abandon`]), and can't catch that.
+//! - A script can be ended at any instruction ([`give_up`], [`abandon`]). It ends by unwinding, which Lua may turn into an
+//!   error that the script catches. So the end is also noted. Such a script calls no further command, and its result is void.
 
 use super::super::reply::Reply;
 use super::super::sort;
+use super::allowlist;
 use super::convert;
 use super::json;
 use super::kill::Since;
 use super::suspended::SPARES_MAX;
 use super::Source;
-use crate::eval::{give_up, BYTES_PER_STEP};
+use crate::eval::{give_up, is_given_up, BYTES_PER_STEP};
 use crate::intake::make;
 use crate::patience::Stopwatch;
 use bytes::Bytes;
@@ -20,9 +22,9 @@ use mlua::{
     Value, VmState,
 };
 use sha1::{Digest, Sha1};
-use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,6 +46,16 @@ const LOGGED_MAX: usize = 1024;
 
 /// Instructions between two looks at the steps that are left. They count as one [step](crate::eval::Txn::with_steps).
 const INSTRUCTIONS: u32 = 100;
+/// So many units of [`work`] are one step. A unit takes about as long as an instruction.
+pub const WORK_PER_STEP: u64 = INSTRUCTIONS as u64;
+/// The clock is read once in so many steps, and after each [`INSTRUCTIONS`].
+const STEPS_PER_LOOK: u64 = 16;
+/// The time that `os.clock` counts for a step, in seconds.
+const STEP_SECONDS: f64 = 5e-7;
+/// So many bytes of a script's text cost one step.
+const COMPILED_BYTES_PER_STEP: usize = 256;
+/// The compiler takes n² steps for n words `elseif` or `break`. A script may have so many.
+const JUMPS_MAX: usize = 10_000;
 /// One instruction may copy or compare a whole string. So a script that has taken more memory than this is given up
 /// while others wait for its thread, and runs again on a thread of its own.
 const MEMORY_BESIDE_OTHERS: usize = 4 << 20;
@@ -54,6 +66,8 @@ const LIBRARY: &str = "@user_function";
 
 /// Steps that a library may take while it is loaded: half a second.
 const LOADING_STEPS: u64 = 1_000_000;
+
+const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
 /// What a script can reach.
 pub trait Host {
@@ -94,7 +108,10 @@ const NO_WRITES: u8 = 1;
 #[derive(Default)]
 struct Now {
     steps: Cell<u64>,
-    /// Runs while others wait for the thread. Lua's own functions take no steps.
+    /// The units of [`work`] that it has done, with its instructions.
+    worked: Cell<u64>,
+    ending: Cell<Option<Ending>>,
+    /// Runs while others wait for the thread. One instruction can take long.
     stopwatch: Cell<Stopwatch>,
     /// Steps that are left to load a library.
     loading: Cell<Option<u64>>,
@@ -111,7 +128,8 @@ struct Interpreter {
     natives: Table,
     run: Function,
     load: Function,
-    scripts: BTreeMap<[u8; 20], Function>,
+    /// By their hashes, with the steps that their compilation costs.
+    scripts: BTreeMap<[u8; 20], (Function, u64)>,
     now: Rc<Now>,
     json: Rc<Cell<json::Settings>>,
 }
@@ -126,12 +144,14 @@ pub enum Ended {
     Killed,
 }
 
-/// The panic payload of a script that is abandoned.
-struct Abandoned;
-/// The panic payload of a script that is killed.
-struct Killed;
-/// The panic payload of a library that takes too long to load.
-struct Late;
+/// Why a script must end, unless it is [given up](give_up). This is also the payload of its unwinding.
+#[derive(Clone, Copy)]
+enum Ending {
+    Abandoned,
+    Killed,
+    /// A library takes too long to load.
+    Late,
+}
 
 /// Bounds the memory of each interpreter that is made from now on. A process calls this before it runs scripts.
 pub fn limit_memory(bytes: usize) {
@@ -145,7 +165,7 @@ pub fn memory_max() -> usize {
 
 /// Ends the running script, from within [`Host::call`].
 pub fn abandon() -> ! {
-    resume_unwind(Box::new(Abandoned))
+    NOW.with(Rc::clone).end(Ending::Abandoned)
 }
 
 thread_local! {
@@ -160,6 +180,31 @@ pub fn spend(steps: u64) {
     NOW.with(Rc::clone).spend(steps);
 }
 
+/// As [`spend`], for work that may be less than a step.
+pub fn work(units: u64) {
+    let steps = NOW.with(|now| {
+        let before = now.worked.replace(now.worked.get().saturating_add(units));
+        now.worked.get() / WORK_PER_STEP - before / WORK_PER_STEP
+    });
+    if steps > 0 {
+        spend(steps);
+    }
+}
+
+/// Spends the steps that the compiler takes for `text`, and returns them. The error says why it is not compiled.
+pub fn spend_compiling(text: &[u8]) -> Result<u64, &'static CStr> {
+    let reading = (text.len() / COMPILED_BYTES_PER_STEP) as u64;
+    spend(reading);
+    let count = |word| memchr::memmem::find_iter(text, word).count();
+    let jumps = count("elseif") + count("break");
+    if jumps > JUMPS_MAX {
+        return Err(c"a script may have 10000 of the words elseif and break");
+    }
+    let linking = (jumps * jumps) as u64 / (4 * WORK_PER_STEP);
+    spend(linking);
+    Ok(reading + linking)
+}
+
 /// Gives the running script so many steps from now on.
 pub fn allow(steps: u64) {
     NOW.with(|now| {
@@ -172,9 +217,10 @@ pub fn allow(steps: u64) {
 pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     let now = NOW.with(Rc::clone);
     let (steps, resp3, random) = (now.steps.get(), now.resp3.get(), now.random.get());
-    let long = now.long.get();
+    let (long, worked) = (now.long.get(), now.worked.get());
     let result = pause();
     now.begin(steps, long);
+    now.worked.set(worked);
     now.resp3.set(resp3);
     now.random.set(random);
     result
@@ -211,16 +257,29 @@ pub fn run(code: Code<'_>, start: Start<'_>, host: &mut dyn Host) -> Ended {
         Ok(interpreter) => interpreter,
         Err(error) => return Ended::Replied(failed(&error)),
     };
-    let ran = catch_unwind(AssertUnwindSafe(|| interpreter.run(code, start, host)));
+    let ran = to_its_end(|| interpreter.run(code, start, host));
     if interpreter.lua.used_memory() < MEMORY_KEPT {
         interpreter.put_back();
     }
-    match ran {
+    match ran.unwrap_or_else(|payload| resume_unwind(payload)) {
         Ok(Ok(reply)) => Ended::Replied(reply),
         Ok(Err(error)) => Ended::Replied(failed(&error)),
-        Err(payload) if payload.is::<Abandoned>() => Ended::Abandoned,
-        Err(payload) if payload.is::<Killed>() => Ended::Killed,
-        Err(payload) => resume_unwind(payload as Box<dyn Any + Send>),
+        Err(Ending::Abandoned) => Ended::Abandoned,
+        Err(Ending::Killed) => Ended::Killed,
+        Err(Ending::Late) => Ended::Replied(super::super::reply::error(LATE)),
+    }
+}
+
+/// Runs Lua. What ends it early counts even if the script has caught that. The outer error is an unwinding to be resumed.
+fn to_its_end<T>(lua: impl FnOnce() -> T) -> std::thread::Result<Result<T, Ending>> {
+    let ran = catch_unwind(AssertUnwindSafe(|| {
+        let result = lua();
+        NOW.with(Rc::clone).stay_ended();
+        result
+    }));
+    match ran {
+        Ok(result) => Ok(Ok(result)),
+        Err(payload) => payload.downcast::<Ending>().map(|ending| Err(*ending)),
     }
 }
 
@@ -230,6 +289,7 @@ pub fn compile(source: &Source) -> Result<(), Bytes> {
     let mut interpreter = known
         .map_or_else(Interpreter::new, Ok)
         .map_err(|error| failed(&error))?;
+    interpreter.now.begin(u64::MAX, None);
     let compiled = interpreter.compile(source);
     interpreter.put_back();
     compiled.map(drop)
@@ -242,42 +302,61 @@ pub fn load(source: &Source, steps: u64) -> Result<Vec<Registered>, Bytes> {
     let mut interpreter = known
         .map_or_else(Interpreter::new, Ok)
         .map_err(|error| failed(&error))?;
-    let loaded = catch_unwind(AssertUnwindSafe(|| {
+    let loaded = to_its_end(|| {
         interpreter.begin(steps, None)?;
         interpreter.load(source)
-    }));
+    });
     interpreter.now.loading.set(None);
     interpreter.put_back();
-    match loaded {
+    match loaded.unwrap_or_else(|payload| resume_unwind(payload)) {
         Ok(Ok(loaded)) => Ok(loaded?.into_iter().map(|(function, _)| function).collect()),
         Ok(Err(error)) => Err(failed(&error)),
-        Err(payload) if payload.is::<Late>() => Err(super::super::reply::error(
-            "ERR Error registering functions: ERR FUNCTION LOAD timeout",
-        )),
-        Err(payload) => resume_unwind(payload as Box<dyn Any + Send>),
+        // Nothing abandons or kills it.
+        Err(_) => Err(super::super::reply::error(LATE)),
     }
 }
 
 impl Now {
+    fn end(&self, ending: Ending) -> ! {
+        self.ending.set(Some(ending));
+        resume_unwind(Box::new(ending))
+    }
+
+    /// Ends a script again that has caught its end.
+    fn stay_ended(&self) {
+        if is_given_up() {
+            give_up();
+        }
+        if let Some(ending) = self.ending.get() {
+            self.end(ending);
+        }
+    }
+
     fn spend(&self, steps: u64) {
+        self.stay_ended();
         if self.long.get().is_some_and(Since::is_killed) {
-            resume_unwind(Box::new(Killed));
+            self.end(Ending::Killed);
         }
         if let Some(left) = self.loading.get() {
             let left = left.checked_sub(steps);
             self.loading.set(left);
             if left.is_none() {
-                resume_unwind(Box::new(Late));
+                self.end(Ending::Late);
             }
         }
-        match self.steps.get().checked_sub(steps) {
-            Some(left) => self.steps.set(left),
-            None => give_up(),
+        let Some(left) = self.steps.get().checked_sub(steps) else {
+            give_up();
+        };
+        let passes_mark = self.steps.replace(left) / STEPS_PER_LOOK != left / STEPS_PER_LOOK;
+        if passes_mark && left <= super::STEPS_BESIDE_OTHERS {
+            self.stopwatch.set(self.stopwatch.get().look());
         }
     }
 
     fn begin(&self, steps: u64, long: Option<Since>) {
         self.steps.set(steps);
+        self.worked.set(0);
+        self.ending.set(None);
         self.stopwatch.take();
         self.loading.set(None);
         self.long.set(long);
@@ -299,6 +378,7 @@ impl Interpreter {
         lua.set_memory_limit(memory_max())?;
         let (now, json) = (NOW.with(Rc::clone), Rc::default());
         let natives = natives(&lua, &now, &json)?;
+        allowlist::apply(&lua)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=redis");
         let parts = (natives.clone(), super::fault::lift(&lua)?, Value::NULL);
         let (globals, run, load) = prelude.call::<(Table, Function, Function)>(parts)?;
@@ -335,7 +415,7 @@ impl Interpreter {
         let most = Cell::new(self.lua.used_memory());
         let large = most.get() + MEMORY_BESIDE_OTHERS;
         self.lua.set_global_hook(hook, move |lua, _| {
-            meter.spend(1);
+            work(WORK_PER_STEP);
             let used = lua.used_memory();
             if meter.steps.get() <= super::STEPS_BESIDE_OTHERS {
                 if used > large {
@@ -349,7 +429,9 @@ impl Interpreter {
     }
 
     fn compile(&mut self, source: &Source) -> Result<Function, Bytes> {
-        if let Some(script) = self.scripts.get(&source.sha1) {
+        // A script costs the same whether it was compiled before or not.
+        if let Some((script, steps)) = self.scripts.get(&source.sha1) {
+            spend(*steps);
             return Ok(script.clone());
         }
         let (name, what) = if source.library.is_some() {
@@ -357,21 +439,21 @@ impl Interpreter {
         } else {
             (SCRIPT, "script (new function)")
         };
+        let refuse = |why: &str| {
+            let why = why.lines().next().unwrap_or_default();
+            super::super::reply::error(&format!("ERR Error compiling {what}: {why}"))
+        };
+        let steps = spend_compiling(source.code()).map_err(|why| refuse(&why.to_string_lossy()))?;
         let chunk = self.lua.load(source.code()).set_name(name);
         let chunk = chunk.set_mode(mlua::chunk::ChunkMode::Text);
-        let script = chunk.into_function().map_err(|error| {
-            let why = match error {
-                mlua::Error::SyntaxError { message, .. } => message,
-                other => other.to_string(),
-            };
-            let why = why.lines().next().unwrap_or_default();
-            let text = format!("ERR Error compiling {what}: {why}");
-            super::super::reply::error(&text)
+        let script = chunk.into_function().map_err(|error| match error {
+            mlua::Error::SyntaxError { message, .. } => refuse(&message),
+            other => refuse(&other.to_string()),
         })?;
         if self.scripts.len() == SCRIPTS_MAX {
             self.scripts.clear();
         }
-        self.scripts.insert(source.sha1, script.clone());
+        self.scripts.insert(source.sha1, (script.clone(), steps));
         Ok(script)
     }
 
@@ -483,6 +565,7 @@ impl Interpreter {
         let bytes_left = Cell::new(PASSED_BYTES_MAX);
         lua.scope(|scope| {
             let call = scope.create_function(|lua, args: MultiValue| {
+                now.stay_ended();
                 let mut host = host.borrow_mut();
                 let reply = match all_arguments(&args, &self.natives, &bytes_left)? {
                     Ok(args) => call(&mut **host, args, now.resp3.get()),
@@ -602,18 +685,29 @@ fn natives(lua: &Lua, now: &Rc<Now>, json: &Rc<Cell<json::Settings>>) -> mlua::R
     natives.raw_set("cjson", super::json::library(lua, json)?)?;
     natives.raw_set("cmsgpack", super::msgpack::library(lua)?)?;
     natives.raw_set("struct", super::packing::library(lua)?)?;
+    natives.raw_set("setfenv", lua.globals().raw_get::<Function>("setfenv")?)?;
     natives.raw_set("blame", lua.create_function(blame)?)?;
     let sha1hex = |lua: &Lua, text: Value| {
         let text = lua.coerce_string(text)?;
-        let text = text.map_or(Vec::new(), |text| text.as_bytes().to_vec());
+        let text = text.as_ref().map(LuaString::as_bytes);
+        let text = text.as_deref().unwrap_or_default();
+        allowlist::work_on(text.len());
         Ok(hexadecimal(&Sha1::digest(text).into()))
     };
     natives.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    super::patterns::meter(lua)?;
-    let measured = |lua: &Lua, (check, function)| super::fault::measured(lua, check, function);
-    natives.raw_set("measured", lua.create_function(measured)?)?;
+    let of = now.clone();
+    let stay_ended = move |_: &Lua, (): ()| {
+        of.stay_ended();
+        Ok(())
+    };
+    natives.raw_set("stay_ended", lua.create_function(stay_ended)?)?;
+    // A script's result must not depend on a real clock.
+    let of = now.clone();
+    let clock = move |_: &Lua, (): ()| Ok((of.worked.get() / WORK_PER_STEP) as f64 * STEP_SECONDS);
+    natives.raw_set("clock", lua.create_function(clock)?)?;
     let error_text = |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
+        allowlist::work_on(text.len());
         let text = text.strip_prefix(b"-").unwrap_or(&text);
         // An error begins with a code, and has at least one more word.
         if text.contains(&b' ') {

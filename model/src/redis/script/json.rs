@@ -1,7 +1,8 @@
 //! The library `cjson`, as in Lua CJSON 2.1.0 (Mark Pulford), which Redis has: the same texts, the same errors.
 
+use super::allowlist::work_on;
 use super::fault::{native, reserve, type_name, Arguments, Fault, BUILT_BYTES_MAX};
-use super::interpreter::spend;
+use super::interpreter::{spend, work, WORK_PER_STEP};
 use mlua::{IntoLuaMulti, Lua, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -77,6 +78,7 @@ pub fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> 
         }
         let text = args.string(lua, 0)?;
         let text = text.as_bytes();
+        work_on(text.len());
         let value = Reader::new(&text, *settings).read_all(lua)?;
         Ok(value.into_lua_multi(lua)?)
     })?;
@@ -241,6 +243,7 @@ fn encode_object(
 fn array_length(table: &Table, value: &Value, settings: &Settings) -> Result<Option<i64>, Fault> {
     let (mut most, mut items) = (0, 0);
     for pair in table.pairs::<Value, Value>() {
+        work(WORK_PER_STEP / 8);
         match pair?.0 {
             Value::Integer(key) if key >= 1 => {
                 most = most.max(key);

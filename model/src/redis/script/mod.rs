@@ -23,6 +23,7 @@
 //! - Its messages (`PUBLISH`) travel with the reply ([`messages`]), and are sent once it has taken effect. So do the commands
 //!   that it calls, for `MONITOR`.
 
+mod allowlist;
 mod bits;
 mod convert;
 mod counts;
@@ -31,6 +32,7 @@ mod interpreter;
 mod json;
 mod kill;
 pub mod messages;
+mod metered;
 mod msgpack;
 mod packing;
 mod patterns;

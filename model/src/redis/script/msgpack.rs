@@ -1,5 +1,6 @@
 //! The library `cmsgpack`, as lua-cmsgpack 0.4.0 in Redis: MessagePack, with each number in the fewest bytes.
 
+use super::allowlist::work_on;
 use super::fault::{native, push_result, reserve, Arguments, Fault};
 use super::interpreter::spend;
 use mlua::{Lua, MultiValue, Table, Value};
@@ -219,7 +220,9 @@ impl Input<'_> {
     }
 
     fn text(&mut self, lua: &Lua, length: usize) -> Result<Value, Fault> {
-        Ok(Value::String(lua.create_string(self.take(length)?)?))
+        let text = self.take(length)?;
+        work_on(length / 8);
+        Ok(Value::String(lua.create_string(text)?))
     }
 
     fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, Fault> {

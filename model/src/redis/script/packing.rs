@@ -1,5 +1,6 @@
 //! The library `struct`: values as C structures, as in Roberto Ierusalimschy's library of that name, version 0.2.
 
+use super::allowlist::work_on;
 use super::fault::{native, push_result, reserve, Arguments, Fault};
 use mlua::{Lua, MultiValue, Table, Value};
 
@@ -36,6 +37,8 @@ struct Field {
 
 impl<'a> Format<'a> {
     fn new(text: &'a [u8]) -> Self {
+        // One option takes as long as so many bytes of a string.
+        work_on(text.len() * 32);
         Format {
             text,
             at: 0,
@@ -208,6 +211,7 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, Fault> {
         }
         let end = at.checked_add(size).ok_or_else(too_short)?;
         let bytes = data.get(at..end).ok_or_else(too_short)?;
+        work_on(size / 8);
         at = end;
         let ordered = || -> Vec<u8> {
             if format.is_little {
@@ -220,7 +224,8 @@ fn unpack(lua: &Lua, args: Arguments<'_>) -> Result<MultiValue, Fault> {
             b'x' => continue,
             b'c' => Value::String(lua.create_string(bytes)?),
             b's' => {
-                let end = data[at..].iter().position(|byte| *byte == 0);
+                let end = memchr::memchr(0, &data[at..]);
+                work_on(end.unwrap_or(data.len() - at) / 8);
                 let end = end.ok_or(Fault::from("unfinished string in data"))?;
                 let value = lua.create_string(&data[at..at + end])?;
                 at += end + 1;

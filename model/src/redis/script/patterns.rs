@@ -6,19 +6,23 @@
 //!
 //! Wrong patterns cost nothing: the interpreter refuses them.
 
-use super::fault::measured;
-use super::interpreter::spend;
-use crate::eval::BYTES_PER_STEP;
-use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use super::allowlist::work_on;
+use super::interpreter::{work, WORK_PER_STEP};
+use super::metered::{Checked, Stack};
+use std::cell::Cell;
 
 /// Frames that a search may need, one for each repetition or capture that is being tried.
 const DEPTH_MAX: usize = 1_000;
-/// So many comparisons count as one [step](crate::eval::Txn::with_steps).
-const COMPARISONS_PER_STEP: u32 = 100;
+/// So many bytes of a set in brackets, or of a comparison, are one unit of work.
+const SET_BYTES_PER_WORK: usize = 8;
+/// The work of replacing one match, which may call a function.
+const REPLACEMENT: u64 = 8;
+/// `gsub` reads its replacement once for each match, and at most so many bytes in all. They may all stand for nothing.
+const REPLACED_BYTES_MAX: usize = 1 << 30;
 
 /// Why a search ends early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stop {
+enum Stop {
     /// It needs too many frames.
     TooComplex,
     /// The pattern is wrong.
@@ -26,110 +30,97 @@ pub enum Stop {
 }
 
 /// Which matches a function looks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
-    /// `find` and `match`: the first one from an offset on.
-    First(usize),
-    /// `gsub`: so many.
-    Many(usize),
-    /// `gmatch`: all. `^` is an ordinary character.
-    Each,
+#[derive(Clone, Copy)]
+struct Wanted {
+    /// The offset in the text at which the search begins.
+    from: usize,
+    matches: usize,
+    /// Whether `^` is an anchor. To `gmatch` it is an ordinary character.
+    may_anchor: bool,
 }
 
-/// Makes `table.sort`, and the functions of the library `string` that may take long, count their work first.
-pub fn meter(lua: &Lua) -> mlua::Result<()> {
-    let library: Table = lua.globals().raw_get("string")?;
-    for name in ["find", "match", "gmatch", "gsub", "rep"] {
-        let measure = lua.create_function(move |lua, args: MultiValue| {
-            let too_complex = measure(name, &Read::of(lua, &args)?) == Err(Stop::TooComplex);
-            Ok(too_complex.then_some("pattern too complex"))
-        })?;
-        let function: mlua::Function = library.raw_get(name)?;
-        library.raw_set(name, measured(lua, measure, function)?)?;
+/// The check of `string.find`.
+pub fn find(stack: &Stack) -> Checked {
+    let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
+        return Ok(());
+    };
+    let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
+    if !stack.is_true(4) && until_zero(pattern).iter().any(is_special) {
+        return first(stack);
     }
-    let library: Table = lua.globals().raw_get("table")?;
-    let measure =
-        lua.create_function(|_, table: Value| table.as_table().map_or(Ok(()), measure_sort))?;
-    library.raw_set("sort", measured(lua, measure, library.raw_get("sort")?)?)
-}
-
-/// Each element takes part in about log n comparisons, and a comparison may go through a whole string.
-fn measure_sort(table: &Table) -> mlua::Result<()> {
-    const BYTES_PER_COMPARISON: usize = 32;
-    const COMPARISONS: usize = 4;
-    let count = table.raw_len();
-    let steps =
-        |comparisons: usize| (comparisons * count.max(1).ilog2() as usize / COMPARISONS) as u64;
-    spend(steps(count));
-    let mut bytes = 0;
-    for element in table.sequence_values::<Value>() {
-        bytes += element?.as_string().map_or(0, |text| text.as_bytes().len());
+    let (text, Some(head)) = (&text[start(stack, text)..], pattern.first()) else {
+        return Ok(());
+    };
+    // The interpreter compares at each place at which the first byte fits.
+    let mut passed = 0;
+    for at in memchr::memchr_iter(*head, text) {
+        work(1 + ((at - passed + pattern.len()) / (SET_BYTES_PER_WORK * 16)) as u64);
+        passed = at;
+        if text[at..].starts_with(pattern) {
+            return Ok(());
+        }
     }
-    spend(steps(bytes / BYTES_PER_COMPARISON));
+    work_on((text.len() - passed) / 16);
     Ok(())
 }
 
-/// The arguments of a function. They must be converted as the interpreter converts them: a number may stand for a string,
-/// and a string for a number. Otherwise another search is measured than the one that is made.
-struct Read {
-    texts: [Option<LuaString>; 2],
-    /// By the index of the argument.
-    numbers: [Option<f64>; 4],
-    is_plain: bool,
-}
-
-impl Read {
-    fn of(lua: &Lua, args: &MultiValue) -> mlua::Result<Read> {
-        let value = |index: usize| args.get(index).cloned().unwrap_or(Value::Nil);
-        let text = |index| lua.coerce_string(value(index));
-        let number = |index| lua.coerce_number(value(index));
-        Ok(Read {
-            texts: [text(0)?, text(1)?],
-            numbers: [None, number(1)?, number(2)?, number(3)?],
-            is_plain: !matches!(value(3), Value::Nil | Value::Boolean(false)),
-        })
-    }
-
-    /// A count. The interpreter keeps its lowest 32 bits.
-    fn count(&self, index: usize) -> Option<usize> {
-        self.numbers[index].map(|count| (count as i64 as i32).max(0) as usize)
-    }
-}
-
-/// Arguments of the wrong type cost nothing.
-fn measure(name: &str, args: &Read) -> Result<(), Stop> {
-    let [Some(first), Some(pattern)] = &args.texts else {
+/// The check of `string.match`.
+pub fn first(stack: &Stack) -> Checked {
+    let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
         return Ok(());
     };
-    let (first, pattern) = (first.as_bytes(), pattern.as_bytes());
-    match name {
-        "rep" => {
-            let bytes = args.count(1).unwrap_or(0) * first.len().max(1);
-            spend((bytes / BYTES_PER_STEP) as u64);
-            Ok(())
-        }
-        "find" if args.is_plain => {
-            spend((first.len() * pattern.len() / BYTES_PER_STEP) as u64);
-            Ok(())
-        }
-        "gsub" => {
-            let count = args.count(3).unwrap_or(usize::MAX);
-            search(&first, &pattern, Wanted::Many(count))
-        }
-        "gmatch" => search(&first, &pattern, Wanted::Each),
-        _ => {
-            let from = args.numbers[2].unwrap_or(1.0) as i64;
-            // Some processors turn a number that is too large into the least integer.
-            if from == i64::MAX {
-                search(&first, &pattern, Wanted::First(0))?;
-            }
-            // Offsets count from 1, or from the end.
-            let length = first.len() as i64;
-            let from = if from < 0 { length + from } else { from - 1 };
-            let from = from.clamp(0, length) as usize;
-            search(&first, &pattern, Wanted::First(from))
-        }
+    let wanted = Wanted {
+        from: start(stack, text),
+        matches: 1,
+        may_anchor: true,
+    };
+    search(text, pattern, wanted).map(drop)
+}
+
+/// The check of the iterator of `string.gmatch`. Its upvalues are the text, the pattern and the offset.
+pub fn next(stack: &Stack) -> Checked {
+    let text = |number| stack.text(Stack::upvalue(number)).unwrap_or_default();
+    let wanted = Wanted {
+        from: stack.integer(Stack::upvalue(3)).unwrap_or(0) as usize,
+        matches: 1,
+        may_anchor: false,
+    };
+    search(text(1), text(2), wanted).map(drop)
+}
+
+/// The check of `string.gsub`.
+pub fn gsub(stack: &Stack) -> Checked {
+    let (Some(text), Some(pattern)) = (stack.text(1), stack.text(2)) else {
+        return Ok(());
+    };
+    let wanted = Wanted {
+        from: 0,
+        matches: stack
+            .int(4)
+            .map_or(usize::MAX, |count| count.max(0) as usize),
+        may_anchor: true,
+    };
+    let matches = search(text, pattern, wanted)?;
+    let replaced = matches * stack.text(3).map_or(0, <[u8]>::len);
+    work_on(text.len() + replaced);
+    work(matches as u64 * REPLACEMENT);
+    if replaced > REPLACED_BYTES_MAX {
+        return Err(c"not enough memory");
     }
+    Ok(())
+}
+
+/// The offset that the third argument gives. It counts from 1, or from the end.
+fn start(stack: &Stack, text: &[u8]) -> usize {
+    let (from, length) = (stack.integer(3).unwrap_or(1), text.len() as i64);
+    let from = if from < 0 { length + from } else { from - 1 };
+    from.clamp(0, length) as usize
+}
+
+/// To the interpreter, a zero byte ends a pattern.
+fn until_zero(pattern: &[u8]) -> &[u8] {
+    work_on(pattern.len());
+    &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
 type Found = Result<Option<usize>, Stop>;
@@ -147,45 +138,47 @@ struct Search<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
     captures: Vec<Capture>,
-    comparisons: u32,
+    /// Not yet [counted](work).
+    comparisons: Cell<u64>,
     depth: usize,
 }
 
-/// Makes the search, and [spends](spend) the steps that it takes.
-pub fn search(text: &[u8], pattern: &[u8], wanted: Wanted) -> Result<(), Stop> {
-    // To the interpreter, a zero byte ends the pattern.
-    let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
-    let is_anchored = wanted != Wanted::Each && pattern.first() == Some(&b'^');
+/// Makes the search, and counts its work. Returns the number of matches.
+fn search(text: &[u8], pattern: &[u8], wanted: Wanted) -> Result<usize, &'static std::ffi::CStr> {
+    let pattern = until_zero(pattern);
+    let is_anchored = wanted.may_anchor && pattern.first() == Some(&b'^');
     let mut search = Search {
         text,
         pattern,
         captures: Vec::new(),
-        comparisons: 0,
+        comparisons: Cell::new(0),
         depth: 0,
     };
-    let (mut at, mut left) = match wanted {
-        Wanted::First(from) => (from, 1),
-        Wanted::Many(count) => (0, count),
-        Wanted::Each => (0, usize::MAX),
-    };
-    while at <= text.len() && left > 0 {
+    let (mut at, mut matches) = (wanted.from, 0);
+    while at <= text.len() && matches < wanted.matches {
         search.captures.clear();
-        let found = search.matches(at, usize::from(is_anchored))?;
-        left -= usize::from(found.is_some());
+        let found = match search.matches(at, usize::from(is_anchored)) {
+            Ok(found) => found,
+            Err(Stop::TooComplex) => return Err(c"pattern too complex"),
+            Err(Stop::Wrong) => break,
+        };
+        matches += usize::from(found.is_some());
         at = found.filter(|end| *end > at).unwrap_or(at + 1);
         if is_anchored {
             break;
         }
     }
-    Ok(())
+    work(search.comparisons.get());
+    Ok(matches)
 }
 
 impl Search<'_> {
-    fn count(&mut self) {
-        self.comparisons += 1;
-        if self.comparisons == COMPARISONS_PER_STEP {
-            self.comparisons = 0;
-            spend(1);
+    /// Counts one comparison with so many bytes of the pattern or of a capture.
+    fn count(&self, bytes: usize) {
+        let comparisons = self.comparisons.get() + 1 + (bytes / SET_BYTES_PER_WORK) as u64;
+        self.comparisons.set(comparisons);
+        if comparisons >= WORK_PER_STEP {
+            work(self.comparisons.take());
         }
     }
 
@@ -194,6 +187,7 @@ impl Search<'_> {
         if self.depth == DEPTH_MAX {
             return Err(Stop::TooComplex);
         }
+        self.count(0);
         self.depth += 1;
         let found = self.matches_here(at, p);
         self.depth -= 1;
@@ -202,7 +196,6 @@ impl Search<'_> {
 
     fn matches_here(&mut self, mut at: usize, mut p: usize) -> Found {
         loop {
-            self.count();
             let next = self.pattern.get(p + 1);
             match self.pattern.get(p) {
                 None => return Ok(Some(at)),
@@ -224,6 +217,7 @@ impl Search<'_> {
                         return Err(Stop::Wrong);
                     }
                     let end = self.end_of_item(set)?;
+                    self.count(end - set);
                     let before = at.checked_sub(1).map_or(0, |before| self.text[before]);
                     let here = self.text.get(at).copied().unwrap_or(0);
                     if self.fits(before, set, end) || !self.fits(here, set, end) {
@@ -266,7 +260,6 @@ impl Search<'_> {
     fn most(&mut self, at: usize, p: usize, end: usize) -> Found {
         let mut count = 0;
         while self.fits_at(at + count, p, end) {
-            self.count();
             count += 1;
         }
         for count in (0..=count).rev() {
@@ -324,7 +317,7 @@ impl Search<'_> {
         }
         let mut depth = 1;
         for end in at + 1..self.text.len() {
-            self.count();
+            self.count(0);
             let byte = self.text[end];
             if byte == close {
                 depth -= 1;
@@ -347,7 +340,7 @@ impl Search<'_> {
         if capture.is_position {
             return Ok(None);
         }
-        spend((length / BYTES_PER_STEP) as u64);
+        self.count(length / 16);
         let same = &self.text[capture.start..capture.start + length];
         Ok(self.text[at..].starts_with(same).then_some(at + length))
     }
@@ -371,6 +364,7 @@ impl Search<'_> {
     }
 
     fn fits_at(&self, at: usize, p: usize, end: usize) -> bool {
+        self.count(end - p);
         self.text
             .get(at)
             .is_some_and(|byte| self.fits(*byte, p, end))
@@ -429,7 +423,7 @@ fn is_of(byte: u8, class: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mlua::{LuaOptions, StdLib};
+    use mlua::{Lua, LuaOptions, StdLib};
     use proptest::prelude::*;
 
     const ITEMS: [&str; 20] = [
@@ -445,6 +439,7 @@ mod tests {
             items in prop::collection::vec(prop::sample::select(&ITEMS[..]), 0..7),
         ) {
             thread_local!(static LUA: Lua = Lua::new_with(StdLib::STRING, LuaOptions::new()).unwrap());
+            super::super::interpreter::allow(u64::MAX);
             let pattern = items.concat();
             // Only anchored searches say where they begin.
             let pattern = pattern.trim_start_matches('^');
@@ -456,7 +451,7 @@ mod tests {
                 text: text.as_bytes(),
                 pattern: pattern.as_bytes(),
                 captures: Vec::new(),
-                comparisons: 0,
+                comparisons: Cell::new(0),
                 depth: 0,
             };
             if let (Ok(expected), found) = (expected, search.matches(0, 0)) {

@@ -1,10 +1,13 @@
 -- Makes what scripts see. Runs once in each interpreter.
 --
+-- The interpreter's libraries have only the functions of `allowlist.rs` by now. That list must also name each function that
+-- this file adds.
+--
 -- `native` has functions of Rust. They answer whether they have failed, and then their results or the error. `lift` makes
 -- a function of such a one that raises the error.
 local native, lift, null = ...
-local collectgarbage, error, getmetatable, loadstring, next, pairs, pcall, rawget, rawset, select, setfenv, setmetatable, type, xpcall =
-  collectgarbage, error, getmetatable, loadstring, next, pairs, pcall, rawget, rawset, select, setfenv, setmetatable, type, xpcall
+local collectgarbage, error, getmetatable, loadstring, next, pairs, pcall, rawget, rawset, select, setmetatable, type, xpcall =
+  collectgarbage, error, getmetatable, loadstring, next, pairs, pcall, rawget, rawset, select, setmetatable, type, xpcall
 local byte, concat, find, floor = string.byte, table.concat, string.find, math.floor
 
 local READONLY = "Attempt to modify a readonly table"
@@ -17,7 +20,8 @@ local refuse = lift(function()
 end)
 
 local function front(table)
-  local shown = setmetatable({}, { __index = table, __newindex = refuse, __metatable = false })
+  -- The key `null` tells `table.insert`.
+  local shown = setmetatable({}, { __index = table, __newindex = refuse, __metatable = false, [null] = true })
   behind[shown] = table
   return shown
 end
@@ -40,7 +44,7 @@ local globals = {
   tonumber = tonumber,
   tostring = tostring,
   type = type,
-  xpcall = xpcall,
+  unpack = unpack,
 }
 
 -- An error that is a table is caught as its text.
@@ -56,6 +60,19 @@ end
 
 function globals.pcall(...)
   return caught(pcall(...))
+end
+
+-- If the script is ended while the stack is almost full, the handler gets an ordinary error. It must not run then, because the
+-- interpreter would not count its instructions.
+function globals.xpcall(...)
+  if select("#", ...) < 2 then
+    return xpcall(...)
+  end
+  local f, handler = ...
+  return xpcall(f, function(err)
+    native.stay_ended()
+    return handler(err)
+  end)
 end
 
 function globals.pairs(t)
@@ -84,32 +101,51 @@ end
 globals.rawset = careful(rawset)
 globals.setmetatable = careful(setmetatable)
 
--- `native.measured` puts a check before a function in C. If the check answers a text, that is raised.
-local tonumber = tonumber
-local INT_MAX = 2 ^ 31 - 1
+-- These three are written in Lua, so that their instructions count.
+local function wrong(name, at, expected, value)
+  if type(value) ~= expected then
+    return "bad argument #" .. at .. " to '" .. name .. "' (" .. expected .. " expected, got " .. type(value) .. ")"
+  end
+end
 
--- The interpreter counts the results in 32 bits, and writes beyond its stack if that overflows.
-globals.unpack = native.measured(function(t, first, last)
-  if type(t) == "table" then
-    first, last = tonumber(first) or 1, tonumber(last) or #t
-    if not (first >= -INT_MAX - 1 and first <= INT_MAX and last >= -INT_MAX - 1 and last <= INT_MAX and last - first < 1e6) then
-      return "too many results to unpack"
+table.foreach = lift(function(t, f)
+  local why = wrong("foreach", 1, "table", t) or wrong("foreach", 2, "function", f)
+  if why then
+    return true, why
+  end
+  for key, value in next, t do
+    local result = f(key, value)
+    if result ~= nil then
+      return false, result
     end
   end
-end, unpack)
+end)
 
--- It writes past `__newindex`. It also moves everything from the position on, and nothing interrupts that.
-table.insert = native.measured(function(t, ...)
-  if behind[t] then
-    return READONLY
+table.foreachi = lift(function(t, f)
+  local why = wrong("foreachi", 1, "table", t) or wrong("foreachi", 2, "function", f)
+  if why then
+    return true, why
   end
-  if select("#", ...) == 2 then
-    local at = tonumber((...))
-    if at and not (at >= -1000 and at <= INT_MAX) then
-      return "bad argument #2 to 'insert' (position out of bounds)"
+  for at = 1, #t do
+    local result = f(at, rawget(t, at))
+    if result ~= nil then
+      return false, result
     end
   end
-end, table.insert)
+end)
+
+table.maxn = lift(function(t)
+  local why, most = wrong("maxn", 1, "table", t), 0
+  if why then
+    return true, why
+  end
+  for key in next, t do
+    if type(key) == "number" and key > most then
+      most = key
+    end
+  end
+  return false, most
+end)
 
 -- The interpreter trusts compiled code. So only text is loaded.
 function globals.loadstring(text, name)
@@ -314,6 +350,7 @@ local libraries = {
   cmsgpack = cmsgpack,
   coroutine = coroutine,
   math = math,
+  os = { clock = native.clock },
   redis = redis,
   string = string,
   struct = struct,
@@ -451,7 +488,7 @@ local place = setmetatable({}, seen)
 -- Loads a library; the functions that it registers.
 local function load(library)
   seen.__index, registered = loading, {}
-  setfenv(library, place)
+  native.setfenv(library, place)
   local ok, why = xpcall(library, native.blame)
   local found = registered
   seen.__index, registered = globals, nil

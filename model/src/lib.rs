@@ -6,4 +6,5 @@ pub mod footprint;
 pub mod intake;
 pub mod keyspace;
 pub mod patience;
+pub mod quarantine;
 pub mod redis;

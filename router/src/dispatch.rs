@@ -358,6 +358,7 @@ impl Dispatcher {
         let call = at.and_then(|at| self.in_flight.get_mut(at as usize));
         if let Some(Some(call)) = call {
             let until_ms = now_ms + self.policy.at_work_ms;
+            call.attempts.is_at_work = true;
             call.deadline_ms = call.deadline_ms.max(until_ms);
             call.attempts.try_until_ms = call.attempts.try_until_ms.max(until_ms);
         }
@@ -490,7 +491,7 @@ impl Dispatcher {
 
     fn on_error(
         &mut self,
-        call: Call,
+        mut call: Call,
         error: RequestError,
         now_ms: u64,
         stores: &dyn Stores,
@@ -499,6 +500,14 @@ impl Dispatcher {
             let error = DoorError::Invalid("answered before it was sent".into());
             return Some(Outcome::failed(call.id, error));
         };
+        let is_lost = matches!(
+            error,
+            RequestError::Unavailable(_) | RequestError::OutcomeUnknown(_)
+        );
+        call.attempts.losses += u32::from(std::mem::take(&mut call.attempts.is_at_work) && is_lost);
+        if call.attempts.losses >= self.policy.losses_max {
+            call.deadline_ms = now_ms;
+        }
         let news = self.shared.on_error(&asked, &error);
         self.shared.refresh(&mut self.routes);
         let (mut call, error) = self.begin_doubt(call, error, now_ms)?;
@@ -570,7 +579,10 @@ impl Dispatcher {
             if let Some(lane) = self.lanes.get_mut(&asked.range) {
                 range_end = lane.route.range.end.clone();
                 lane.in_flight -= 1;
-                if matches!(result, Ok(_) | Err(DoorError::OutcomeUnknown(_))) {
+                if matches!(
+                    result,
+                    Ok(_) | Err(DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_))
+                ) {
                     lane.accepted = lane.accepted.max(call.attempts.token);
                 }
                 if lane.is_empty() {

@@ -71,3 +71,79 @@ fn a_call_is_not_overtaken_when_its_range_is_absorbed_and_split_off_again() {
     assert_eq!(due[0].key, "x");
     calls.check_invariants();
 }
+
+/// A dispatcher that has sent one call at time 0, with the token 1.
+fn sent(read_only: bool) -> Dispatcher {
+    let cache = Arc::new(SharedCache::new());
+    cache.apply_routes([route(2, "a", "z", 1)]);
+    let mut calls = Dispatcher::new(cache, Arc::new(Silent), Policy::default());
+    let id = CallId {
+        command: 1,
+        part: 0,
+    };
+    let call = Call::new(
+        id,
+        "b".into(),
+        EvaluatorId::REDIS,
+        read_only,
+        "".into(),
+        5_000,
+    );
+    calls.start(call, calls.lookup(b"b"), 0, &Silent);
+    calls
+}
+
+#[test]
+fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
+    let mut calls = sent(true);
+    let broken = || Err(RequestError::Unavailable("the connection broke".into()));
+    // The first store is lost before it has worked on the call, which does not count.
+    for (token, is_at_work) in [(1, false), (2, true)] {
+        let now_ms = token * 1_000;
+        if is_at_work {
+            calls.on_response(token, Err(RequestError::AtWork), now_ms, &Silent);
+        }
+        assert!(calls
+            .on_response(token, broken(), now_ms, &Silent)
+            .is_none());
+        for call in calls.take_due(now_ms + 500, &mut Vec::new()).unwrap() {
+            calls.start(call, calls.lookup(b"b"), now_ms + 500, &Silent);
+        }
+    }
+    calls.on_response(3, Err(RequestError::AtWork), 3_000, &Silent);
+    let outcome = calls.on_response(3, broken(), 3_000, &Silent).unwrap();
+    assert!(matches!(outcome.result, Err(DoorError::Unavailable(_))));
+    assert!(calls.is_idle());
+}
+
+#[test]
+fn a_release_is_repeated_until_a_broken_link_is_back() {
+    use crate::txn::{finisher::FINISHERS, wire::Place, Transactions};
+
+    let cache = Arc::new(SharedCache::new());
+    let all = Transactions::new(StoreId(1), 1, cache, Policy::default(), Arc::new(Silent));
+    let (store, finisher) = (StoreId(2), &all.finisher);
+    let id = rangekv_proto::AttemptId {
+        store,
+        boot: 1,
+        number: 1,
+    };
+    let place = Place {
+        range: RangeId(2),
+        version: 1,
+        store,
+        term: 6,
+    };
+    finisher.release(id, vec![place], 0, &Silent);
+    let mut sent_ms = 0;
+    while !finisher.is_empty() {
+        let broken = Err(RequestError::Unavailable("no connection".into()));
+        finisher.on_response(FINISHERS | 1, broken, sent_ms, &Silent);
+        let due_ms = finisher.next_timer().unwrap();
+        assert!(due_ms - sent_ms <= 250, "{sent_ms} → {due_ms}");
+        finisher.on_timer(due_ms, &Silent);
+        sent_ms = due_ms;
+    }
+    // The leader drops the reservations by itself then.
+    assert!((6_000..6_300).contains(&sent_ms), "{sent_ms}");
+}

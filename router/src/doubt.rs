@@ -111,6 +111,8 @@ impl Names {
 pub enum Finding {
     /// The write took effect; this was its reply.
     Done(bytes::Bytes),
+    /// The write took effect, but no replica has kept its reply. The text says why the reply did not arrive.
+    ReplyLost(String),
     /// The write has not taken effect, and never will. It may be sent again.
     Absent,
     /// Nobody will know.
@@ -224,7 +226,10 @@ impl Doubt {
                 count(&self.names.metrics.done);
                 Finding::Done(reply)
             }
-            Some(Fate::Done(None)) => self.give_up("it took effect, but its reply is lost"),
+            Some(Fate::Done(None)) => {
+                count(&self.names.metrics.unknown);
+                Finding::ReplyLost(self.why.clone())
+            }
             Some(Fate::Absent { remembered_ms }) if self.is_within(remembered_ms, now_ms) => {
                 count(&self.names.metrics.absent);
                 Finding::Absent

@@ -32,6 +32,9 @@ pub struct Policy {
     /// How long a call may take after its leader has last said that it is working on it, in
     /// milliseconds.
     pub at_work_ms: u64,
+    /// A call is given up when so many stores were lost while they worked on it. It may be the cause, for example by
+    /// the memory that it takes.
+    pub losses_max: u32,
 }
 
 impl Default for Policy {
@@ -44,6 +47,7 @@ impl Default for Policy {
             busy_wait_max_ms: 500,
             read_try_ms: 2000,
             at_work_ms: 5000,
+            losses_max: 2,
         }
     }
 }
@@ -97,6 +101,8 @@ pub enum DoorError {
     Unavailable(String),
     /// The write may or may not take effect, even later.
     OutcomeUnknown(String),
+    /// The write has taken effect, but its reply can't be had.
+    ReplyLost(String),
     /// Nothing was proposed: the range is busy.
     Busy(String),
     /// The request is wrong.
@@ -108,6 +114,10 @@ impl fmt::Display for DoorError {
         match self {
             Self::Unavailable(why) => write!(f, "unavailable: {why}"),
             Self::OutcomeUnknown(why) => write!(f, "outcome unknown: {why}"),
+            Self::ReplyLost(why) => write!(
+                f,
+                "the write has taken effect, but its reply is lost: {why}"
+            ),
             Self::Busy(why) => write!(f, "busy: {why}"),
             Self::Invalid(why) => write!(f, "invalid: {why}"),
         }

@@ -268,7 +268,8 @@ impl Calls {
             let response = match asked {
                 Some(asked) => {
                     let mark = current::note(asked.range, asked.store);
-                    self.carry_out(asked, call(asked, mark), deadline_ms).await
+                    self.carry_out(asked, call(asked, mark), deadline_ms)
+                        .await?
                 }
                 None => Err(RequestError::Unavailable(format!(
                     "no route to {target:?} is known"
@@ -303,8 +304,13 @@ impl Calls {
         unreachable!("the policy gives up at the deadline")
     }
 
-    /// One call to one store. If the outcome of a named write is unknown, finds out what became of it.
-    async fn carry_out(&self, asked: SentTo, call: PeerCall, deadline_ms: u64) -> Response {
+    /// One call to one store. If the outcome of a named write is unknown, finds out what became of it. The outer error is final.
+    async fn carry_out(
+        &self,
+        asked: SentTo,
+        call: PeerCall,
+        deadline_ms: u64,
+    ) -> Result<Response, DoorError> {
         let named = match &call {
             PeerCall::Range(Request {
                 body: Body::Write { id, .. },
@@ -315,17 +321,17 @@ impl Calls {
         let sent_ms = now_ms();
         let response = self.ask(asked.store, call).await;
         let (Some(id), Err(RequestError::OutcomeUnknown(why))) = (named, &response) else {
-            return response;
+            return Ok(response);
         };
         let Some(route) = self.route(Target::Range(asked.range)) else {
-            return response;
+            return Ok(response);
         };
         let doubt = Doubt::new(&self.names, id, asked, sent_ms, &route, why);
         Box::pin(self.find_out(doubt, deadline_ms)).await
     }
 
     /// The reply to a write, or an error that says whether it can be sent again.
-    async fn find_out(&self, mut doubt: Doubt, deadline_ms: u64) -> Response {
+    async fn find_out(&self, mut doubt: Doubt, deadline_ms: u64) -> Result<Response, DoorError> {
         let policy = Policy::default();
         while now_ms() < deadline_ms {
             let routes = self.cache.snapshot().cache;
@@ -341,18 +347,19 @@ impl Calls {
                 _ => false,
             };
             match doubt.hear(&answer, news, &policy, now_ms()) {
-                Finding::Done(reply) => return Ok(reply),
+                Finding::Done(reply) => return Ok(Ok(reply)),
+                Finding::ReplyLost(why) => return Err(DoorError::ReplyLost(why)),
                 Finding::Absent => {
-                    return Err(RequestError::Unavailable("the write was lost".into()));
+                    return Ok(Err(RequestError::Unavailable("the write was lost".into())));
                 }
-                Finding::Unknown(why) => return Err(RequestError::OutcomeUnknown(why)),
+                Finding::Unknown(why) => return Err(DoorError::OutcomeUnknown(why)),
                 Finding::AskAt(at_ms) => {
                     let wait = at_ms.min(deadline_ms).saturating_sub(now_ms());
                     tokio::time::sleep(Duration::from_millis(wait)).await;
                 }
             }
         }
-        Err(RequestError::OutcomeUnknown(doubt.end()))
+        Err(DoorError::OutcomeUnknown(doubt.end()))
     }
 
     /// The store to ask: the leader by the cache, or the one just named, or everyone in turn. The

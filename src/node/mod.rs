@@ -23,6 +23,7 @@ pub mod credentials;
 pub mod notices;
 pub mod once;
 pub mod pubsub;
+pub mod quarantine;
 pub mod stores;
 pub mod transactions;
 pub mod transport;

@@ -5,6 +5,7 @@
 //! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/lane.rs`).
 
 use super::credentials::{self, Credentials};
+use super::quarantine;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, RequestError, StoreId};
@@ -92,6 +93,8 @@ fn hand_out(hub: &Hub, credentials: &Credentials, received: &Receiver<Message>) 
         for message in std::iter::once(first).chain(rest) {
             let response = if message.ask.first() == Some(&credentials::MESSAGE) {
                 credentials.answer(&message.ask)
+            } else if message.ask.first() == Some(&quarantine::MESSAGE) {
+                quarantine::answer(&message.ask)
             } else if message.newest.load(Ordering::Relaxed) == message.number {
                 hub.answer_encoded(&message.ask)
             } else {

@@ -45,7 +45,7 @@ impl From<DoorError> for Failure {
     fn from(error: DoorError) -> Self {
         match error {
             DoorError::Invalid(why) => Failure::Refused(why),
-            DoorError::OutcomeUnknown(why) => Failure::Unknown(why),
+            DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why) => Failure::Unknown(why),
             error => Failure::Unavailable(error.to_string()),
         }
     }

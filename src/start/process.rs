@@ -24,6 +24,7 @@ use crate::node::running::{Here, Running};
 use crate::node::worker::sweep;
 use crate::node::worker::watchdog::Pulse;
 use crate::secure::access::Access;
+use anyhow::Context;
 use rangekv_net::dial::Dialer;
 use rangekv_net::gate::Gate;
 use rangekv_proto::StoreId;
@@ -122,6 +123,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     }
     node.stores.transport.connect_all();
     let places = std::mem::take(&mut prepared.places);
+    crate::node::quarantine::start(&node).context("the thread for crashes")?;
     let worker = prepared.start_worker().await?;
     let health_reports = background.spawn(report_health(health.clone(), node.pulse.clone()));
     if let Some(listener) = ports.redis.take() {

@@ -44,5 +44,6 @@ pub mod worker;
 pub fn fatal(doing: &str, error: &dyn std::fmt::Display) -> ! {
     tracing::error!(%error, "{doing} failed; this store stops");
     eprintln!("fatal: {doing}: {error}");
+    rangekv_model::quarantine::absolve();
     std::process::abort();
 }

@@ -22,6 +22,8 @@ mod crashing;
 
 mod pausing;
 
+mod quarantine;
+
 mod limping;
 
 mod drill;

@@ -23,6 +23,7 @@ use super::stream::{self, Shard};
 use super::token::{self, Token};
 use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
 use crate::eval::{Context, Evaluator, Txn, View, Visitor};
+use crate::quarantine;
 use bytes::Bytes;
 use std::ops::{ControlFlow, Range};
 
@@ -40,8 +41,11 @@ pub struct DynamoModel;
 
 impl Evaluator for DynamoModel {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        let reply = plain::evaluate(context, command, txn);
-        let reply = reply.unwrap_or_else(|| evaluate_generally(context, command, txn));
+        let reply = quarantine::evaluating(command, || {
+            let reply = plain::evaluate(context, command, txn);
+            reply.unwrap_or_else(|| evaluate_generally(context, command, txn))
+        });
+        let reply = reply.unwrap_or_else(|| Err(Stop::Failed(quarantine::REFUSAL.into())));
         reply.unwrap_or_else(|stop| {
             txn.clear();
             txn.refuse();

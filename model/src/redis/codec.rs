@@ -172,6 +172,14 @@ pub fn author(command: &[u8]) -> u64 {
     }
 }
 
+/// An encoded command without the number of its author.
+pub fn without_author(command: &[u8]) -> &[u8] {
+    match command {
+        [AUTHOR, rest @ ..] => rest.get(size_of::<u64>()..).unwrap_or_default(),
+        _ => command,
+    }
+}
+
 /// Decodes what [`encode_command`] wrote; the arguments share the memory of `bytes`.
 pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
     let (protocol, db) = match bytes[..] {

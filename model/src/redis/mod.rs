@@ -93,6 +93,7 @@ mod zset_range;
 
 use crate::dynamo::DynamoModel;
 use crate::eval::{Context, Evaluator, Txn, UNITS};
+use crate::quarantine;
 use bytes::Bytes;
 use call::{Call, Outcome};
 use error::CommandError;
@@ -108,26 +109,11 @@ pub struct RedisModel;
 
 impl Evaluator for RedisModel {
     fn evaluate(&self, context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        if let Some(reply) = short_get::evaluate(context, encoded, txn) {
-            return reply;
-        }
-        let command = match codec::decode_command(encoded) {
-            Ok(command) => command,
-            Err(error) => return CommandError::from(error).to_reply(),
-        };
-        // Arguments are parsed, hashed and answered even if they lead to no record.
-        txn.spend(command.args.len() as u64 / 8);
-        if txn.wishes() & UNITS != 0 {
-            txn.set_author(codec::author(encoded));
-        }
-        let Ran { reply, .. } = run(context, &command, txn);
-        let (records, bytes) = txn.size();
-        if records > WRITTEN_RECORDS_FREE && bytes > WRITTEN_BYTES_MAX {
-            txn.clear();
+        let evaluation = || evaluate(context, encoded, txn);
+        quarantine::evaluating(codec::without_author(encoded), evaluation).unwrap_or_else(|| {
             txn.refuse();
-            return CommandError::TooMuch.to_reply();
-        }
-        script::messages::wrap(&txn.take_messages(), reply)
+            quarantined()
+        })
     }
 
     fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
@@ -152,6 +138,34 @@ impl Evaluator for RedisModel {
         let command = codec::decode_command(command);
         command.is_ok_and(|command| may_grow(&command.args))
     }
+}
+
+/// The reply to a command that is in [quarantine].
+fn quarantined() -> Bytes {
+    reply::error(&format!("ERR {}", quarantine::REFUSAL))
+}
+
+fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    if let Some(reply) = short_get::evaluate(context, encoded, txn) {
+        return reply;
+    }
+    let command = match codec::decode_command(encoded) {
+        Ok(command) => command,
+        Err(error) => return CommandError::from(error).to_reply(),
+    };
+    // Arguments are parsed, hashed and answered even if they lead to no record.
+    txn.spend(command.args.len() as u64 / 8);
+    if txn.wishes() & UNITS != 0 {
+        txn.set_author(codec::author(encoded));
+    }
+    let Ran { reply, .. } = run(context, &command, txn);
+    let (records, bytes) = txn.size();
+    if records > WRITTEN_RECORDS_FREE && bytes > WRITTEN_BYTES_MAX {
+        txn.clear();
+        txn.refuse();
+        return CommandError::TooMuch.to_reply();
+    }
+    script::messages::wrap(&txn.take_messages(), reply)
 }
 
 /// The record keys that a command names, one of the router's own commands included.

@@ -48,6 +48,10 @@ pub(super) struct Attempts {
     /// When an unanswered try counts as lost; for a write, the deadline.
     pub try_until_ms: u64,
     pub why: Option<RequestError>,
+    /// Whether the store of the last send has said that it works on the call.
+    pub is_at_work: bool,
+    /// See [`Policy::losses_max`](crate::retry::Policy::losses_max).
+    pub losses: u32,
     /// The name of the write in its last send, and when that was.
     pub named: Option<(WriteId, u64)>,
     /// Set while the outcome of the write is being found out.

@@ -112,6 +112,7 @@ impl Dispatcher {
         self.shared.refresh(&mut self.routes);
         match doubt.hear(answer, news, &self.policy, now_ms) {
             Finding::Done(reply) => self.end_doubt(call, Ok(reply)),
+            Finding::ReplyLost(why) => self.end_doubt(call, Err(DoorError::ReplyLost(why))),
             Finding::Unknown(why) => self.end_doubt(call, Err(DoorError::OutcomeUnknown(why))),
             Finding::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);

@@ -223,7 +223,9 @@ impl From<DoorError> for DynamoError {
                 return DynamoError::new(Exception::TransactionConflict, why);
             }
             DoorError::Busy(_) => Exception::Throttling,
-            DoorError::OutcomeUnknown(_) | DoorError::Invalid(_) => Exception::Internal,
+            DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_) | DoorError::Invalid(_) => {
+                Exception::Internal
+            }
         };
         DynamoError::new(kind, error.to_string())
     }

@@ -103,7 +103,10 @@ impl Flush {
                     .extend(matches!(after, AfterPage::Again).then_some(walk));
             }
             Err(error) => {
-                self.may_have_removed |= matches!(error, DoorError::OutcomeUnknown(_));
+                self.may_have_removed |= matches!(
+                    error,
+                    DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_)
+                );
                 self.failure.get_or_insert(Err(error));
             }
         }

@@ -178,7 +178,7 @@ impl Begun {
 ///
 /// - `CLUSTERDOWN …`: nothing was written; no leader could be reached in time.
 /// - `UNKNOWN …`: the write may or may not take effect, even later. Redis has no such error; its
-///   clients must conclude the same from a broken connection.
+///   clients must conclude the same from a broken connection. If only the reply is unknown, the text says so.
 /// - `TRYAGAIN …`: nothing was written; the range is busy.
 pub(super) fn door_error(error: &DoorError) -> Bytes {
     reply::error(&match error {
@@ -186,7 +186,28 @@ pub(super) fn door_error(error: &DoorError) -> Bytes {
         DoorError::OutcomeUnknown(why) => {
             format!("UNKNOWN outcome unknown: {why}; the write may or may not take effect")
         }
+        DoorError::ReplyLost(_) => format!("UNKNOWN {error}; do not repeat it"),
         DoorError::Busy(why) => format!("TRYAGAIN The range is busy, nothing was written: {why}"),
         DoorError::Invalid(why) => format!("ERR {why}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_says_one_thing_about_the_effect() {
+        let text = |error| String::from_utf8(door_error(&error).to_vec()).unwrap();
+        let lost = text(DoorError::ReplyLost("a leader was lost".into()));
+        assert!(
+            lost.contains("has taken effect") && !lost.contains("may not"),
+            "{lost}"
+        );
+        let unknown = text(DoorError::OutcomeUnknown("a leader was lost".into()));
+        assert!(
+            unknown.contains("may not") && !unknown.contains("has taken"),
+            "{unknown}"
+        );
+    }
 }

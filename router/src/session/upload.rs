@@ -96,7 +96,9 @@ impl Arriving {
                 });
             }
             // The part may still be written, but that has no effect.
-            Err(DoorError::OutcomeUnknown(why)) if self.failures >= FAILURES_MAX => {
+            Err(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))
+                if self.failures >= FAILURES_MAX =>
+            {
                 return Err(DoorError::Unavailable(why));
             }
             Err(error) if self.failures >= FAILURES_MAX => return Err(error),

@@ -39,8 +39,8 @@ pub const FINISHERS: u64 = 0b111 << 61;
 /// How long marks may wait for other messages to go with, in milliseconds.
 const FORGET_MS: u64 = 100;
 
-/// How often a `Release` is sent. Leaders drop reservations by themselves after some seconds.
-const RELEASES_MAX: u32 = 5;
+/// A `Release` is repeated for so many milliseconds. Afterwards the leader has dropped the reservations by itself.
+const RELEASE_MS: u64 = 6_000;
 
 /// Whether a response with this token is for [`Finisher::on_response`].
 pub fn is_finishers(token: u64) -> bool {
@@ -132,6 +132,8 @@ struct Letter {
     units: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
     release: Option<Place>,
+    /// When a `Release` was first sent.
+    first_ms: Option<u64>,
     tries: u32,
     at_once: u32,
     asked: Option<SentTo>,
@@ -391,6 +393,7 @@ impl Letter {
             part,
             units,
             release: None,
+            first_ms: None,
             tries: 0,
             at_once: 0,
             asked: None,
@@ -490,7 +493,7 @@ impl Turn<'_> {
             return;
         };
         if let Some(place) = letter.release {
-            if letter.tries == RELEASES_MAX {
+            if self.now_ms >= *letter.first_ms.get_or_insert(self.now_ms) + RELEASE_MS {
                 return;
             }
             letter.tries += 1;

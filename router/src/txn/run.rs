@@ -647,11 +647,11 @@ impl Run {
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
             None => Flow::End(self.work.without_replies().ok_or_else(|| {
                 let why = if is_lost {
-                    "it has taken effect, but its replies were lost with a leader"
+                    "a leader was lost"
                 } else {
-                    "it has taken effect, but this node has too little memory for its replies"
+                    "this node has too little memory for it"
                 };
-                Failure::Door(DoorError::OutcomeUnknown(why.into()))
+                Failure::Door(DoorError::ReplyLost(why.into()))
             })),
         }
     }

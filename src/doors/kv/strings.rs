@@ -153,6 +153,10 @@ async fn evaluate(
             why: format!("outcome unknown: {why}; the write may or may not take effect"),
             leader,
         },
+        DoorError::ReplyLost(_) => Failure::Unavailable {
+            why: error.to_string(),
+            leader,
+        },
         DoorError::Unavailable(why) | DoorError::Busy(why) => Failure::Unavailable { why, leader },
     })?;
     // Only reads have long replies.

@@ -543,10 +543,12 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// The requests that wait for commands or writes that take long, but for no transaction.
-    pub fn behind_long_work(&self) -> impl Iterator<Item = &W> {
-        let waiting = self.waiting.iter();
-        let waiting = waiting.filter(|(place, _)| self.waits_for_transaction(**place).is_none());
+    /// The requests whose doors should wait for the answer, however late it comes: all commands, and the transactions that
+    /// wait for long work. A door that gave up on a command could not say that it had no effect.
+    pub fn worth_waiting_for(&self) -> impl Iterator<Item = &W> {
+        let waiting = self.waiting.iter().filter(|(place, waiting)| {
+            waiting.who == Who::Command || self.waits_for_transaction(**place).is_none()
+        });
         waiting.filter_map(|(_, waiting)| waiting.request.as_ref())
     }
 

@@ -869,10 +869,10 @@ impl Replica {
         self.cell.transactions.waited(waited_ns);
     }
 
-    /// Tells the clients of long requests, and of those that wait for them, that their requests are being worked on.
+    /// Tells the clients of long requests, and of those that wait for units, that their requests are being worked on.
     pub fn tell_at_work(&self) {
         if let Some(lead) = &self.lead {
-            let behind = lead.table.behind_long_work();
+            let behind = lead.table.worth_waiting_for();
             for waiter in lead.long.at_work().chain(behind) {
                 waiter.sink.at_work(waiter.token);
             }

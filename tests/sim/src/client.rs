@@ -341,7 +341,7 @@ impl Client {
                 let lost = RequestError::Unavailable("the write was lost".into());
                 self.retry(now, asked, &lost)
             }
-            Finding::Unknown(_) => self.give_up(),
+            Finding::Unknown(_) | Finding::ReplyLost(_) => self.give_up(),
             Finding::AskAt(when_ms) => {
                 op.attempt = None;
                 Step::Wait(now.max(when_ms * MS))

@@ -150,7 +150,7 @@ fn response(ended: Ended) -> Response {
     let why = match ended {
         Ok(reply) => return Ok(reply),
         Err(Failure::Conflict(unit)) => format!("{unit:?} was held"),
-        Err(Failure::Door(DoorError::OutcomeUnknown(why))) => {
+        Err(Failure::Door(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))) => {
             return Err(RequestError::OutcomeUnknown(why));
         }
         Err(Failure::Door(DoorError::Invalid(why))) => return Err(RequestError::Invalid(why)),

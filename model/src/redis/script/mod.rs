@@ -14,7 +14,7 @@
 //! function's name ([`called`]). The library is loaded for each call.
 //!
 //! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
-//! [`mod@kill`] ends long scripts.
+//! [`allowlist`] has the functions that scripts can reach, and [`metered`] enforces their bounds. [`mod@kill`] ends long scripts.
 //! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
 //!
 //! Invariants:
@@ -50,6 +50,7 @@ use super::reply::{self, Reply};
 use super::spec::{self, Flags, Group, Scope, Spec};
 use super::{stream, subcommands};
 use crate::eval::{Context, Txn, SEED_STEP};
+use crate::quarantine;
 use bytes::Bytes;
 pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
 use interpreter::{Code, Ended, Host, Start};
@@ -182,7 +183,8 @@ impl Source {
 
     /// Checks that the script can be compiled. The error is the reply to the client.
     pub fn check(&self) -> Result<(), Bytes> {
-        interpreter::compile(self)
+        let compiled = quarantine::evaluating(&self.text, || interpreter::compile(self));
+        compiled.unwrap_or_else(|| Err(super::quarantined()))
     }
 
     /// The SHA-1 hash, by which clients name the script.
@@ -677,6 +679,11 @@ impl Rerun {
 
     /// Runs the script up to the first command that has no reply yet. `at_leisure`: nobody waits for this thread.
     pub fn go_on(&self, replies: &Replies, at_leisure: bool) -> Progress {
+        let progress = quarantine::evaluating(&self.args[1], || self.advance(replies, at_leisure));
+        progress.unwrap_or_else(|| Progress::Exceeded(super::quarantined()))
+    }
+
+    fn advance(&self, replies: &Replies, at_leisure: bool) -> Progress {
         let Replies {
             all,
             bytes,

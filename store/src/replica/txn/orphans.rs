@@ -144,7 +144,8 @@ impl Replica {
             }
             let error = RequestError::Busy {
                 reason: HELD.into(),
-                retry_after_ms: 50,
+                // Doors don't wait so long. The client has waited for seconds, and hears now that nothing was written.
+                retry_after_ms: 1000,
             };
             self.refuse(waiter, Refusal::Locked, error);
         }

@@ -15,7 +15,7 @@ fn a_command_that_crashes_a_store_crashes_no_other() {
     cluster.wait_until_serving();
     stop_balancing(&cluster);
     let commands: [&[&[u8]]; 2] = [
-        &[b"EVAL_RO", b"return 'planted-overflow'", b"1", b"k"],
+        &[b"EVAL_RO", b"return 1", b"1", b"k", b"planted-overflow"],
         &[b"SET", b"k", b"planted-abort"],
     ];
     for command in commands {

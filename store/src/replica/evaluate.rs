@@ -321,11 +321,7 @@ impl Replica {
         let touching = Touching::over(&view, &**model);
         let below: &dyn View = if heeds { &touching } else { &view };
         let (first, is_sampled) = (FirstKey::of(below), self.cell.is_sampled());
-        let txn = if is_sampled {
-            Txn::new(&first)
-        } else {
-            Txn::new(below)
-        };
+        let txn = Txn::new(if is_sampled { &first } else { below });
         let remembered = lead
             .memory
             .over(self.range, descriptor.epoch.version, lead.term);

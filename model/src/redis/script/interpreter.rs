@@ -22,6 +22,7 @@ use mlua::{
     Value, VmState,
 };
 use sha1::{Digest, Sha1};
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::CStr;
@@ -271,7 +272,7 @@ pub fn run(code: Code<'_>, start: Start<'_>, host: &mut dyn Host) -> Ended {
 }
 
 /// Runs Lua. What ends it early counts even if the script has caught that. The outer error is an unwinding to be resumed.
-fn to_its_end<T>(lua: impl FnOnce() -> T) -> std::thread::Result<Result<T, Ending>> {
+fn to_its_end<T>(lua: impl FnOnce() -> T) -> Result<Result<T, Ending>, Box<dyn Any + Send>> {
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let result = lua();
         NOW.with(Rc::clone).stay_ended();

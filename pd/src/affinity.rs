@@ -7,7 +7,7 @@
 //!
 //! - A group is gathered when many transactions cross its ranges for a while, and one store could serve its requests on
 //!   single keys with ease. If it can't become one range, the transactions must also meet on hot keys.
-//!   [`gather_ranges`](crate::schedule::gather_ranges) then moves leaders and merges.
+//!   [`gather_ranges`] then moves leaders and merges.
 //! - It is spread when single keys are too much for that store, or when the transactions have stopped. Then the
 //!   balancers move its leaders like all others.
 //!

@@ -64,9 +64,10 @@ def main():
     asked = parser.parse_args()
     flags = ["--fuzz-dir", HERE, "--sanitizer", asked.sanitizer] + ["--dev"] * asked.dev
     if asked.sanitizer == "address":
-        # The interpreter for scripts is written in C. Its switch of stacks looks like a use after return.
-        os.environ["CFLAGS"] = "-fsanitize=address"
-        os.environ["ASAN_OPTIONS"] = "detect_stack_use_after_return=0"
+        # The interpreter for scripts is written in C. It runs on a stack of its own, where the sanitizer does not
+        # see errors unwind. So only the heap is checked.
+        os.environ["CFLAGS"] = "-fsanitize=address --param asan-stack=0"
+        os.environ["RUSTFLAGS"] = "-Cllvm-args=-asan-stack=0"
     # The parsers of other crates are fuzzed in the versions that the binary has.
     shutil.copy(HERE / "../../Cargo.lock", HERE)
     failed = False

@@ -8,11 +8,11 @@ use super::collection::Collection;
 use super::error::CommandError;
 use super::number::integer;
 use super::position::End;
-use super::rdb::{self, kind, Content, Reader, Writer};
+use super::rdb::{self, deadlines, kind, Content, Field, Writer};
 use super::stream::{dump as stream, Stream};
 use super::text::Text;
 use super::value::{Kind, Value};
-use super::{continue_if, hash, list, position, reply, set, zset};
+use super::{continue_if, hash, hash_expiry, list, position, reply, set, zset};
 use bytes::Bytes;
 
 /// The most bytes of a dumped value. `RESTORE` could not take a larger one.
@@ -46,15 +46,15 @@ pub(crate) fn serialized_length(
 /// A value with its type, in the format of snapshots.
 fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writer, CommandError> {
     if let Some(collection) = Collection::parse(key, &value) {
-        return elements(call, &collection);
+        let payload = match earliest_deadline(call, &collection) {
+            Some(earliest_ms) => deadlines::write(&fields(call, &collection)?, earliest_ms),
+            None => elements(call, &collection),
+        };
+        return bounded(payload);
     }
     if value.kind == Kind::Stream {
         let stream = Stream::parse(key, &value).ok_or(CommandError::WrongType)?;
-        let payload = stream::dump(&stream, &*call.txn, BYTES_MAX);
-        if payload.len() > BYTES_MAX {
-            return Err(TOO_LARGE);
-        }
-        return Ok(payload);
+        return bounded(stream::dump(&stream, &*call.txn, BYTES_MAX));
     }
     let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
     if text.len() > BYTES_MAX as u64 {
@@ -65,7 +65,42 @@ fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writ
     Ok(payload)
 }
 
-fn elements(call: &Call<'_, '_>, from: &Collection) -> Result<Writer, CommandError> {
+fn bounded(payload: Writer) -> Result<Writer, CommandError> {
+    if payload.len() > BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    Ok(payload)
+}
+
+/// When the first field of a hash expires. The metadata may name an earlier time, even if no deadline is left.
+fn earliest_deadline(call: &Call<'_, '_>, from: &Collection) -> Option<u64> {
+    from.meta.next_deadline_ms?;
+    hash_expiry::next_deadline(from, &*call.txn)
+}
+
+/// The fields of a hash, with their deadlines.
+fn fields(call: &Call<'_, '_>, hash: &Collection) -> Result<Vec<Field>, CommandError> {
+    let (mut fields, mut bytes) = (Vec::new(), 0);
+    hash.members(&*call.txn, 0, &mut |_, name, value| {
+        bytes += name.len() + value.len();
+        fields.push(Field {
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+            deadline_ms: None,
+        });
+        continue_if(bytes <= BYTES_MAX)
+    });
+    if bytes > BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    for field in &mut fields {
+        field.deadline_ms = hash_expiry::deadline(hash, &*call.txn, &field.name);
+    }
+    Ok(fields)
+}
+
+/// Writes a collection without deadlines. The payload ends early if it has more than [`BYTES_MAX`].
+fn elements(call: &Call<'_, '_>, from: &Collection) -> Writer {
     let view = &*call.txn;
     let mut payload = Writer::new(match from.meta.kind {
         Kind::List => kind::LIST,
@@ -94,10 +129,7 @@ fn elements(call: &Call<'_, '_>, from: &Collection) -> Result<Writer, CommandErr
             continue_if(payload.len() <= BYTES_MAX)
         }),
     }
-    if payload.len() > BYTES_MAX {
-        return Err(TOO_LARGE);
-    }
-    Ok(payload)
+    payload
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
@@ -117,17 +149,15 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
     };
     let payload = &call.args[3];
     call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);
-    let payload = rdb::check(payload)?;
     let spend = |bytes: usize| call.txn.spend((bytes / BYTES_PER_STEP) as u64);
-    let mut reader = Reader::new(payload, &spend);
-    let kind = reader.byte()?;
-    let content = match kind {
-        stream::KIND | stream::KIND_7_0 | stream::KIND_5_0 => {
-            Content::Stream(stream::read(kind, &mut reader)?)
-        }
-        _ => reader.content(kind)?,
-    };
-    if expires_at_ms.is_some_and(|at| at <= call.context.now_ms) {
+    let mut content = rdb::value(payload, &spend)?;
+    let now_ms = call.context.now_ms;
+    let mut has_expired = expires_at_ms.is_some_and(|at| at <= now_ms);
+    if let Content::Hash(fields) = &mut content {
+        fields.retain(|field| field.is_live(now_ms));
+        has_expired |= fields.is_empty();
+    }
+    if has_expired {
         if exists {
             call.delete(key);
         }
@@ -212,8 +242,13 @@ fn put(
             is_new = members.all(|member| set::add(call, &mut to, member));
         }
         Content::Hash(fields) => {
-            let mut fields = fields.chunks_exact(2);
-            is_new = fields.all(|field| hash::put(call, &mut to, &field[0], &field[1]));
+            is_new = fields.iter().all(|field| {
+                let is_new = hash::put(call, &mut to, &field.name, &field.value);
+                if field.deadline_ms.is_some() {
+                    hash_expiry::set_deadline(call, &mut to, &field.name, field.deadline_ms);
+                }
+                is_new
+            });
         }
         Content::SortedSet(members) => {
             for (member, score) in &members {
@@ -232,13 +267,43 @@ fn put(
     Ok(())
 }
 
+/// Whether two payloads hold the same value at `now_ms`, whichever servers wrote them. `false` if one can't be read.
+pub fn is_same_value(one: &Bytes, other: &Bytes, now_ms: u64) -> bool {
+    let ordered = |payload| {
+        let mut content = rdb::value(payload, &|_| {}).ok()?;
+        match &mut content {
+            Content::String(_) | Content::List(_) | Content::Stream(_) => {}
+            Content::Set(members) => members.sort_unstable(),
+            Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
+            Content::Hash(fields) => {
+                fields.retain(|field| field.is_live(now_ms));
+                fields.sort_unstable();
+            }
+        }
+        Some(content)
+    };
+    ordered(one).is_some_and(|one| Some(one) == ordered(other))
+}
+
+/// What `DUMP` has answered, in the form that Valkey takes. Only hashes with deadlines differ. One that is too large to be
+/// read stays as it is, and Valkey refuses it.
+pub fn for_valkey(payload: Bytes) -> Bytes {
+    if payload.first() != Some(&deadlines::KIND) {
+        return payload;
+    }
+    match rdb::value(&payload, &|_| {}) {
+        Ok(Content::Hash(fields)) => deadlines::write_valkey(&fields).finish().into(),
+        _ => payload,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::harness::Keyspace;
     use super::super::random::Random;
     use super::*;
 
-    /// Payloads that Redis 7.2.6 wrote, and the commands that made the values.
+    /// Payloads that servers wrote, and the commands that made the values. The server is Redis 7.2.6 unless another is named.
     const OF_REDIS: &str = include_str!("dump_tests.txt");
 
     fn bytes_of(word: &str) -> Bytes {
@@ -274,7 +339,11 @@ mod tests {
             "+string " => &["GET @"],
             "+list " => &["OBJECT ENCODING @", "LRANGE @ 0 -1"],
             "+set " => &["OBJECT ENCODING @", "SORT @ ALPHA"],
-            "+hash " => &["OBJECT ENCODING @", "HGETALL @"],
+            "+hash " => &[
+                "OBJECT ENCODING @",
+                "HGETALL @",
+                "HPEXPIRETIME @ FIELDS 3 a b c",
+            ],
             "+stream " => &["XINFO STREAM @", "XINFO GROUPS @", "XRANGE @ - +"],
             _ => &["OBJECT ENCODING @", "ZRANGE @ 0 -1 WITHSCORES"],
         };
@@ -301,9 +370,109 @@ mod tests {
             let ours = dumped(&mut keyspace, b"k");
             run(&mut keyspace, &[b"RESTORE", b"own", b"0", &ours]);
             assert_eq!(shown(&mut keyspace, "own"), expected, "{title}");
+            // Consumers have the times of their server.
+            if !value.contains("XREADGROUP") && !value.contains("CREATECONSUMER") {
+                assert!(is_same_value(&ours, &payload, 0), "{title}");
+            }
             tested += 1;
         }
         assert!(tested > 20, "{tested}");
+    }
+
+    /// A value that the commands, separated by commas, make at `k`.
+    fn made(commands: &str) -> Keyspace {
+        let mut keyspace = Keyspace::new();
+        for line in commands.split(", ") {
+            let reply = keyspace.run(line);
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+        keyspace
+    }
+
+    /// Each line of the file has been checked with the real servers that it names.
+    #[test]
+    fn payloads_are_those_that_real_servers_take_and_write() {
+        let lines = include_str!("dump_exchange_tests.txt").lines();
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let [what, payload, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                panic!("{line}");
+            };
+            let payload = bytes_of(payload);
+            match what {
+                "dump" => assert_eq!(dumped(&mut made(text), b"k"), payload, "{text}"),
+                "valkey" => assert_eq!(for_valkey(dumped(&mut made(text), b"k")), payload),
+                "refuse" => {
+                    let mut keyspace = made("SET k old");
+                    let reply = run(
+                        &mut keyspace,
+                        &[b"RESTORE", b"k", b"0", &payload, b"REPLACE"],
+                    );
+                    let reply = String::from_utf8_lossy(&reply);
+                    assert!(
+                        reply.starts_with("-ERR") && reply.ends_with(&format!("{text}\r\n")),
+                        "{text}: {reply}"
+                    );
+                    assert_eq!(keyspace.writes, 0, "{text}");
+                }
+                _ => panic!("{line}"),
+            }
+        }
+    }
+
+    #[test]
+    fn restored_fields_expire() {
+        let mut keyspace =
+            made("HSET k a 1 b 2, HPEXPIRE k 10 FIELDS 1 a, HPEXPIRE k 20 FIELDS 1 b");
+        let payload = dumped(&mut keyspace, b"k");
+        run(&mut keyspace, &[b"RESTORE", b"early", b"0", &payload]);
+        keyspace.now_ms += 10;
+        run(&mut keyspace, &[b"RESTORE", b"late", b"0", &payload]);
+        for key in ["early", "late"] {
+            assert_eq!(keyspace.run(&format!("HGETALL {key}")), "*2 $1 b $1 2 ");
+            assert!(is_same_value(
+                &dumped(&mut keyspace, key.as_bytes()),
+                &payload,
+                keyspace.now_ms
+            ));
+        }
+        keyspace.now_ms += 10;
+        keyspace.run("SET last old");
+        let restored = run(
+            &mut keyspace,
+            &[b"RESTORE", b"last", b"0", &payload, b"REPLACE"],
+        );
+        assert_eq!(restored, "+OK\r\n");
+        assert_eq!(keyspace.run("EXISTS early late last"), ":0 ");
+    }
+
+    #[test]
+    fn values_that_differ_in_anything_are_not_the_same() {
+        let payloads = [
+            "SET k a",
+            "SET k b",
+            "SADD k a b",
+            "RPUSH k a b",
+            "RPUSH k b a",
+            "ZADD k 1 a",
+            "ZADD k 2 a",
+            "HSET k a b",
+            "HSET k a c",
+            "HSET k a b, HEXPIRE k 5 FIELDS 1 a",
+            "HSET k a b, HEXPIRE k 6 FIELDS 1 a",
+            "XADD k 1 a b",
+            "XADD k 1 a b, XGROUP CREATE k g 0",
+        ]
+        .map(|commands| dumped(&mut made(commands), b"k"));
+        for one in &payloads {
+            for other in &payloads {
+                assert_eq!(
+                    is_same_value(one, other, 0),
+                    one == other,
+                    "{one:?} {other:?}"
+                );
+            }
+        }
+        assert!(!is_same_value(&Bytes::new(), &Bytes::new(), 0));
     }
 
     /// Whatever is changed in a payload, with a checksum that is right: a reply comes, and errors write nothing.
@@ -327,9 +496,10 @@ mod tests {
                 writer.raw(&damaged[1..]);
                 let mut keyspace = Keyspace::new();
                 let reply = run(&mut keyspace, &[b"RESTORE", b"k", b"0", &writer.finish()]);
-                assert_eq!(
-                    reply.starts_with(b"-ERR"),
-                    keyspace.writes == 0,
+                // A hash whose deadlines have all passed is restored as nothing.
+                let may_be_nothing = (22..=25).contains(&damaged[0]) && reply == "+OK\r\n";
+                assert!(
+                    may_be_nothing || reply.starts_with(b"-ERR") == (keyspace.writes == 0),
                     "{reply:?}"
                 );
                 if keyspace.writes > 0 {
@@ -345,7 +515,7 @@ mod tests {
         let mut keyspace = Keyspace::new();
         keyspace.run("SET k 10");
         let payload = dumped(&mut keyspace, b"k");
-        assert_eq!(&payload[..], b"\0\xC0\n\x0B\0\x07@\xEA6\xF31\x8A2");
+        assert_eq!(&payload[..], b"\0\xC0\n\x06\0\xF8r?\xC5\xFB\xFB_(");
         for (line, expected) in [
             (
                 "RESTORE k x bad",

@@ -254,7 +254,7 @@ impl Libraries {
                 "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             );
         }
-        let payload = rdb::check(payload).map_err(|error| error.to_reply())?;
+        let (payload, _) = rdb::check(payload).map_err(|error| error.to_reply())?;
         let no_cost = |_| {};
         let mut reader = Reader::new(payload, &no_cost);
         let mut restored = Vec::new();

@@ -38,14 +38,19 @@ fn deadline_key(hash: &Collection, field: &[u8]) -> Vec<u8> {
 }
 
 /// When a field expires.
-fn deadline(hash: &Collection, view: &dyn View, field: &[u8]) -> Option<u64> {
+pub(crate) fn deadline(hash: &Collection, view: &dyn View, field: &[u8]) -> Option<u64> {
     hash.meta.next_deadline_ms?;
     let record = view.get(&deadline_key(hash, field))?;
     Some(u64::from_be_bytes(*record.first_chunk()?))
 }
 
 /// Lets a field expire at another time, or never. The field exists.
-fn set_deadline(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8], at_ms: Option<u64>) {
+pub(crate) fn set_deadline(
+    call: &mut Call<'_, '_>,
+    hash: &mut Collection,
+    field: &[u8],
+    at_ms: Option<u64>,
+) {
     if at_ms.is_some() {
         hash.use_records(call);
     }
@@ -79,7 +84,8 @@ pub(crate) fn forget(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8
     }
 }
 
-fn next_deadline(hash: &Collection, view: &dyn View) -> Option<u64> {
+/// When the first field expires. The hash has a record per field.
+pub(crate) fn next_deadline(hash: &Collection, view: &dyn View) -> Option<u64> {
     let (start, end) = (hash.sub_key(DUE, &[]), hash.sub_key(DUE + 1, &[]));
     let mut next = None;
     view.scan(&start, &end, &mut |key, _| {

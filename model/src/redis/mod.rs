@@ -32,7 +32,7 @@ pub mod command_docs;
 mod commands;
 mod counter;
 pub mod download;
-mod dump;
+pub mod dump;
 pub mod error;
 pub mod events;
 pub mod exec;

@@ -23,13 +23,11 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
     let mut model = Model::new(&setting);
     // Redis may have kept the members of a set in another order than it restores them in.
     model.is_unordered = true;
-    let mut version = [0; 2];
     for (key, dump) in keys.iter().zip(&theirs) {
         // It may have expired.
         let Some(payload) = reply::parse(dump).bulks().pop() else {
             continue;
         };
-        version.copy_from_slice(&payload[payload.len() - 10..][..2]);
         let restored = model.run(&words(&[b"RESTORE", key, b"0", &payload]));
         if restored != "+OK\r\n" {
             return Some(format!(
@@ -48,7 +46,6 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
             .bulks()
             .pop()
             .expect("a key that exists");
-        let payload = of_version(&payload, version);
         let restored = server.run(&[words(&[b"RESTORE", &key, b"0", &payload])]);
         if restored[0] != "+OK\r\n" {
             return differs("in Redis", format!("{key:?} is {payload:?}: {restored:?}"));
@@ -61,16 +58,4 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
 fn words(words: &[&[u8]]) -> Command {
     let copy = |word: &&[u8]| Bytes::copy_from_slice(word);
     words.iter().map(copy).collect()
-}
-
-/// The payload as an older Redis takes it: only the footer differs.
-fn of_version(payload: &[u8], version: [u8; 2]) -> Vec<u8> {
-    let mut payload = [&payload[..payload.len() - 10], &version].concat();
-    let sum = payload.iter().fold(0u64, |sum, byte| {
-        (0..8).fold(sum ^ u64::from(*byte), |sum, _| {
-            (sum >> 1) ^ (0x95AC_9329_AC4B_C9B5 * (sum & 1))
-        })
-    });
-    payload.extend(sum.to_le_bytes());
-    payload
 }

@@ -5,27 +5,33 @@
 //! ```
 //!
 //! Redis writes small collections as `listpack` and the like. This module reads all of these forms, those of older
-//! versions included ([`read`]), and writes the plain ones, which every version of Redis reads. It compresses nothing.
+//! versions included ([`read`]), and writes the plain ones. It compresses nothing.
+//!
+//! The version rises with many releases of Redis, while most types stay as they are. So a payload is read whatever its
+//! version. Redis refuses versions above its own, so a payload is written with the first version that had its type.
+//!
 //! The source is the documentation of the format by its community (<https://rdb.fnordig.de/file_format.html>), and
-//! payloads that Redis 7.2 wrote.
+//! payloads that Redis 7.2 to 8.8 and Valkey 9 wrote.
 //!
 //! Invariant: a payload that is damaged, or made to do harm, gets an error. It makes this module use no more than
 //! [`ROOM_BYTES`](read::ROOM_BYTES) beyond its own length.
 
 mod checksum;
 mod compact;
+pub(crate) mod deadlines;
 mod lzf;
 mod read;
 
 use super::error::CommandError;
+use super::float;
 use super::number::parse_int;
-use super::stream::dump::Saved;
+use super::stream::dump::{self as stream, Saved};
 use bytes::Bytes;
 pub(crate) use compact::Listpack;
 pub(crate) use read::{Reader, BAD};
 
-/// The version that Redis 7.2 writes. It refuses later ones.
-const VERSION: u16 = 11;
+/// Valkey counts its versions from here on, since Valkey 9. Above 21, its types are not those of Redis.
+const VALKEY_VERSION: u16 = 80;
 const FOOTER_BYTES: usize = 10;
 
 /// The type byte of a value.
@@ -33,8 +39,9 @@ pub(crate) mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
+    /// With scores as texts.
+    pub const SORTED_SET: u8 = 3;
     pub const HASH: u8 = 4;
-    pub const SORTED_SET: u8 = 5;
 }
 
 /// A value that was read.
@@ -43,10 +50,25 @@ pub(crate) enum Content {
     String(Bytes),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
-    /// Fields, each followed by its value.
-    Hash(Vec<Bytes>),
+    Hash(Vec<Field>),
     SortedSet(Vec<(Bytes, f64)>),
     Stream(Saved),
+}
+
+/// A field of a hash.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Field {
+    pub name: Bytes,
+    pub value: Bytes,
+    /// When it expires, in milliseconds since the Unix epoch; below 2^63.
+    pub deadline_ms: Option<u64>,
+}
+
+impl Field {
+    /// Whether it has not expired at `now_ms`.
+    pub fn is_live(&self, now_ms: u64) -> bool {
+        self.deadline_ms.is_none_or(|at| at > now_ms)
+    }
 }
 
 /// A payload that is being written.
@@ -125,27 +147,52 @@ impl Writer {
 
     /// The score of the member before it.
     pub fn score(&mut self, score: f64) -> &mut Self {
-        self.0.extend(score.to_le_bytes());
-        self
+        if score.is_infinite() {
+            return self.byte(if score > 0.0 { 0xFE } else { 0xFF });
+        }
+        let text = float::text(score);
+        self.byte(text.len() as u8).raw(text.as_bytes())
     }
 
     /// The payload with its footer.
     pub fn finish(mut self) -> Vec<u8> {
-        self.0.extend(VERSION.to_le_bytes());
+        let version: u16 = match self.0.first().copied() {
+            // Redis 2.6, the first with `RESTORE`.
+            Some(kind::STRING..=kind::HASH) => 6,
+            Some(stream::KIND_5_0) => 9,
+            Some(stream::KIND_7_2) => 11,
+            Some(deadlines::KIND) => 12,
+            Some(deadlines::KIND_VALKEY) => VALKEY_VERSION,
+            // Redis 7.0: its streams, and libraries of functions.
+            _ => 10,
+        };
+        self.0.extend(version.to_le_bytes());
         let sum = checksum::of(&self.0);
         self.0.extend(sum.to_le_bytes());
         self.0
     }
 }
 
-/// The payload without its footer, if that is right.
-pub(crate) fn check(payload: &Bytes) -> Result<Bytes, CommandError> {
+/// The payload without its footer, and its version, if the checksum is right.
+pub(crate) fn check(payload: &Bytes) -> Result<(Bytes, u16), CommandError> {
     const WRONG: CommandError = CommandError::Of("ERR DUMP payload version or checksum are wrong");
     let length = payload.len().checked_sub(FOOTER_BYTES).ok_or(WRONG)?;
     let (signed, sum) = payload.split_at(length + 2);
-    let version = u16::from_le_bytes([signed[length], signed[length + 1]]);
-    if version > VERSION || checksum::of(signed).to_le_bytes() != *sum {
+    if checksum::of(signed).to_le_bytes() != *sum {
         return Err(WRONG);
     }
-    Ok(payload.slice(..length))
+    let version = u16::from_le_bytes([signed[length], signed[length + 1]]);
+    Ok((payload.slice(..length), version))
+}
+
+/// The value in a payload. A payload is read whole or not at all: the error says what RangeKV can't hold.
+pub(crate) fn value(payload: &Bytes, spend: read::Spend<'_>) -> Result<Content, CommandError> {
+    let (payload, version) = check(payload)?;
+    let mut reader = Reader::new(payload, spend);
+    let content = reader.content(version >= VALKEY_VERSION)?;
+    // A later version may have added something.
+    if !reader.is_empty() {
+        return Err(BAD);
+    }
+    Ok(content)
 }

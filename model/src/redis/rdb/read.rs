@@ -1,13 +1,21 @@
-//! Reads values in all forms that Redis has written since its first version, except for streams and modules.
+//! Reads values in all forms that Redis has written since its first version.
 
-use super::{compact, lzf, Content};
+use super::{compact, deadlines, lzf, Content, Field};
 use crate::redis::error::CommandError;
 use crate::redis::float;
+use crate::redis::stream::dump as stream;
 use bytes::Bytes;
 
 type Read<T> = Result<T, CommandError>;
 
 pub(crate) const BAD: CommandError = CommandError::Of("ERR Bad data format");
+
+const MODULE: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold values of modules, such as JSON and vector sets",
+);
+const ARRAY: CommandError = CommandError::Of("ERR Bad data format: RangeKV can't hold arrays");
+const UNKNOWN: CommandError =
+    CommandError::Of("ERR Bad data format: RangeKV does not know this type of value");
 
 /// The most bytes that a payload may take beyond its own length: decompressed strings, and [`ELEMENT_BYTES`] for each
 /// element.
@@ -177,9 +185,12 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.elements.found)
     }
 
-    /// The value after a type byte. Streams are read by [`stream::dump`](crate::redis::stream::dump).
-    pub fn content(&mut self, kind: u8) -> Read<Content> {
+    /// A type byte, and the value after it.
+    pub(super) fn content(&mut self, is_of_valkey: bool) -> Read<Content> {
+        let kind = self.byte()?;
         let content = match kind {
+            deadlines::KIND_VALKEY if is_of_valkey => Content::Hash(deadlines::read_valkey(self)?),
+            22.. if is_of_valkey => return Err(UNKNOWN),
             0 => Content::String(self.text()?),
             1 | 2 => {
                 let count = self.length()?;
@@ -192,8 +203,9 @@ impl<'a> Reader<'a> {
             3 | 5 => self.scored(kind == 5)?,
             4 => {
                 let fields = self.length()?;
-                Content::Hash(self.texts(fields.checked_mul(2).ok_or(BAD)?)?)
+                hash_of(&self.texts(fields.checked_mul(2).ok_or(BAD)?)?)?
             }
+            6 | 7 => return Err(MODULE),
             9 => self.hash(compact::zipmap)?,
             10 => {
                 self.compact(compact::ziplist)?;
@@ -218,13 +230,15 @@ impl<'a> Reader<'a> {
                 self.compact(compact::listpack)?;
                 Content::Set(self.found())
             }
-            _ => return Err(BAD),
+            15 | 19 | 21 | 26 | 27 => Content::Stream(stream::read(kind, self)?),
+            22..=25 => Content::Hash(deadlines::read(kind, self)?),
+            28 => return Err(ARRAY),
+            _ => return Err(UNKNOWN),
         };
         let is_empty = match &content {
             Content::String(_) | Content::Stream(_) => false,
-            Content::List(elements) | Content::Set(elements) | Content::Hash(elements) => {
-                elements.is_empty()
-            }
+            Content::List(elements) | Content::Set(elements) => elements.is_empty(),
+            Content::Hash(fields) => fields.is_empty(),
             Content::SortedSet(members) => members.is_empty(),
         };
         // An empty collection does not exist.
@@ -251,11 +265,7 @@ impl<'a> Reader<'a> {
 
     fn hash(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<Content> {
         self.compact(read)?;
-        let fields = self.found();
-        if !fields.len().is_multiple_of(2) {
-            return Err(BAD);
-        }
-        Ok(Content::Hash(fields))
+        hash_of(&self.found())
     }
 
     /// Members, each followed by the text of its score.
@@ -295,4 +305,17 @@ impl<'a> Reader<'a> {
         }
         Ok(Content::SortedSet(members))
     }
+}
+
+/// The hash of fields that are each followed by their value.
+fn hash_of(texts: &[Bytes]) -> Read<Content> {
+    let (pairs, []) = texts.as_chunks() else {
+        return Err(BAD);
+    };
+    let fields = pairs.iter().cloned().map(|[name, value]| Field {
+        name,
+        value,
+        deadline_ms: None,
+    });
+    Ok(Content::Hash(fields.collect()))
 }

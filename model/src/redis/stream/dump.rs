@@ -8,6 +8,15 @@
 //! consumer    name | seen, 8 | active, 8 | number pending | (id, 16) × number
 //! ```
 //!
+//! Redis 5.0 has no first id, greatest deleted id, entries added and entries read. Redis 7.0 has no time `active`. Later
+//! versions add what RangeKV does not have. Their streams are taken only if they make no use of it:
+//!
+//! ```text
+//! 8.6, after the groups    IDMP-DURATION | IDMP-MAXSIZE | number of producers | producer × number | two counters
+//!      producer            name | number | (idempotent id | id) × number
+//! 8.8, after each group    number of entries that XNACK has released | (id, 16) × number
+//! ```
+//!
 //! The `listpack` of a node has the fields of its first entry once:
 //!
 //! ```text
@@ -30,10 +39,22 @@ use crate::redis::rdb::{Listpack, Reader, Writer, BAD};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Type bytes: as Redis 7.2 writes streams, as 7.0 did, and as earlier versions did.
-pub(crate) const KIND: u8 = 21;
-pub(crate) const KIND_7_0: u8 = 19;
+/// Type bytes, by the version of Redis that first wrote them. Each has all that the one before it has.
 pub(crate) const KIND_5_0: u8 = 15;
+const KIND_7_0: u8 = 19;
+pub(crate) const KIND_7_2: u8 = 21;
+const KIND_8_6: u8 = 26;
+const KIND_8_8: u8 = 27;
+
+/// Redis's defaults of `IDMP-DURATION` and `IDMP-MAXSIZE`.
+const IDMP_DEFAULTS: (u64, u64) = (100, 100);
+
+const IDEMPOTENT: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold a stream with idempotent ids (XADD IDMP) or their settings (XCFGSET)",
+);
+const RELEASED: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold a stream with pending entries that have no consumer (XNACK)",
+);
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -46,7 +67,9 @@ type Read<T> = Result<T, CommandError>;
 
 /// Writes a stream. The payload may end early if it has more than `bytes_max`.
 pub(crate) fn dump(stream: &Stream, view: &dyn View, bytes_max: usize) -> Writer {
-    let mut payload = Writer::new(KIND);
+    let groups = stream.all_groups(view);
+    let kind = oldest_kind(stream, view, &groups);
+    let mut payload = Writer::new(kind);
     payload.length(stream.length.div_ceil(NODE_ENTRIES) as usize);
     let mut node = Node::default();
     stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
@@ -60,24 +83,43 @@ pub(crate) fn dump(stream: &Stream, view: &dyn View, bytes_max: usize) -> Writer
         node.finish(&mut payload);
     }
     payload.number(stream.length);
-    for id in [stream.last, stream.first, stream.max_deleted] {
-        write_id(&mut payload, id);
+    write_id(&mut payload, stream.last);
+    if kind >= KIND_7_0 {
+        write_id(&mut payload, stream.first);
+        write_id(&mut payload, stream.max_deleted);
+        payload.number(stream.added);
     }
-    payload.number(stream.added).number(stream.groups);
-    for group in stream.all_groups(view) {
+    payload.number(stream.groups);
+    for group in groups {
         if payload.len() > bytes_max {
             break;
         }
-        dump_group(&mut payload, stream, view, &group);
+        dump_group(&mut payload, kind, stream, view, &group);
     }
     payload
+}
+
+/// The oldest type that loses nothing of a stream.
+fn oldest_kind(stream: &Stream, view: &dyn View, groups: &[Group]) -> u8 {
+    let mut consumers = groups
+        .iter()
+        .flat_map(|group| group.all_consumers(view, stream));
+    let is_whole = stream.added == stream.length && stream.max_deleted == Id::ZERO;
+    if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
+        KIND_7_2
+    } else if groups.is_empty() && is_whole && stream.length > 0 {
+        KIND_5_0
+    } else {
+        KIND_7_0
+    }
 }
 
 fn write_id(payload: &mut Writer, id: Id) {
     payload.number(id.ms).number(id.seq);
 }
 
-fn dump_group(payload: &mut Writer, stream: &Stream, view: &dyn View, group: &Group) {
+/// `kind` is that of Redis 7.0 or 7.2.
+fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, group: &Group) {
     payload.text(&group.name);
     write_id(payload, group.last);
     payload
@@ -103,7 +145,9 @@ fn dump_group(payload: &mut Writer, stream: &Stream, view: &dyn View, group: &Gr
     payload.length(consumers.len());
     for (name, consumer) in consumers {
         payload.text(&name).raw(&consumer.seen_ms.to_le_bytes());
-        payload.raw(&consumer.active_ms.unwrap_or(UNKNOWN).to_le_bytes());
+        if kind >= KIND_7_2 {
+            payload.raw(&consumer.active_ms.unwrap_or(UNKNOWN).to_le_bytes());
+        }
         let ids = owned.remove(&name).unwrap_or_default();
         payload.length(ids.len());
         for id in ids {
@@ -224,7 +268,27 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
         }
         saved.groups.push(group);
     }
+    if kind >= KIND_8_6 {
+        read_idempotency(reader)?;
+    }
     Ok(saved)
+}
+
+fn read_idempotency(reader: &mut Reader<'_>) -> Read<()> {
+    if (reader.number()?, reader.number()?) != IDMP_DEFAULTS {
+        return Err(IDEMPOTENT);
+    }
+    for _ in 0..reader.length()? {
+        reader.note_element()?;
+        reader.text()?;
+        if reader.length()? > 0 {
+            return Err(IDEMPOTENT);
+        }
+    }
+    // Statistics: how many idempotent ids there have been, and how many duplicates.
+    reader.number()?;
+    reader.number()?;
+    Ok(())
 }
 
 fn id_of(bytes: &[u8]) -> Read<Id> {
@@ -333,7 +397,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
         reader.note_element()?;
         let (name, seen_ms) = (reader.text()?, reader.time()?);
         let active_ms = match kind {
-            KIND => Some(reader.time()?).filter(|active| *active != UNKNOWN),
+            KIND_7_2.. => Some(reader.time()?).filter(|active| *active != UNKNOWN),
             _ => Some(seen_ms),
         };
         let mut own = Vec::new();
@@ -348,6 +412,9 @@ fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
             active_ms,
             pending: own,
         });
+    }
+    if kind >= KIND_8_8 && reader.length()? > 0 {
+        return Err(RELEASED);
     }
     let names: BTreeSet<&Bytes> = consumers.iter().map(|consumer| &consumer.name).collect();
     // Each pending entry has a consumer.

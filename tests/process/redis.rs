@@ -38,6 +38,13 @@ fn keys_move_pauses_hold_and_nodes_end_by_redis() {
     run("upkeep.py", &nodes, &mut cluster);
 }
 
+#[test]
+fn migrate_keeps_the_last_copy_of_a_value() {
+    let mut cluster = Cluster::serving(3);
+    let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
+    run("migrate.py", &nodes, &mut cluster);
+}
+
 fn of_many_ranges() -> Cluster {
     let mut cluster = Cluster::new(3);
     let ranges = ["--initial-ranges", "48"].map(String::from);

@@ -5,6 +5,7 @@ use super::walk::integer;
 use bytes::Bytes;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::reply;
+use std::collections::BTreeSet;
 
 /// A `MIGRATE`: keys that move to another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub struct Migration {
     pub replaces: bool,
     /// The arguments of an `AUTH` before anything else; empty = none is sent.
     pub auth: Vec<Bytes>,
-    /// Names of the keys.
+    /// Names of the keys, each once.
     pub keys: Vec<Bytes>,
 }
 
@@ -60,7 +61,12 @@ pub(super) fn parse(args: &[Bytes], from_db: u8) -> Result<Migration, Bytes> {
                         "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
                     ));
                 }
-                keys = names.to_vec();
+                let mut seen = BTreeSet::new();
+                keys = names
+                    .iter()
+                    .filter(|name| seen.insert(*name))
+                    .cloned()
+                    .collect();
                 &[]
             }
             _ => return Err(CommandError::Syntax.to_reply()),
@@ -125,7 +131,7 @@ mod tests {
         let one = parsed("MIGRATE h 7 k 1 0").unwrap();
         assert_eq!((one.port, one.from_db, one.to_db), (7, 3, 1));
         assert_eq!((one.timeout_ms, &one.keys[..]), (1000, &words("k")[..]));
-        let many = parsed("MIGRATE h 7  0 5 COPY REPLACE AUTH2 u p KEYS a b").unwrap();
+        let many = parsed("MIGRATE h 7  0 5 COPY REPLACE AUTH2 u p KEYS a b a").unwrap();
         assert!(many.copies && many.replaces);
         assert_eq!((many.auth, many.keys), (words("u p"), words("a b")));
         let syntax = CommandError::Syntax.to_reply();

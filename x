@@ -264,8 +264,8 @@ run_tests() {
     read -r -a selected <<< "$selected"
 
     setup
-    # The reference for replies. Debian's Redis is 7.0, whose streams differ.
-    conda_program redis redis-server=7.2
+    # The reference for replies. With Debian's Redis 7.0, some comparisons are skipped.
+    conda_program redis redis-server=8.8
     if [ $tier != quick ] && [ "${part:-process}" = process ]; then
         setup_for_processes
     fi

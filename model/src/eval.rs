@@ -186,6 +186,8 @@ pub struct Lookups {
     pub missed: u32,
     /// Keys that were removed because they had expired.
     pub expired: u32,
+    /// Fields of hashes that were removed because they had expired.
+    pub expired_fields: u32,
 }
 
 /// What a request waits for. No two waits have the same name.
@@ -537,6 +539,7 @@ impl<'a> Txn<'a> {
             all: so_far.all.wrapping_add(more.all),
             missed: so_far.missed.wrapping_add(more.missed),
             expired: so_far.expired.wrapping_add(more.expired),
+            expired_fields: so_far.expired_fields.wrapping_add(more.expired_fields),
         });
     }
 

@@ -23,6 +23,14 @@ struct ByHash {
     /// By the hash, as clients write it.
     scripts: HashMap<String, Script>,
     bytes: usize,
+    /// Number of scripts that were forgotten to make room.
+    evicted: u64,
+}
+
+impl ByHash {
+    fn clear(&mut self) {
+        (self.scripts, self.bytes) = Default::default();
+    }
 }
 
 struct Script {
@@ -56,13 +64,15 @@ impl Scripts {
         // A copy: a slice would keep the whole buffer in which it was received.
         let text = Bytes::copy_from_slice(source.text());
         let (script, bytes_max) = (Script { text, is_loaded }, BYTES_MAX.min(memory_max()));
+        let count = known.scripts.len();
         if known.bytes + script.bytes() > bytes_max {
             known.scripts.retain(|_, script| script.is_loaded);
             known.bytes = known.scripts.values().map(Script::bytes).sum();
         }
         if known.bytes + script.bytes() > bytes_max {
-            *known = ByHash::default();
+            known.clear();
         }
+        known.evicted += (count - known.scripts.len()) as u64;
         known.bytes += script.bytes();
         if let Some(before) = known.scripts.insert(name.clone(), script) {
             known.bytes -= before.bytes();
@@ -72,7 +82,12 @@ impl Scripts {
 
     /// Forgets all scripts.
     pub fn clear(&self) {
-        *self.0.write() = ByHash::default();
+        self.0.write().clear();
+    }
+
+    /// Number of scripts that were forgotten to make room, since the process started.
+    pub fn evicted(&self) -> u64 {
+        self.0.read().evicted
     }
 }
 
@@ -92,6 +107,7 @@ mod tests {
             .iter()
             .map(|name| scripts.find(name.as_bytes()).is_some());
         assert_eq!(known.collect::<Vec<_>>(), [false, false, true]);
+        assert_eq!(scripts.evicted(), 2);
         let upper = loaded.to_ascii_uppercase();
         assert_eq!(
             scripts.find(upper.as_bytes()),

@@ -53,6 +53,9 @@ fn clients_are_described_and_chosen() {
         line.contains(" flags=x ") && line.contains(" multi=1 watch=2 "),
         "{line}"
     );
+    let info = world.ask("INFO clients");
+    let watching = "\nwatching_clients:1\r\ntotal_watched_keys:2\r";
+    assert!(info.contains(watching), "{info}");
     std::mem::swap(&mut world.session, &mut third);
     world.ask("DISCARD");
     for (command, expected) in [
@@ -173,6 +176,17 @@ fn replies_are_left_out_when_the_client_says_so() {
 }
 
 #[test]
+fn clients_are_killed_by_their_age() {
+    let mut world = World::new(14, 3, Faults::default());
+    let _other = common::session(&world.door, 2);
+    let age_s = world.now / 1000 + 10;
+    let kill = format!("CLIENT KILL MAXAGE {age_s}");
+    assert_eq!(world.ask(&kill), ":0\r\n");
+    world.now += 11_000;
+    assert_eq!(world.ask(&kill), ":1\r\n");
+}
+
+#[test]
 fn info_has_what_monitoring_tools_read() {
     let mut world = World::new(13, 3, Faults::default());
     world.door.sample(1_000);
@@ -190,6 +204,9 @@ fn info_has_what_monitoring_tools_read() {
         "keyspace_hits:7",
         "keyspace_misses:2",
         "expired_keys:1",
+        "expired_subkeys:3",
+        "evicted_scripts:0",
+        "watching_clients:0",
         "cmdstat_get:calls=2,usec=360,usec_per_call=180.00,rejected_calls=1,failed_calls=0",
         "cmdstat_lpush:calls=1,usec=180,usec_per_call=180.00,rejected_calls=0,failed_calls=1",
     ] {

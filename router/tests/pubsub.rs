@@ -259,7 +259,7 @@ fn random_command(rng: &mut Rng) -> String {
                     "PUBSUB",
                     "PUBLISH a",
                     "PUBSUB CHANNELS a b",
-                    "COMMAND INFO publish subscribe ssubscribe spublish",
+                    "COMMAND INFO publish unsubscribe sunsubscribe spublish",
                 ],
             )
             .to_owned()
@@ -309,10 +309,11 @@ fn transaction(rng: &mut Rng) -> String {
 
 /// Makes replies and messages that arrived together comparable. Redis may send them in any order if
 /// it iterates over a hash table. A client's own message precedes the reply to its PUBLISH in 7.0,
-/// and follows it in 7.2.
+/// and follows it later.
 fn comparable(command: &str, text: String) -> Vec<Vec<u8>> {
+    let text = text.replace(crate::reference::compare::NO_ARGUMENTS, LINE_END);
     if command.starts_with("MULTI") {
-        // A client's own message is within the array in 7.0, and behind it in 7.2.
+        // A client's own message is within the array in 7.0, and behind it later.
         let mut lines: Vec<&str> = text.split(LINE_END).collect();
         lines.sort_unstable();
         return vec![lines.concat().into_bytes()];

@@ -315,6 +315,22 @@ async fn the_error_that_ends_a_connection_is_seen_though_the_client_still_sends(
 }
 
 #[tokio::test]
+async fn connections_that_send_too_long_a_request_are_counted() {
+    let mut config = Config::default();
+    config.limits.request_bytes_max = 20_000;
+    let server = start(config).await;
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
+    let request = format!("*9000\r\n{}", "$4\r\nECHO\r\n".repeat(9000));
+    stream.write_all(request.as_bytes()).await.unwrap();
+    assert!(rest(&mut stream).await.contains("request exceeds"));
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
+    stream.write_all(b"INFO stats\r\nQUIT\r\n").await.unwrap();
+    let info = rest(&mut stream).await;
+    let counted = "client_query_buffer_limit_disconnections:1\r";
+    assert!(info.contains(counted), "{info}");
+}
+
+#[tokio::test]
 async fn web_pages_execute_nothing() {
     let server = start(Config::default()).await;
     let body = "SET k pwned\r\nINCR n\r\n";

@@ -204,6 +204,8 @@ pub struct LookupCounters {
     pub missed: Counter,
     /// Expired keys that were removed.
     pub expired: Counter,
+    /// Expired fields of hashes that were removed.
+    pub expired_fields: Counter,
 }
 
 impl LookupCounters {
@@ -213,12 +215,14 @@ impl LookupCounters {
             all,
             missed,
             expired,
+            expired_fields,
         } = lookups;
         // Most evaluations write, and have nothing to add.
         for (counter, more) in [
             (&self.found, all.saturating_sub(missed)),
             (&self.missed, missed),
             (&self.expired, expired),
+            (&self.expired_fields, expired_fields),
         ] {
             if more > 0 {
                 counter.add(u64::from(more));

@@ -84,6 +84,7 @@ impl Call<'_, '_> {
             all: u32::from(!self.writes),
             missed: u32::from(!self.writes && value.is_none()),
             expired: u32::from(expired),
+            ..Lookups::default()
         });
         value
     }

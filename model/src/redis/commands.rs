@@ -1,6 +1,6 @@
 //! The table of commands: a row for each, with the function that carries it out.
 //!
-//! Arities, key positions and flags are those that Redis 7.2 documents. A command on data is evaluated in the range of
+//! Arities, key positions and flags are those that Redis 7.4 documents. A command on data is evaluated in the range of
 //! its keys, so its row names a function of this crate. The other commands concern the connection, the node or the whole
 //! keyspace. The router answers them: `router/src/session/`.
 //!
@@ -560,9 +560,9 @@ pub(super) static TABLE: &[Spec] = &[
         (PubSub, "2.0.0", "Ends subscriptions to channels, or to all of them.")),
     in_router("unwatch", 1, BRACKET, NONE, Here,
         (Transactions, "2.2.0", "Forgets the watched keys.")),
-    in_router("wait", 3, Flags::NONE, NONE, Node,
+    in_router("wait", 3, Flags::BLOCKING, NONE, Node,
         (Generic, "3.0.0", "Waits until so many replicas hold this connection's last write.")),
-    in_router("waitaof", 4, Flags::NOSCRIPT, NONE, Node,
+    in_router("waitaof", 4, Flags::BLOCKING, NONE, Node,
         (Generic, "7.2.0", "Waits until the leader's disk and so many replicas hold this connection's last write.")),
     in_range("watch", -2, BRACKET, MANY, exec::watch,
         (Transactions, "2.2.0", "Lets the next EXEC do nothing if one of the keys is changed before it.")),

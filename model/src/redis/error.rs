@@ -1,4 +1,4 @@
-//! Error replies, in the words of Redis 7.2.
+//! Error replies, in the words of Redis 7.4.
 //!
 //! Every replica would give the same error: these are replies to a client, not faults of a store.
 
@@ -100,8 +100,8 @@ pub enum CommandError {
     NoGroup(String),
     /// `XREAD` or `XREADGROUP` with a key that has no id; for the named command.
     #[error(
-        "ERR Unbalanced '{0}' list of streams: for each stream key an ID or '{id}' must be specified.",
-        id = if *.0 == "xread" { '$' } else { '>' }
+        "ERR Unbalanced '{0}' list of streams: for each stream key an ID{ids} must be specified.",
+        ids = if *.0 == "xread" { ", '+', or '$'" } else { " or '>'" }
     )]
     Unbalanced(&'static str),
     /// `XCLAIM` has no such option.

@@ -8,7 +8,7 @@ use super::collection::Collection;
 use super::error::CommandError;
 use super::extended::Extended;
 use super::hash_expiry;
-use super::meta::Encoding;
+use super::meta::{Encoding, Meta};
 use super::number::{integer, integer_within, parse_int};
 use super::random::{self, Random};
 use super::reply::{self, push_int, Reply};
@@ -258,8 +258,9 @@ pub(crate) fn hrandfield(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(encoding: Encoding) -> &'static str {
-    match encoding {
+pub(crate) fn encoding(meta: &Meta) -> &'static str {
+    match meta.encoding {
+        Encoding::Small if meta.next_deadline_ms.is_some() => "listpackex",
         Encoding::Small => "listpack",
         _ => "hashtable",
     }

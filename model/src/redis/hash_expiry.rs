@@ -23,9 +23,10 @@ use super::meta::Meta;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::set_options::expiry_option;
+use super::spec::{self, Flags, Group, Spec};
 use super::value::{Kind, Value};
 use super::{continue_if, keys};
-use crate::eval::View;
+use crate::eval::{Context, Lookups, View};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -131,12 +132,44 @@ pub(crate) fn remove_due(
     hash.meta.next_deadline_ms = next_deadline(&hash, &*call.txn);
     call.save(&hash);
     if !due.is_empty() {
+        call.txn.count(Lookups {
+            expired_fields: due.len() as u32,
+            ..Lookups::default()
+        });
         events::note(call.txn, Classes::HASH, "hexpired", key);
         if hash.meta.size == 0 {
             events::note(call.txn, Classes::GENERIC, "del", key);
         }
     }
     due.len()
+}
+
+/// Removes the fields that are due in the hashes that a command names, if it may write to hashes or to keys of any type.
+/// Returns whether it has written.
+pub(crate) fn remove_due_of_named(call: &mut Call<'_, '_>) -> bool {
+    let may_change = |spec: &&Spec| {
+        spec.flags.contains(Flags::WRITE)
+            && matches!(spec.group, Group::Hash | Group::Generic)
+            && spec.accepts(call.args.len())
+    };
+    let Some(spec) = spec::lookup(&call.args[0]).filter(may_change) else {
+        return false;
+    };
+    let (now_ms, mut has_written) = (call.context.now_ms, false);
+    let Context { start, end, .. } = *call.context;
+    let is_inside = |key: &Bytes| **key >= *start && (end.is_empty() || **key < *end);
+    for key in spec::record_keys(spec, call.db, call.args)
+        .into_iter()
+        .filter(is_inside)
+    {
+        let value = call.txn.get(&key).map(Value::parse);
+        if let Some(hash) = value.filter(|value| !value.is_expired(now_ms) && is_due(value, now_ms))
+        {
+            remove_due(call, &key, &hash, usize::MAX);
+            has_written = true;
+        }
+    }
+    has_written
 }
 
 /// The moment that an argument names, in milliseconds since the Unix epoch.
@@ -341,20 +374,29 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
     let Some(mut hash) = hash else {
         return Ok(values(call, &vec![None; fields.len()]));
     };
-    let mut found = Vec::with_capacity(fields.len());
+    let (mut found, mut event) = (Vec::with_capacity(fields.len()), None);
     for field in &fields {
         let value = hash.member(&*call.txn, field);
-        match change {
-            Some(Some(at)) if value.is_some() && at <= call.context.now_ms => {
+        match change.filter(|_| value.is_some()) {
+            Some(Some(at)) if at <= call.context.now_ms => {
                 hash.remove_member(call, field);
+                event = Some("hdel");
             }
-            Some(at) if value.is_some() => set_deadline(call, &mut hash, field, at),
+            Some(Some(at)) => {
+                set_deadline(call, &mut hash, field, Some(at));
+                event = Some("hexpire");
+            }
+            Some(None) if deadline(&hash, &*call.txn, field).is_some() => {
+                set_deadline(call, &mut hash, field, None);
+                event = Some("hpersist");
+            }
             _ => {}
         }
         found.push(value);
     }
-    if change.is_some() && found.iter().any(Option::is_some) {
+    if let Some(event) = event {
         call.save(&hash);
+        events::note(call.txn, Classes::HASH, event, &hash.key);
     }
     Ok(values(call, &found))
 }
@@ -425,6 +467,12 @@ impl SetOptions {
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
         ))
     }
+}
+
+/// The event that follows the `hset` of an `HSETEX`, if it has given its fields a time.
+pub(crate) fn event_of_hsetex(call: &Call<'_, '_>) -> Option<&'static str> {
+    let is_over = SetOptions::parse(call).ok()?.expiry? <= call.context.now_ms;
+    Some(if is_over { "hdel" } else { "hexpire" })
 }
 
 /// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
@@ -501,6 +549,7 @@ mod tests {
         let mut keyspace = Keyspace::new();
         keyspace.run("HSET h a 1 b 2 c 3");
         keyspace.run("HPEXPIRE h 10 FIELDS 2 a b");
+        assert_eq!(keyspace.run("OBJECT ENCODING h"), "$10 listpackex ");
         let sweep = |keyspace: &mut Keyspace| {
             let sweep = [super::super::paging::SWEEP, b"", b"1000"];
             let reply = keyspace.run_args(&sweep.map(bytes::Bytes::copy_from_slice));

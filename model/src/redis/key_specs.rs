@@ -79,9 +79,8 @@ fn uses(spec: &Spec) -> (Use, Option<Use>) {
         "renamenx" => (TAKES, Some("OW insert")),
         "copy" | "georadius" | "georadiusbymember" | "sort" => (READS, Some(STORES)),
         "xread" | "xreadgroup" => (READS, None),
-        "bitop" | "geosearchstore" | "sdiffstore" | "sunionstore" | "zdiffstore"
-        | "zinterstore" | "zrangestore" | "zunionstore" => (STORES, Some(READS)),
-        "sinterstore" => ("RW update", Some(READS)),
+        "bitop" | "geosearchstore" | "sdiffstore" | "sinterstore" | "sunionstore"
+        | "zdiffstore" | "zinterstore" | "zrangestore" | "zunionstore" => (STORES, Some(READS)),
         "pfmerge" => ("RW access insert", Some(READS)),
         // A shard channel has a slot, but is not a key.
         _ if spec.group == Group::PubSub => ("not_key", None),

@@ -243,7 +243,7 @@ pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
 /// `LREM key count element`: removes so many equal elements from the beginning, or from the end if
 /// `count` is negative. It removes all if `count` is 0.
 pub(crate) fn lrem(call: &mut Call<'_, '_>) -> Outcome {
-    let count = integer(&call.args[2])?;
+    let count = integer_within(&call.args[2], -i64::MAX, i64::MAX)?;
     let Some(mut list) = open(call)? else {
         return Ok(reply::int(0));
     };

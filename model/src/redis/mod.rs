@@ -2,7 +2,7 @@
 //!
 //! A command arrives in the encoding of [`codec`]. Its reply is RESP in the client's own protocol version
 //! ([`reply`]), so the router forwards it without parsing. Behaviour, error texts and their precedence are
-//! those of Redis 7.2.
+//! those of Redis 7.4.
 //!
 //! Invariants:
 //! - A key is absent from the millisecond of its expiry on ([`value`]). A command on a key removes the key's
@@ -70,7 +70,7 @@ mod rdb;
 pub mod records;
 mod registers;
 pub mod reply;
-mod scan;
+pub mod scan;
 pub mod script;
 mod set;
 mod set_algebra;
@@ -255,10 +255,22 @@ struct Ran {
 
 fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
     let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
+    let has_events = call.txn.wishes() & !(UNITS | events::CALLS) != 0;
+    if has_events && hash_expiry::remove_due_of_named(&mut call) {
+        // The command's events follow from what it changes. The fields that have expired are no part of that.
+        let mut part = txn.part();
+        let ran = run(context, command, &mut part);
+        let done = part.into_done();
+        txn.take_over(done);
+        if ran.misrouted || ran.scattered {
+            txn.clear();
+        }
+        return ran;
+    }
     let outcome = dispatch(&mut call);
     if !call.outside {
         let reply = outcome.unwrap_or_else(|error| error.to_reply());
-        if call.txn.wishes() & !(UNITS | events::CALLS) != 0 {
+        if has_events {
             events::after(&mut call, &reply);
         }
         return Ran {

@@ -101,7 +101,7 @@ fn encoding(value: &Value<Bytes>) -> &'static str {
     let payload = value.payload();
     if let Some(meta) = Meta::parse(value) {
         return match meta.kind {
-            Kind::Hash => hash::encoding(meta.encoding),
+            Kind::Hash => hash::encoding(&meta),
             Kind::Set => set::encoding(meta.encoding),
             Kind::SortedSet => zset::encoding(meta.encoding),
             _ => list::encoding(meta.encoding),

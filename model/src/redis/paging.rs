@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `\0KEYS` start, limit, [pattern], type (empty = any) | `[next, [user key, …]]` |
 //! | `\0COUNT` start, limit | `[next, number of keys]` |
-//! | `\0FIGURES` start, limit | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds]]` |
+//! | `\0FIGURES` start, limit, optionally `HASHES` | `[next, [records visited, then of each database with keys: its number, keys, those with an expiry, sum of their milliseconds, and with `HASHES` the hashes with fields that expire]]` |
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
 //! | `\0RANDOM` start | a user key, or nil |
 //! | `\0SWEEP` start, limit | see [`sweep`](super::sweep): of all databases |
@@ -33,6 +33,7 @@ use super::codec::Protocol;
 use super::error::CommandError;
 use super::glob::Pattern;
 use super::keys;
+use super::meta::Meta;
 use super::number;
 use super::reply::{self, Reply};
 use super::stream::follow;
@@ -86,7 +87,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     match &call.args[0][..] {
         KEYS => arity(5..=5).and_then(|()| page_of_keys(call)),
         COUNT => arity(3..=3).and_then(|()| count(call)),
-        FIGURES => arity(3..=3).and_then(|()| figures(call)),
+        FIGURES => arity(3..=4).and_then(|()| figures(call)),
         FLUSH => arity(3..=5).and_then(|()| super::flush::evaluate(call)),
         SWEEP => arity(3..=3).and_then(|()| super::sweep::evaluate(call)),
         RANDOM => arity(2..=2).map(|()| random(call)),
@@ -151,16 +152,18 @@ fn count(call: &mut Call<'_, '_>) -> Outcome {
     Ok(page_of_number(&next, keys))
 }
 
-/// Number of keys, number of keys with an expiry, and the sum of the milliseconds that these have left.
-type DatabaseFigures = [u64; 3];
+/// Number of keys, number of keys with an expiry, the sum of the milliseconds that these have left, and the number of
+/// hashes with fields that expire.
+type DatabaseFigures = [u64; 4];
 
 fn figures(call: &mut Call<'_, '_>) -> Outcome {
     let mut databases: BTreeMap<u8, DatabaseFigures> = BTreeMap::new();
     let now_ms = call.context.now_ms;
     let (from, limit) = (&call.args[1], limit(call)?);
     let (next, visited) = visit(call, None, from, limit, &mut |db, _, value| {
-        let [keys, expiring, left_ms] = databases.entry(db).or_default();
+        let [keys, expiring, left_ms, hashes] = databases.entry(db).or_default();
         *keys += 1;
+        *hashes += u64::from(Meta::next_deadline_of(value).is_some());
         if let Some(at_ms) = value.expires_at_ms {
             *expiring += 1;
             *left_ms += at_ms.saturating_sub(now_ms);
@@ -168,11 +171,16 @@ fn figures(call: &mut Call<'_, '_>) -> Outcome {
         ControlFlow::Continue(())
     });
     let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
-    reply.array(2).bulk(&next).array(1 + 4 * databases.len());
+    // Doors of release 0.1 don't ask for the last figure, and can't read it.
+    let each = if call.args.len() > 3 { 4 } else { 3 };
+    reply
+        .array(2)
+        .bulk(&next)
+        .array(1 + (1 + each) * databases.len());
     reply.int(visited as i64);
     for (db, figures) in databases {
         reply.int(db.into());
-        for figure in figures {
+        for figure in figures.into_iter().take(each) {
             reply.int(i64::try_from(figure).unwrap_or(i64::MAX));
         }
     }

@@ -17,16 +17,35 @@ use super::value::Kind;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// `HSCAN key cursor [MATCH pattern] [COUNT count]`, and the same of sets and sorted sets.
+/// The error for a cursor that no scan can have returned.
+pub const INVALID_CURSOR: CommandError = CommandError::Of("ERR invalid cursor");
+
+const COUNT_DEFAULT: usize = 10;
+
+/// The options of these commands, and of `SCAN`.
+#[derive(Debug)]
+pub struct Options<'a> {
+    /// `MATCH`; `None` if everything matches.
+    pub pattern: Option<&'a Bytes>,
+    /// `COUNT`, at least 1.
+    pub count: usize,
+    /// `TYPE`, of `SCAN` alone.
+    pub type_name: Option<&'a Bytes>,
+    /// `NOVALUES`, of `HSCAN` alone.
+    without_values: bool,
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`, and the same of sets and sorted sets.
 pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: Kind) -> Outcome {
     let from = parse_cursor(&call.args[2])?;
     let key = call.key(1);
     let Some(collection) = call.open(&key, kind)? else {
-        return Ok(page(call, 0, kind, &[]));
+        return Ok(page(call, 0, None, &[]));
     };
-    let (pattern, count) = parse_options(&call.args[3..])?;
+    let options = Options::parse(&call.args[3..], Some(kind))?;
+    let pattern = options.pattern.map(|pattern| Pattern::new(pattern));
     let limit = match collection.meta.encoding {
-        Encoding::Large if collection.packed().is_none() => count,
+        Encoding::Large if collection.packed().is_none() => options.count,
         _ => usize::MAX,
     };
     let mut visited = 0;
@@ -55,58 +74,108 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>, kind: Kind) -> Outcome {
     if from >> super::keys::HASH_BITS == 0 {
         collection.members(txn, from, visit);
     }
-    Ok(page(call, next, kind, &found))
+    let has_values = kind != Kind::Set && !options.without_values;
+    Ok(page(call, next, has_values.then_some(kind), &found))
 }
 
-fn page(call: &Call<'_, '_>, next: u64, kind: Kind, found: &[(Bytes, Bytes)]) -> Bytes {
+/// `values_of` is the kind of the collection, if each element is followed by its value.
+fn page(
+    call: &Call<'_, '_>,
+    next: u64,
+    values_of: Option<Kind>,
+    found: &[(Bytes, Bytes)],
+) -> Bytes {
     let mut reply = Reply::new(call.protocol);
     reply.array(2).bulk(next.to_string().as_bytes());
-    reply.array(found.len() * if kind == Kind::Set { 1 } else { 2 });
+    reply.array(found.len() * if values_of.is_some() { 2 } else { 1 });
     for (member, value) in found {
         reply.bulk(member);
-        match kind {
-            Kind::Hash => reply.bulk(value),
-            Kind::SortedSet => reply.bulk(float::text(super::zset::score_from(value)).as_bytes()),
+        match values_of {
+            Some(Kind::Hash) => reply.bulk(value),
+            Some(Kind::SortedSet) => {
+                reply.bulk(float::text(super::zset::score_from(value)).as_bytes())
+            }
             _ => &mut reply,
         };
     }
     reply.finish()
 }
 
-/// Reads a cursor as C's `strtoul` does: an empty text is 0, and a sign is allowed.
-fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
-    let digits = match text {
-        [b'+' | b'-', digits @ ..] => digits,
-        digits => digits,
-    };
-    let wrong = CommandError::Of("ERR invalid cursor");
-    if digits.is_empty() {
-        return match text {
-            [] => Ok(0),
-            _ => Err(wrong),
-        };
-    }
-    let text = std::str::from_utf8(digits).map_err(|_| wrong.clone())?;
-    text.parse().map_err(|_| wrong)
+/// Reads a cursor: an unsigned number of 64 bits. As in Redis, spaces and a plus sign may precede it.
+pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+    let text = std::str::from_utf8(text.trim_ascii_start()).ok();
+    text.and_then(|text| text.parse().ok())
+        .ok_or(INVALID_CURSOR)
 }
 
-fn parse_options(options: &[Bytes]) -> Result<(Option<Pattern<'_>>, usize), CommandError> {
-    let (mut pattern, mut count) = (None, 10);
-    for option in options.chunks(2) {
-        let [name, value] = option else {
-            return Err(CommandError::Syntax);
+impl<'a> Options<'a> {
+    /// Reads the arguments behind the cursor. `kind` is that of the collection, and `None` for `SCAN`.
+    fn parse(mut args: &'a [Bytes], kind: Option<Kind>) -> Result<Self, CommandError> {
+        let mut options = Options {
+            pattern: None,
+            count: COUNT_DEFAULT,
+            type_name: None,
+            without_values: false,
         };
-        if name.eq_ignore_ascii_case(b"count") {
-            count = integer(value)?;
-            if count < 1 {
-                return Err(CommandError::Syntax);
-            }
-        } else if name.eq_ignore_ascii_case(b"match") {
-            pattern = Some(&value[..]).filter(|pattern| *pattern != b"*");
-        } else {
-            return Err(CommandError::Syntax);
+        while let [name, rest @ ..] = args {
+            args = match (&name.to_ascii_lowercase()[..], rest) {
+                (b"count", [count, rest @ ..]) => {
+                    let count = usize::try_from(integer(count)?).ok();
+                    options.count = count
+                        .filter(|count| *count > 0)
+                        .ok_or(CommandError::Syntax)?;
+                    rest
+                }
+                (b"match", [pattern, rest @ ..]) => {
+                    options.pattern = Some(pattern).filter(|pattern| *pattern != "*");
+                    rest
+                }
+                (b"type", [name, rest @ ..]) if kind.is_none() => {
+                    options.type_name = Some(name);
+                    rest
+                }
+                (b"novalues", _) if kind == Some(Kind::Hash) => {
+                    options.without_values = true;
+                    rest
+                }
+                (b"novalues", _) => {
+                    return Err(CommandError::Of(
+                        "ERR NOVALUES option can only be used in HSCAN",
+                    ))
+                }
+                _ => return Err(CommandError::Syntax),
+            };
+        }
+        Ok(options)
+    }
+
+    /// Reads the arguments behind the cursor of a `SCAN`.
+    pub fn of_keys(args: &'a [Bytes]) -> Result<Self, CommandError> {
+        Options::parse(args, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::Keyspace;
+
+    /// The expected replies are those of Redis 7.4.
+    #[test]
+    fn only_a_hash_is_scanned_without_values() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("HSET h a 1 b 2");
+        keyspace.run("ZADD z 1 a");
+        for (line, expected) in [
+            ("HSCAN h 0 NOVALUES", "*2 $1 0 *2 $1 a $1 b"),
+            ("HSCAN h 0 novalues MATCH b COUNT 5", "*2 $1 0 *1 $1 b"),
+            ("HSCAN h 0 MATCH novalues", "*2 $1 0 *0"),
+            ("HSCAN h -1", "-ERR invalid cursor"),
+            (
+                "ZSCAN z 0 NOVALUES",
+                "-ERR NOVALUES option can only be used in HSCAN",
+            ),
+        ] {
+            assert_eq!(keyspace.run(line).trim_end(), expected, "{line}");
         }
     }
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    Ok((pattern.map(Pattern::new), count))
 }

@@ -97,7 +97,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         txn.count(Lookups {
             all: 1,
             missed,
-            expired: 0,
+            ..Lookups::default()
         });
         Some(reply)
     })?

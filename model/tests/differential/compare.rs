@@ -1,10 +1,24 @@
 //! Compares two replies, loosely where Redis leaves the exact reply open.
 
-use super::reply;
+use super::{reply, server};
 use bytes::Bytes;
 
 /// How far times that count from now may differ: a busy machine may pause the test.
 const CLOCK_SKEW_MS_MAX: i64 = 10_000;
+
+/// How Redis 7 ends the error for an unknown command without arguments. Redis 8.8 leaves it out.
+pub const NO_ARGUMENTS: &str = ", with args beginning with: \r\n";
+
+/// Fields of `XINFO STREAM` about features that are new in Redis 8: idempotent producers, and `XNACK`.
+const NEW_FIELDS: &[&str] = &[
+    "idmp-duration",
+    "idmp-maxsize",
+    "pids-tracked",
+    "iids-tracked",
+    "iids-added",
+    "iids-duplicates",
+    "nacked-count",
+];
 
 /// Whether the two replies to a command are the same, except for the known differences.
 pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
@@ -28,11 +42,8 @@ pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
             _ => false,
         };
     }
-    if [&b"bitcount"[..], b"bitpos"].contains(&&name[..])
-        && ours.starts_with(b"-ERR")
-        && (theirs.starts_with(b"-WRONGTYPE") || [&b":0\r\n"[..], b":-1\r\n"].contains(&theirs))
-    {
-        return true;
+    if let Some(unknown) = ours.strip_suffix(NO_ARGUMENTS.as_bytes()) {
+        return theirs == [unknown, b"\r\n"].concat();
     }
     let (ours, theirs) = (reply::parse(ours), reply::parse(theirs));
     let (ours, theirs) = match &name[..] {
@@ -46,9 +57,15 @@ pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
         }
         b"hgetall" => (ours.sorted(2), theirs.sorted(2)),
         b"sscan" => (ours.page_sorted(1), theirs.page_sorted(1)),
+        b"hscan" if has_word(command, "novalues") => (ours.page_sorted(1), theirs.page_sorted(1)),
         b"hscan" | b"zscan" => (ours.page_sorted(2), theirs.page_sorted(2)),
-        b"sort" | b"sort_ro" if unsorted(command) => (ours.shape(), theirs.shape()),
-        b"xpending" | b"xinfo" => (ours.without_times(), theirs.without_times()),
+        // With `BY`, elements may be unsorted or equal. Their order then depends on how sets are stored.
+        b"sort" | b"sort_ro" if has_word(command, "by") => (ours.shape(), theirs.shape()),
+        b"xpending" | b"xinfo" => (
+            ours.without_times(),
+            theirs.without_fields(NEW_FIELDS).without_times(),
+        ),
+        name if name.starts_with(b"geo") => (ours.with_17_decimals(), theirs.with_17_decimals()),
         b"srandmember" | b"hrandfield" | b"zrandmember" => (ours.shape(), theirs.shape()),
         _ => (ours, theirs),
     };
@@ -74,8 +91,26 @@ pub fn differs_by_version(command: &[Bytes]) -> bool {
         || command[0].eq_ignore_ascii_case(b"sadd") && command.len() > 2 + 512
 }
 
-/// Whether Redis mistook the `errno` of an earlier command for its own. Then it did not do the same
-/// as the model, and there is nothing more to compare.
+/// Whether the server is an old one, and Redis has changed since what the command does. `ours` is the model's reply.
+pub fn is_mended(command: &[Bytes], ours: &[u8]) -> bool {
+    let name = command[0].to_ascii_lowercase();
+    let has_changed = match &name[..] {
+        // Their arguments are checked before the key.
+        b"bitcount" | b"bitpos" => ours.starts_with(b"-ERR"),
+        b"lrem" => has_word(command, "-9223372036854775808"),
+        b"hscan" | b"sscan" | b"zscan" => {
+            has_word(command, "novalues")
+                || command
+                    .get(2)
+                    .is_some_and(|cursor| cursor.is_empty() || cursor == " 0")
+        }
+        _ => false,
+    };
+    has_changed && !server::is_current()
+}
+
+/// Whether Redis has refused a `SORT` of what are numbers to Redis 7.4. Version 8.8 is stricter, and older ones can mistake
+/// the `errno` of an earlier command for their own. Then there is nothing more to compare.
 pub fn is_stale_error(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
     let sorts = command[0].to_ascii_lowercase().starts_with(b"sort");
     sorts && theirs.starts_with(b"-ERR One or more scores") && !ours.starts_with(b"-")
@@ -94,14 +129,9 @@ pub fn sorts<'c>(mut commands: impl Iterator<Item = &'c [Bytes]>) -> bool {
     commands.any(|command| command[0].to_ascii_lowercase().starts_with(b"sort"))
 }
 
-/// Whether the order of a `SORT` may depend on how sets are stored: with `BY`, elements may be unsorted or equal.
-fn unsorted(command: &[Bytes]) -> bool {
-    let has = |name: &str| {
-        command
-            .iter()
-            .any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    has("by")
+fn has_word(command: &[Bytes], word: &str) -> bool {
+    let mut args = command.iter();
+    args.any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// A command as it is printed.

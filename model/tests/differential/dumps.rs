@@ -1,9 +1,7 @@
 //! Redis restores what the model has dumped, and the other way round.
 
-use super::server::Server;
-use super::{
-    compare_what_is_left, reference_has_our_streams, reply, sequence, sequence_of_streams,
-};
+use super::server::{self, Server};
+use super::{compare_what_is_left, reply, sequence, sequence_of_streams};
 use super::{Command, Model, Setting};
 use bytes::Bytes;
 
@@ -11,7 +9,7 @@ use bytes::Bytes;
 pub fn run(server: &mut Server, seed: u64) -> Option<String> {
     let setting = Setting::of(seed);
     server.reset(setting.protocol.version(), setting.db);
-    server.run(&if seed.is_multiple_of(3) && reference_has_our_streams() {
+    server.run(&if seed.is_multiple_of(3) && server::is_current() {
         sequence_of_streams(seed)
     } else {
         sequence(seed)

@@ -2,8 +2,8 @@
 //! the model has noted.
 
 use super::{
-    differs_by_version, is_stale_error, reply, sequence, sequence_of_streams, show, Command, Model,
-    Server, Setting,
+    differs_by_version, is_mended, is_stale_error, reply, sequence, sequence_of_fields,
+    sequence_of_streams, server, show, Command, Model, Server, Setting,
 };
 use bytes::Bytes;
 use rangekv_model::redis::events::{self, Classes};
@@ -19,6 +19,11 @@ pub fn run(server: &mut Server, seed: u64) -> Option<String> {
 /// Commands on streams.
 pub fn run_streams(server: &mut Server, seed: u64) -> Option<String> {
     compare(server, seed, sequence_of_streams(seed))
+}
+
+/// Commands on fields that expire.
+pub fn run_fields(server: &mut Server, seed: u64) -> Option<String> {
+    compare(server, seed, sequence_of_fields(seed))
 }
 
 fn words(line: &[&[u8]]) -> Command {
@@ -55,7 +60,8 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
     server.run(&[words(&[b"PSUBSCRIBE", b"__keyevent@*", b"end"])]);
     server.read();
     server.change_connection();
-    let found = commands.iter().enumerate().find_map(|(at, command)| {
+    let mut found = None;
+    for (at, command) in commands.iter().enumerate() {
         let end = words(&[b"PUBLISH", b"end", b""]);
         let theirs = server.run(&[command.clone(), end]);
         let ours = model.run(command);
@@ -65,17 +71,23 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
         // Redis finds out that a key has expired when somebody looks for it.
         heard.retain(|event| !event.contains("__:expired"));
         noted.retain(|event| !event.contains("__:expired"));
-        let is_same = heard == noted
-            || is_stale_error(command, &ours, &theirs[0])
+        if is_stale_error(command, &ours, &theirs[0])
             || differs_by_version(command)
-            || compares_times_from_now(command) && ours[..] != theirs[0][..];
-        (!is_same).then(|| {
-            format!(
-                "command {at}: {} → {ours:?}\n  ours   {noted:?}\n  theirs {heard:?}",
-                show(command)
-            )
-        })
-    });
+            || is_mended(command, &ours)
+        {
+            break;
+        }
+        let is_same = heard == noted
+            || compares_times_from_now(command) && ours[..] != theirs[0][..]
+            || !server::is_current() && sets_until_a_moment(command);
+        if !is_same {
+            let command = show(command);
+            found = Some(format!(
+                "command {at}: {command} → {ours:?}\n  ours   {noted:?}\n  theirs {heard:?}"
+            ));
+            break;
+        }
+    }
     server.change_connection();
     server.run(&[
         words(&[b"PUNSUBSCRIBE", b"end"]),
@@ -83,6 +95,12 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
     ]);
     server.change_connection();
     found
+}
+
+/// Whether it is a `SET` whose time may be over. Redis 7 writes such a key and lets it expire; Redis 8 only deletes.
+fn sets_until_a_moment(command: &Command) -> bool {
+    let is_moment = |word: &Bytes| word.to_ascii_lowercase().ends_with(b"xat");
+    command[0].eq_ignore_ascii_case(b"set") && command.iter().any(is_moment)
 }
 
 /// Whether `GT` or `LT` compares a time from now. If the key got the same time before, the outcome depends on whether

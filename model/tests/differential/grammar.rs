@@ -724,7 +724,10 @@ fn argument(rng: &mut Rng, kind: char, words: &mut Vec<Bytes>) {
             words.push(option(rng, &["COUNT"]));
             text(rng.pick(&["1000", "0", "-1", "abc", "9223372036854775808"]))
         }
-        'p' => option(rng, &["MATCH", "COUNT", "TYPE", "FOO"]),
+        'p' => option(
+            rng,
+            &["MATCH", "COUNT", "TYPE", "NOVALUES", "NOVALUES", "FOO"],
+        ),
         'q' => option(rng, &["NX", "XX", "GT", "LT", "CH", "INCR", "INCR", "FOO"]),
         'y' => option(rng, &["BYSCORE"]),
         'Y' => option(rng, &["BYLEX"]),

@@ -8,14 +8,23 @@
 //! A sequence that fails is shrunk before it is printed. Without a `redis-server` there is nothing to
 //! compare with, and the test says so.
 //!
-//! Known differences, kept out of the sequences or compared loosely:
+//! The reference is Redis 8.8. With Debian's 7.0, streams and fields that expire are not compared, and a sequence ends at
+//! a command that Redis has mended since ([`is_mended`]).
+//!
+//! The model says that it is Redis 7.4, and has the mends of later versions. It leaves out what is new in Redis 8:
+//! - The fields of `XINFO STREAM` about idempotent producers and `XNACK`.
+//! - Options behind the fields of `HEXPIRE` and its kin, and the errors of that grammar.
+//! - Other notations: of coordinates, and of an unknown command without arguments.
+//! - `SORT` refuses an empty text as a number, and one with spaces or a zero byte ([`is_stale_error`]).
+//!
+//! Other known differences, kept out of the sequences or compared loosely:
 //! - Times that count from now: the two clocks are read at slightly different moments ([`same_reply`]).
 //! - Expiries shorter than a sequence takes: unit tests cover them, with a clock of their own.
 //! - `EXPIRETIME` of moments less than 500 ms before `i64::MAX` ms: Redis's rounding overflows
 //!   (undefined in C), ours does not. No such moment is set.
-//! - Doubles: Redis 7.0 writes 17 digits, Redis 7.2 and the model write as few as necessary. They are
+//! - Doubles: Redis 7.0 writes 17 digits, later versions and the model write as few as necessary. They are
 //!   compared as numbers ([`reply::Tree::same_numbers`]).
-//! - `OBJECT ENCODING`: 7.2 also stores small sets and lists as `listpack`, 7.0 does not.
+//! - `OBJECT ENCODING`: Redis 7.0 does not store small sets and lists as `listpack`.
 //! - The order of members and fields is compared where Redis defines one, as long as the model keeps
 //!   the collection in one record: in an `intset`, and in a hash or sorted set that is a `listpack`.
 //!   Other replies are sorted before they are compared. Of random members only the number is compared.
@@ -32,9 +41,6 @@
 //! - Cursors that no `SCAN` has returned.
 //! - `BITFIELD … SET` of numbers next to `i64::MIN`: Redis's check for overflow overflows itself
 //!   (undefined in C), ours does not.
-//! - Streams: 7.0 counts otherwise what groups have read, and knows less of consumers. They are compared
-//!   with 7.2 and newer alone.
-//! - `BITCOUNT` and `BITPOS`: since 7.2 their arguments are checked before the key.
 //! - Text that is not UTF-8 within an error: the model replaces it. Such text is kept out of errors.
 //! - `OBJECT HELP`, `REFCOUNT`, `IDLETIME`: the model has its own words, and stores no such data.
 
@@ -46,6 +52,7 @@
 mod compare;
 mod dumps;
 mod events;
+mod fields;
 mod floats;
 mod grammar;
 mod long;
@@ -56,7 +63,8 @@ mod streams;
 
 use bytes::Bytes;
 use compare::{
-    differs_by_version, is_stale_error, same_but_for_zeros, same_order, same_reply, show, sorts,
+    differs_by_version, is_mended, is_stale_error, same_but_for_zeros, same_order, same_reply,
+    show, sorts,
 };
 use grammar::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn};
@@ -66,8 +74,6 @@ use rangekv_proto::ClusterVersion;
 use rangekv_testing::skip;
 use server::Server;
 use std::collections::BTreeMap;
-use std::process;
-use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 type Command = Vec<Bytes>;
@@ -76,6 +82,7 @@ const COMMANDS_PER_SEQUENCE: usize = 40;
 const SEQUENCES: u64 = 3000;
 const LONG_SEQUENCES: u64 = 500;
 const FLOAT_SEQUENCES: u64 = 500;
+const FIELD_SEQUENCES: u64 = 500;
 const DUMP_SEQUENCES: u64 = 500;
 
 struct Setting {
@@ -199,12 +206,16 @@ impl Model {
 /// The first difference, if there is one.
 fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Option<String> {
     let mut model = Model::new(setting);
+    model.is_unordered = commands.iter().any(|command| fields::names_fields(command));
     server.reset(setting.protocol.version(), setting.db);
     let theirs = server.run(commands);
     for (index, (command, theirs)) in commands.iter().zip(theirs).enumerate() {
         let is_ordered = model.is_ordered(command);
         let ours = model.run(command);
-        if is_stale_error(command, &ours, &theirs) || differs_by_version(command) {
+        if is_stale_error(command, &ours, &theirs)
+            || differs_by_version(command)
+            || is_mended(command, &ours)
+        {
             return None;
         }
         let sorted = || sorts(commands[..index].iter().map(|c| &c[..]));
@@ -318,25 +329,19 @@ fn values_are_exchanged_with_redis() {
 
 #[test]
 fn streams_answer_as_in_redis() {
-    run_all_streams(run_streams);
+    run_all_if_current(SEQUENCES, run_streams);
 }
 
-/// Whether `redis-server` is of version 7.2 or newer. False if there is none.
-fn reference_has_our_streams() -> bool {
-    static IS_NEW: OnceLock<bool> = OnceLock::new();
-    *IS_NEW.get_or_init(|| {
-        let Ok(told) = process::Command::new("redis-server")
-            .arg("--version")
-            .output()
-        else {
-            return false;
-        };
-        let told = String::from_utf8(told.stdout).expect("text");
-        let version = told.split_once("v=").expect("a version").1;
-        let mut numbers = version.split('.').map(str::parse::<u32>);
-        let mut next = || numbers.next().expect("two numbers").expect("a number");
-        (next(), next()) >= (7, 2)
-    })
+#[test]
+fn fields_expire_as_in_redis() {
+    run_all_if_current(FIELD_SEQUENCES, |server, seed| {
+        run_sequence(server, seed, Setting::of(seed), sequence_of_fields(seed))
+    });
+}
+
+#[test]
+fn fields_have_the_events_of_redis() {
+    run_all_if_current(FIELD_SEQUENCES, events::run_fields);
 }
 
 #[test]
@@ -346,15 +351,15 @@ fn keys_have_the_events_of_redis() {
 
 #[test]
 fn streams_have_the_events_of_redis() {
-    run_all_streams(events::run_streams);
+    run_all_if_current(SEQUENCES, events::run_streams);
 }
 
-/// As [`run_all`], if the server has the streams that the model has.
-fn run_all_streams(run: fn(&mut Server, u64) -> Option<String>) {
-    if !reference_has_our_streams() {
-        skip!("needs Redis 7.2 from conda-forge, which has our streams");
+/// As [`run_all`], for what older versions of Redis lack or do otherwise.
+fn run_all_if_current(sequences: u64, run: fn(&mut Server, u64) -> Option<String>) {
+    if !server::is_current() {
+        skip!("{}", server::NOT_CURRENT);
     }
-    run_all(SEQUENCES, run);
+    run_all(sequences, run);
 }
 
 fn run_all(sequences: u64, run: fn(&mut Server, u64) -> Option<String>) {
@@ -401,6 +406,12 @@ fn run_streams(server: &mut Server, seed: u64) -> Option<String> {
 fn sequence_of_streams(seed: u64) -> Vec<Command> {
     let mut rng = Rng::new(seed);
     let commands = (1..=2 * COMMANDS_PER_SEQUENCE).map(|step| streams::command(&mut rng, step));
+    commands.collect()
+}
+
+fn sequence_of_fields(seed: u64) -> Vec<Command> {
+    let mut rng = Rng::new(seed);
+    let commands = (0..COMMANDS_PER_SEQUENCE).map(|_| fields::command(&mut rng));
     commands.collect()
 }
 

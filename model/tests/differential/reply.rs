@@ -111,6 +111,41 @@ impl Tree {
         Tree::Node(kind, each.collect())
     }
 
+    /// Removes the fields with these names, and their values.
+    pub fn without_fields(self, names: &[&str]) -> Tree {
+        let Tree::Node(kind, elements) = self else {
+            return self;
+        };
+        let (mut kept, mut elements) = (Vec::new(), elements.into_iter());
+        while let Some(element) = elements.next() {
+            match element {
+                Tree::Leaf(b'$', name) if names.iter().any(|listed| name == listed) => {
+                    _ = elements.next()
+                }
+                element => kept.push(element.without_fields(names)),
+            }
+        }
+        Tree::Node(kind, kept)
+    }
+
+    /// Writes fractions as Redis 7 writes coordinates. Redis 8 writes as few digits as necessary.
+    pub fn with_17_decimals(self) -> Tree {
+        match self {
+            Tree::Leaf(kind @ (b'$' | b','), text) if is_coordinate(&text) => {
+                let number = String::from_utf8_lossy(&text).parse::<f64>();
+                Tree::Leaf(
+                    kind,
+                    number.map_or(text, |number| format!("{number:.17}").into()),
+                )
+            }
+            Tree::Node(kind, elements) => Tree::Node(
+                kind,
+                elements.into_iter().map(Tree::with_17_decimals).collect(),
+            ),
+            leaf => leaf,
+        }
+    }
+
     /// Replaces each element `-0` by `0`.
     pub fn without_negative_zeros(self) -> Tree {
         match self {
@@ -140,6 +175,12 @@ impl Tree {
             _ => false,
         }
     }
+}
+
+/// Whether a text has more decimals than the four of a distance.
+fn is_coordinate(text: &[u8]) -> bool {
+    let point = text.iter().position(|byte| *byte == b'.');
+    point.is_some_and(|point| text.len() - point > 1 + 4)
 }
 
 fn same_double(ours: &[u8], theirs: &[u8]) -> bool {

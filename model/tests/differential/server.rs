@@ -6,7 +6,26 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
+
+/// Why a test is skipped unless [`is_current`].
+pub const NOT_CURRENT: &str = "needs Redis 8.8 from conda-forge";
+
+/// Whether `redis-server` is of version 8.8 or newer, as the one that `./x` installs. False if there is none.
+pub fn is_current() -> bool {
+    static IS_CURRENT: OnceLock<bool> = OnceLock::new();
+    *IS_CURRENT.get_or_init(|| {
+        let Ok(told) = Command::new("redis-server").arg("--version").output() else {
+            return false;
+        };
+        let told = String::from_utf8(told.stdout).expect("text");
+        let version = told.split_once("v=").expect("a version").1;
+        let mut numbers = version.split('.').map(str::parse::<u32>);
+        let mut next = || numbers.next().expect("two numbers").expect("a number");
+        (next(), next()) >= (8, 8)
+    })
+}
 
 /// Dropping it ends the process and removes its directory.
 pub struct Server {

@@ -33,6 +33,13 @@ const TRIMS: &[&str] = &[
     "MINID ~ ID LIMIT 2",
     "MINID ID MAXLEN 3",
     "LIMIT 3",
+    "KEEPREF MAXLEN 2",
+    "DELREF MAXLEN 2",
+    "DELREF MINID ID",
+    "MAXLEN 1 ACKED",
+    "ACKED MINID ID",
+    "DELREF MAXLEN ~ 0",
+    "ACKED DELREF MAXLEN 1",
 ];
 const WRONG: &[&str] = &[
     "x",
@@ -109,8 +116,9 @@ fn read_options(rng: &mut Rng) -> String {
 
 fn read(rng: &mut Rng, step: usize) -> String {
     let options = read_options(rng);
-    let after = |rng: &mut Rng| match rng.below(3) {
+    let after = |rng: &mut Rng| match rng.below(5) {
         0 => "$".to_owned(),
+        1 => "+".to_owned(),
         _ => id(rng, step),
     };
     match rng.below(4) {
@@ -174,6 +182,7 @@ fn manage(rng: &mut Rng, step: usize) -> String {
                 "",
                 " MKSTREAM",
                 " ENTRIESREAD 2",
+                " ENTRIESREAD 1000",
                 " ENTRIESREAD -1",
                 " ENTRIESREAD -2",
                 " FOO",
@@ -181,7 +190,7 @@ fn manage(rng: &mut Rng, step: usize) -> String {
             format!("XGROUP CREATE {key} {group} {start}{options}")
         }
         5..7 => {
-            let options = rng.pick(&["", "", " ENTRIESREAD 2", " MKSTREAM"]);
+            let options = rng.pick(&["", "", " ENTRIESREAD 2", " ENTRIESREAD 1000", " MKSTREAM"]);
             format!("XGROUP SETID {key} {group} {start}{options}")
         }
         7 => format!("XGROUP DESTROY {key} {group}"),
@@ -190,8 +199,22 @@ fn manage(rng: &mut Rng, step: usize) -> String {
     }
 }
 
+/// `XDELEX` or `XACKDEL`.
+fn remove(rng: &mut Rng, step: usize) -> String {
+    let command = match rng.below(2) {
+        0 => format!("XDELEX {}", key(rng)),
+        _ => format!("XACKDEL {} {}", key(rng), group(rng)),
+    };
+    let refs = rng.pick(&[
+        "", " KEEPREF", " DELREF", " DELREF", " ACKED", " ACKED", " FOO",
+    ]);
+    let ids = ids(rng, step);
+    let count = ids.split(' ').count() + usize::from(rng.one_in(20));
+    format!("{command}{refs} IDS {count} {ids}")
+}
+
 fn line(rng: &mut Rng, step: usize) -> String {
-    match rng.below(100) {
+    match rng.below(106) {
         0..28 => add(rng, step),
         28..33 => format!(
             "XRANGE {} {} {}{}",
@@ -283,7 +306,8 @@ fn line(rng: &mut Rng, step: usize) -> String {
         96 => format!("COPY s {} REPLACE", key(rng)),
         97 => "RENAME s t".to_owned(),
         98 => "SET string x".to_owned(),
-        _ => format!("DEL {}", key(rng)),
+        99 => format!("DEL {}", key(rng)),
+        _ => remove(rng, step),
     }
 }
 

@@ -42,7 +42,9 @@ impl Blocked {
 
 /// Whether the command waits if there is nothing.
 pub(super) fn may_block(spec: &Spec, args: &[Bytes]) -> bool {
-    let never_waits = spec.group == Group::Stream && Follow::parse(args).is_none();
+    // `WAIT` and `WAITAOF` wait for replicas, not for keys.
+    let never_waits = spec.group == Group::Generic
+        || spec.group == Group::Stream && Follow::parse(args).is_none();
     spec.flags.contains(Flags::BLOCKING) && !never_waits
 }
 

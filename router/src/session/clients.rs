@@ -156,6 +156,7 @@ pub struct Clients {
     last_id: AtomicU64,
     refused: AtomicU64,
     cut_off: AtomicU64,
+    too_long: AtomicU64,
     evicted: AtomicU64,
     // Taken when a connection opens or closes, and by CLIENT LIST.
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -246,6 +247,16 @@ impl Clients {
         self.cut_off.load(Ordering::Relaxed)
     }
 
+    /// Counts a connection that is closed because its request exceeds `client-query-buffer-limit`.
+    pub(super) fn count_too_long(&self) {
+        self.too_long.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Number of connections closed for that reason.
+    pub(super) fn were_too_long(&self) -> u64 {
+        self.too_long.load(Ordering::Relaxed)
+    }
+
     /// Closes the connections with the largest buffers until the buffers of all have no more than `bytes_max`. Clients
     /// with `CLIENT NO-EVICT` are left alone.
     pub(super) fn evict(&self, bytes_max: usize) {
@@ -319,6 +330,14 @@ impl Clients {
                 client.kill();
             }
         }
+    }
+
+    /// Number of clients that watch keys, and the sum of their numbers of keys.
+    pub(super) fn watching(&self) -> (usize, usize) {
+        let all = self.all().into_iter();
+        let watched = all.map(|client| client.seen.lock().holdings.watched);
+        let watched = watched.filter(|keys| *keys > 0);
+        watched.fold((0, 0), |(clients, sum), keys| (clients + 1, sum + keys))
     }
 
     /// Bytes in the buffers of all clients.
@@ -472,6 +491,11 @@ impl Client {
         self.seen.lock().user = name;
     }
 
+    /// Whole seconds since the client connected.
+    pub(super) fn age_s(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.since_ms) / 1000
+    }
+
     /// The name that the client has set.
     pub(super) fn name(&self) -> String {
         self.seen.lock().state.name.clone()
@@ -544,7 +568,7 @@ impl Client {
              tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
              lib-name={} lib-ver={}",
             state.name,
-            now_ms.saturating_sub(self.since_ms) / 1000,
+            self.age_s(now_ms),
             now_ms.saturating_sub(*last_ms) / 1000,
             state.db,
             holdings.watched,

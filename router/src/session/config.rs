@@ -2,7 +2,7 @@
 //!
 //! A setting applies to this node until its process ends. `notify-keyspace-events` applies to all nodes, as long as one of
 //! them runs. `requirepass` changes the user `default`, for good.
-//! Other settings of the cluster are changed by `rangekv ctl config`. Errors are those of Redis 7.2.
+//! Other settings of the cluster are changed by `rangekv ctl config`. Errors are those of Redis 7.4.
 
 use super::connection::{arity, help, unknown_subcommand};
 use super::{Config, Session};

@@ -1,6 +1,6 @@
 //! Commands about the connection or the door. They are answered without asking a store.
 //!
-//! Error texts and their precedence are those of Redis 7.2.
+//! Error texts and their precedence are those of Redis 7.4.
 
 use super::clients::{ClientState, ClientType, Interruption};
 use super::info::REDIS_VERSION;
@@ -28,7 +28,7 @@ const CLIENT_HELP: &[&str] = &[
     "KILL <ip:port>",
     "    Closes the connection from there.",
     "KILL <option> <value> [<option> <value> ...]",
-    "    Closes connections by ID, ADDR, LADDR, TYPE and USER; not the own one but with SKIPME no.",
+    "    Closes connections by ID, ADDR, LADDR, TYPE, USER and MAXAGE; not the own one but with SKIPME no.",
     "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [<id> ...]]",
     "    Describes all connections to this node, or some.",
     "NO-EVICT (ON|OFF)",
@@ -324,6 +324,10 @@ impl Session {
                     let user = String::from_utf8_lossy(value);
                     return Err(reply::error(&format!("ERR No such user '{user}'")));
                 }
+                b"maxage" => {
+                    let seconds = max_age(value)?;
+                    doomed.retain(|client| client.age_s(now_ms) >= seconds);
+                }
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => skip_me = false,
                 _ => return Err(CommandError::Syntax.to_reply()),
@@ -361,6 +365,15 @@ impl Session {
         let mut reply = Reply::new(self.state.protocol);
         reply.verbatim(b"txt", text.as_bytes());
         reply.finish()
+    }
+}
+
+/// The seconds behind the `MAXAGE` of a `CLIENT KILL`.
+fn max_age(text: &[u8]) -> Result<u64, Bytes> {
+    match integer(text) {
+        Ok(seconds @ 1..) => Ok(seconds as u64),
+        Ok(_) => Err(reply::error("ERR maxage should be greater than 0")),
+        Err(_) => Err(reply::error("ERR maxage is not an integer or out of range")),
     }
 }
 

@@ -23,10 +23,7 @@ pub(super) fn for_entries(wait: Wait, spec: &Spec, args: &[Bytes]) -> Wait {
     let Some(follow) = follow else {
         return wait;
     };
-    let ids = follow
-        .keys
-        .clone()
-        .map(|key| args[follow.id_of(key)].clone());
+    let ids = follow.keys.clone().map(|key| follow.after(args, key));
     let ids = ids.collect();
     wait.for_entries(follow.group, ids)
 }

@@ -39,12 +39,14 @@ pub(super) struct Since {
     pub refused: u64,
     pub evicted: u64,
     pub cut_off: u64,
+    pub too_long: u64,
+    pub evicted_scripts: u64,
     pub lookups: Lookups,
     pub figures: DoorFigures,
 }
 
 /// The version of Redis whose behaviour the door follows.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
+pub(super) const REDIS_VERSION: &str = "7.4.0";
 
 /// Results of key lookups since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub struct Lookups {
     pub missed: u64,
     /// Keys that were removed because they had expired.
     pub expired: u64,
+    /// Fields of hashes that were removed because they had expired.
+    pub expired_fields: u64,
 }
 
 impl Door {
@@ -66,6 +70,8 @@ impl Door {
             refused: self.clients.refused(),
             evicted: self.clients.were_evicted(),
             cut_off: self.cut_off(),
+            too_long: self.clients.were_too_long(),
+            evicted_scripts: self.pubsub.scripts.evicted(),
             lookups: self.node.lookups().unwrap_or_default(),
             figures: self.metrics.figures(),
         };
@@ -240,6 +246,7 @@ fn server(door: &Door) -> Vec<(String, String)> {
 fn clients(door: &Door) -> Vec<(String, String)> {
     // The door itself holds one reference.
     let blocked = Arc::strong_count(&door.blocked) - 1;
+    let (watching, watched_keys) = door.clients.watching();
     lines([
         ("connected_clients", door.clients.count().to_string()),
         ("maxclients", door.settings.clients_max().to_string()),
@@ -249,6 +256,8 @@ fn clients(door: &Door) -> Vec<(String, String)> {
             "pubsub_clients",
             door.pubsub.figures().subscribers.to_string(),
         ),
+        ("watching_clients", watching.to_string()),
+        ("total_watched_keys", watched_keys.to_string()),
     ])
 }
 
@@ -269,6 +278,7 @@ fn stats(door: &Door) -> Vec<(String, String)> {
     let accepted = door.clients.accepted() - since.accepted;
     let refused = door.clients.refused() - since.refused;
     let evicted = door.clients.were_evicted() - since.evicted;
+    let evicted_scripts = door.pubsub.scripts.evicted() - since.evicted_scripts;
     let mut all = lines([
         ("total_connections_received", accepted.to_string()),
         (
@@ -284,10 +294,15 @@ fn stats(door: &Door) -> Vec<(String, String)> {
         // The policy is `noeviction`.
         ("evicted_keys", "0".into()),
         ("evicted_clients", evicted.to_string()),
+        ("evicted_scripts", evicted_scripts.to_string()),
         ("total_error_replies", errors.sum::<u64>().to_string()),
         (
             "client_output_buffer_limit_disconnections",
             (cut_off - since.cut_off).to_string(),
+        ),
+        (
+            "client_query_buffer_limit_disconnections",
+            (door.clients.were_too_long() - since.too_long).to_string(),
         ),
         ("acl_access_denied_auth", refusals("auth")),
         ("acl_access_denied_cmd", refusals("command")),
@@ -308,6 +323,10 @@ fn stats(door: &Door) -> Vec<(String, String)> {
             ("keyspace_hits", more(now.found, before.found)),
             ("keyspace_misses", more(now.missed, before.missed)),
             ("expired_keys", more(now.expired, before.expired)),
+            (
+                "expired_subkeys",
+                more(now.expired_fields, before.expired_fields),
+            ),
         ]));
     }
     all

@@ -27,9 +27,9 @@ pub(super) struct KeyspaceFigures {
     /// The section was requested by name. Then the client waits for it, and gets an error if it
     /// fails.
     insists: bool,
-    /// For each database: keys, keys with an expiry, and the sum of the remaining times of the
-    /// latter.
-    databases: BTreeMap<u8, [u64; 3]>,
+    /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
+    /// expire.
+    databases: BTreeMap<u8, [u64; 4]>,
     records: u64,
     pages: u32,
 }
@@ -61,8 +61,8 @@ impl KeyspaceFigures {
         let (visited, databases) = numbers.split_first()?;
         self.pages += 1;
         self.records += u64::try_from(*visited).ok()?;
-        for of_one in databases.chunks(4) {
-            let [db, counts @ ..] = <[i64; 4]>::try_from(of_one).ok()?;
+        for of_one in databases.chunks(5) {
+            let [db, counts @ ..] = <[i64; 5]>::try_from(of_one).ok()?;
             let sums = self.databases.entry(u8::try_from(db).ok()?).or_default();
             for (sum, count) in sums.iter_mut().zip(counts) {
                 *sum = sum.saturating_add(u64::try_from(count).ok()?);
@@ -86,12 +86,13 @@ impl KeyspaceFigures {
             u64::try_from(all).unwrap_or(u64::MAX)
         };
         let mut lines = self.before.clone();
-        for (db, [keys, expiring, left_ms]) in &self.databases {
+        for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
             lines.push_str(&format!(
-                "db{db}:keys={},expires={},avg_ttl={}\r\n",
+                "db{db}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
                 scaled(*keys),
                 scaled(*expiring),
                 left_ms.checked_div(*expiring).unwrap_or(0),
+                scaled(*hashes),
             ));
         }
         if next_slot.is_some() {
@@ -136,11 +137,14 @@ mod tests {
     #[test]
     fn databases_are_summed_and_shown() {
         let mut figures = KeyspaceFigures::new(false, "# Keyspace\r\n".into());
-        assert_eq!(figures.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
-        assert_eq!(figures.add(&[1, 0, 1, 1, 3_001]), Some(()));
+        assert_eq!(
+            figures.add(&[5, 0, 3, 1, 1_000, 1, 7, 2, 0, 0, 0]),
+            Some(())
+        );
+        assert_eq!(figures.add(&[1, 0, 1, 1, 3_001, 1]), Some(()));
         assert!(!figures.is_enough());
-        let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000\r\n\
-                        db7:keys=2,expires=0,avg_ttl=0\r\n\r\n";
+        let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
+                        db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
         assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
     }
 
@@ -148,13 +152,13 @@ mod tests {
     fn what_was_not_counted_is_estimated_and_said_to_be() {
         let mut figures = KeyspaceFigures::new(false, String::new());
         figures
-            .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000])
+            .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
         assert!(figures.is_enough());
         let quarter = keys::SLOTS / 4;
         assert_eq!(
             shown(&figures.reply(Some(quarter), Protocol::Resp2)),
-            "db0:keys=360000,expires=40000,avg_ttl=100\r\nkeyspace_sampled_slots:4096\r\n\r\n"
+            "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
         );
         // All of it in the first slot.
         let all = shown(&figures.reply(Some(0), Protocol::Resp2));
@@ -166,9 +170,9 @@ mod tests {
         for numbers in [
             &[][..],
             &[-1],
-            &[1, 0, 2, 3],
-            &[1, 300, 1, 1, 1],
-            &[1, 0, -1, 0, 0],
+            &[1, 0, 2, 3, 4],
+            &[1, 300, 1, 1, 1, 1],
+            &[1, 0, -1, 0, 0, 0],
         ] {
             let mut figures = KeyspaceFigures::new(false, String::new());
             assert_eq!(figures.add(numbers), None, "{numbers:?}");

@@ -2,7 +2,7 @@
 //!
 //! Each node tells the others about its commands while one of them has such a client. What a script calls comes with the
 //! script's reply, and is shown then. Commands of administrators are left out, and passwords are replaced. The format is that
-//! of Redis 7.2.
+//! of Redis 7.4.
 
 use super::{secrets, Session};
 use crate::pubsub::events::COMMANDS;

@@ -1,4 +1,4 @@
-//! Pub/Sub commands of one connection. Replies and error texts are those of Redis 7.2.
+//! Pub/Sub commands of one connection. Replies and error texts are those of Redis 7.4.
 //!
 //! - `SUBSCRIBE` and its relatives run when all earlier commands of the connection are answered. Until then the
 //!   connection takes in no further command. So confirmations precede the messages, and a RESP2 connection is in

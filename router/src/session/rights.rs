@@ -1,4 +1,4 @@
-//! Checks commands against the rights of the connection's user, at the moments at which Redis 7.2 does.
+//! Checks commands against the rights of the connection's user, at the moments at which Redis 7.4 does.
 //!
 //! - A command is checked when it is taken in, also between `MULTI` and `EXEC`.
 //! - `EXEC` checks the queued commands again.

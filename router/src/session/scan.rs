@@ -21,11 +21,10 @@
 //! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
 
 use super::cursor::{self, ScanPosition, HASH_MAX};
-use super::walk::integer;
 use bytes::Bytes;
 use rangekv_model::redis::error::CommandError;
-use rangekv_model::redis::reply::{self, Reply};
-use rangekv_model::redis::{codec::Protocol, keys, paging};
+use rangekv_model::redis::reply::Reply;
+use rangekv_model::redis::{codec::Protocol, keys, paging, scan};
 use std::collections::BTreeMap;
 
 /// Most keys of one slot that are returned at once if `COUNT` is smaller.
@@ -67,31 +66,14 @@ enum Order {
 impl Scan {
     /// Reads the arguments, or returns the error reply if they are wrong.
     pub fn new(args: &[Bytes]) -> Result<Self, Bytes> {
-        let place = std::str::from_utf8(&args[1])
-            .ok()
-            .and_then(|c| c.parse::<u64>().ok())
-            .and_then(cursor::read);
-        let place = place.ok_or_else(|| reply::error("ERR invalid cursor"))?;
-        let (mut pattern, mut kind, mut count) = (Bytes::new(), Bytes::new(), 10);
-        for option in args[2..].chunks(2) {
-            let [name, value] = option else {
-                return Err(CommandError::Syntax.to_reply());
-            };
-            if name.eq_ignore_ascii_case(b"count") {
-                count = integer(value)?;
-                if count < 1 {
-                    return Err(CommandError::Syntax.to_reply());
-                }
-            } else if name.eq_ignore_ascii_case(b"match") {
-                pattern = paging::pattern(value);
-            } else if name.eq_ignore_ascii_case(b"type") {
-                kind = value.clone();
-            } else {
-                return Err(CommandError::Syntax.to_reply());
-            }
-        }
+        let error = |error: CommandError| error.to_reply();
+        let place = cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
+        let place = place.ok_or_else(|| scan::INVALID_CURSOR.to_reply())?;
+        let options = scan::Options::of_keys(&args[2..]).map_err(error)?;
+        let pattern = options.pattern.map(paging::pattern).unwrap_or_default();
+        let kind = options.type_name.cloned().unwrap_or_default();
         // No reply is longer than this, so a greater count means the same.
-        let count = usize::try_from(count).unwrap_or(usize::MAX).min(1 << 20);
+        let count = options.count.min(1 << 20);
         let order = match place.hash {
             0 => Order::Slots(Vec::new()),
             from => Order::hashes(from),

@@ -1,4 +1,4 @@
-//! Passwords among the arguments of commands, which neither `MONITOR` nor the slow log shows. As in Redis 7.2, except that
+//! Passwords among the arguments of commands, which neither `MONITOR` nor the slow log shows. As in Redis 7.4, except that
 //! those of a command that is refused for its syntax are hidden as well.
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! `CLIENT TRACKING`, `CACHING`, `GETREDIR` and `TRACKINGINFO`: clients that keep what they have read.
 //!
 //! The node remembers which keys a client reads ([`Caches`](crate::pubsub::caches::Caches)), and hears of written keys from
-//! the leaders. `CLIENT TRACKING ON` is answered when the leaders know that. Replies and error texts are those of Redis 7.2.
+//! the leaders. `CLIENT TRACKING ON` is answered when the leaders know that. Replies and error texts are those of Redis 7.4.
 //!
 //! Invariant: the message that a key has changed comes after the replies to all reads that were under way when it arrived.
 //! Otherwise a client might keep an old value for ever.

@@ -14,7 +14,7 @@
 use super::{door_error, Session};
 use crate::dispatch::{Call, CallId, Outcome};
 use crate::reply as parse;
-use crate::resp::{Parsed, Parser};
+use crate::resp::{Parsed, Parser, ProtocolError};
 use crate::retry::DoorError;
 use crate::stores::Stores;
 use bytes::{Bytes, BytesMut};
@@ -163,7 +163,12 @@ impl Session {
                 Ok(Parsed::Long) if self.await_users(now_ms) => {}
                 Ok(Parsed::Long) => self.begin_long(parser, buffer),
                 Ok(Parsed::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
-                Err(error) => self.close(Some(&error.to_string())),
+                Err(error) => {
+                    if matches!(error, ProtocolError::RequestTooBig(_)) {
+                        self.door.clients.count_too_long();
+                    }
+                    self.close(Some(&error.to_string()));
+                }
             }
         }
         false

@@ -239,7 +239,12 @@ impl Walk {
         let start = self.at.clone();
         let args = match &self.kind {
             Kind::Count { .. } => vec![word(paging::COUNT), start, number(PAGE_RECORDS)],
-            Kind::Info(_) => vec![word(paging::FIGURES), start, number(PAGE_RECORDS)],
+            Kind::Info(_) => vec![
+                word(paging::FIGURES),
+                start,
+                number(PAGE_RECORDS),
+                word(b"HASHES"),
+            ],
             Kind::Keys { pattern, .. } => vec![
                 word(paging::KEYS),
                 start,

@@ -51,6 +51,7 @@ impl Node for TestNode {
             found: 7,
             missed: 2,
             expired: 1,
+            expired_fields: 3,
         })
     }
     /// Answers that there are no replicas. The libraries of functions are those of the thread.

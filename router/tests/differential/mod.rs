@@ -26,7 +26,9 @@ mod users;
 
 use bytes::Bytes;
 use common::{Faults, World};
-use compare::{differs_by_version, is_stale_error, same_but_for_zeros, same_reply, show, sorts};
+use compare::{
+    differs_by_version, is_mended, is_stale_error, same_but_for_zeros, same_reply, show, sorts,
+};
 use grammar::Rng;
 use rangekv_model::redis::spec;
 use rangekv_router::session::Session;
@@ -208,7 +210,6 @@ const SERVER: &[&str] = &[
     "ACL FOO",
     "ACL WHOAMI",
     "ACL WHOAMI x",
-    "ACL CAT",
     "ACL CAT foo",
     "ACL CAT a b",
     "ACL USERS",
@@ -238,7 +239,6 @@ const SERVER: &[&str] = &[
     "MEMORY PURGE",
     "MEMORY MALLOC-STATS x",
     "MODULE",
-    "MODULE LIST",
     "MODULE LIST x",
     "MODULE LOAD",
     "MODULE FOO",
@@ -299,14 +299,27 @@ const SERVER: &[&str] = &[
     "HELLO 2 SETNAME",
     "HELLO 2 FOO",
     "INFO keyspace",
+];
+
+/// The same for what Debian's Redis 7.0 answers otherwise.
+const SERVER_CURRENT: &[&str] = &[
+    "CLIENT KILL MAXAGE x",
+    "CLIENT KILL MAXAGE 0",
+    "CLIENT KILL MAXAGE 100000",
+    "SCAN -1",
+    "SCAN 0 NOVALUES",
+    "COMMAND GETKEYSANDFLAGS sinterstore a b",
     "SET counted x",
     "SELECT 7",
     "HSET counted f v g w",
+    "HSETEX expires EX 1000 FIELDS 1 f v",
     "INFO Keyspace foo",
     "FLUSHALL",
     "SELECT 0",
-    "INFO keyspace",
 ];
+
+/// The same for what is longer in Redis 8.8, which has arrays, and a module for vector sets.
+const SERVER_OLD: &[&str] = &["ACL CAT", "MODULE LIST"];
 
 /// The connection that sends a command, and the command.
 type Step = (usize, Vec<Bytes>);
@@ -483,7 +496,10 @@ fn compare(
                 counted.executed += 1;
                 let pairs = queued.iter().zip(ours.iter().zip(&theirs));
                 for (command, (ours, theirs)) in pairs.clone() {
-                    if is_stale_error(command, ours, theirs) || differs_by_version(command) {
+                    if is_stale_error(command, ours, theirs)
+                        || differs_by_version(command)
+                        || is_mended(command, ours)
+                    {
                         return None;
                     }
                 }
@@ -498,7 +514,10 @@ fn compare(
                 counted.spurious += 1;
                 return None;
             }
-            _ if is_stale_error(&command, &ours, &theirs) || differs_by_version(&command) => {
+            _ if is_stale_error(&command, &ours, &theirs)
+                || differs_by_version(&command)
+                || is_mended(&command, &ours) =>
+            {
                 return None;
             }
             // HELLO answers versions and ids, which differ.
@@ -565,7 +584,12 @@ fn compare_server_commands(server: &mut Server) {
         theirs(server, 0, &words(protocol));
         let mut ours = Ours::new(protocol, "SELECT 0");
         let mut differences = Vec::new();
-        for line in SERVER {
+        let more = if server::is_current() {
+            SERVER_CURRENT
+        } else {
+            SERVER_OLD
+        };
+        for line in SERVER.iter().chain(more) {
             let (ours, theirs) = (ours.run(0, words(line)), theirs(server, 0, &words(line)));
             if ours != theirs {
                 differences.push(format!("{line}\n  ours   {ours:?}\n  theirs {theirs:?}"));

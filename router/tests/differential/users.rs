@@ -1,14 +1,14 @@
 //! Compares users and their rights with a real `redis-server`: random rules, `ACL DRYRUN` of all commands, and random
 //! conversations.
 //!
-//! With Redis 7.2 replies must be the same byte for byte. Other versions word errors and list rules differently, so only
+//! With Redis 8.8 replies must be the same byte for byte. Other versions word errors and list rules differently, so only
 //! what `ACL SETUSER` and `ACL DRYRUN` allow is compared with them.
 
 use super::common::{session, Faults, World};
 use super::compare::show;
 use super::grammar::Rng;
 use super::reply::{parse, Tree};
-use super::server::Server;
+use super::server::{self, Server};
 use bytes::Bytes;
 use rangekv_model::redis::keys::slot_start;
 use rangekv_model::redis::{command_docs, spec, subcommands};
@@ -99,8 +99,7 @@ impl Both {
     fn start() -> Option<Both> {
         let started = Server::start()
             .inspect_err(|why| record_skip(format_args!("cannot start redis-server: {why}")));
-        let mut redis = started.ok()?;
-        let info = redis.run(&[words("info server")]);
+        let redis = started.ok()?;
         let world = World::new(1, 3, Faults::default());
         world.fake.split_at(&slot_start(8000));
         Some(Both {
@@ -108,7 +107,7 @@ impl Both {
             world,
             redis,
             differences: Vec::new(),
-            is_exact: String::from_utf8_lossy(&info[0]).contains("redis_version:7.2."),
+            is_exact: server::is_current(),
         })
     }
 
@@ -245,7 +244,7 @@ fn random_rules_allow_the_same_commands() {
 #[test]
 fn conversations_are_refused_and_logged_in_the_same_places() {
     let Some(mut both) = Both::start().filter(|both| both.is_exact) else {
-        skip!("needs Redis 7.2 from conda-forge, which has our errors");
+        skip!("{}", server::NOT_CURRENT);
     };
     for seed in 0..rounds(100) {
         let rng = &mut Rng::new(seed);
@@ -276,13 +275,18 @@ fn conversations_are_refused_and_logged_in_the_same_places() {
                 ]),
             );
         }
+        let mut may_queue = false;
         for _ in 0..40 {
-            if rng.one_in(5) {
+            let order = rng.pick(ORDERS);
+            // The `EXEC` of Redis 8.8 does not check the keys of queued commands again. That of 7.4 does, and so does ours.
+            let takes_keys = order.starts_with("resetkeys") || order == "clearselectors";
+            if rng.one_in(5) && !(may_queue && takes_keys) {
                 both.change_connection();
-                say(&mut both, &format!("acl setuser u {}", rng.pick(ORDERS)));
+                say(&mut both, &format!("acl setuser u {order}"));
                 both.change_connection();
             }
             let line = rng.pick(SAID);
+            may_queue = line == "multi" || may_queue && !matches!(line, "exec" | "discard");
             say(&mut both, &with_names(rng, line));
         }
         both.change_connection();

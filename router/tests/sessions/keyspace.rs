@@ -22,7 +22,7 @@ fn keyspace_commands_are_complete_while_ranges_change() {
             assert!(done, "seed {seed}: SET {key} was refused 20 times");
         }
         world.ask("SELECT 3");
-        assert_eq!(world.ask("SET other 1"), "+OK\r\n");
+        assert_eq!(world.ask("HSETEX other EX 9000 FIELDS 1 f v"), ":1\r\n");
         world.ask("SELECT 0");
         assert_eq!(world.ask("DBSIZE"), ":300\r\n", "seed {seed}");
         let expires = |world: &mut World| world.ask("EXPIRE k:0 1000") == ":1\r\n";
@@ -35,7 +35,7 @@ fn keyspace_commands_are_complete_while_ranges_change() {
         assert!(lines[1].starts_with(first), "seed {seed}: {info}");
         assert_eq!(
             lines[2..],
-            ["db3:keys=1,expires=0,avg_ttl=0"],
+            ["db3:keys=1,expires=0,avg_ttl=0,subexpiry=1"],
             "seed {seed}"
         );
         world.send("KEYS *");

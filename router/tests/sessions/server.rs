@@ -1,4 +1,4 @@
-//! Commands that keep a Redis running, users, and what `COMMAND` answers. Texts are those of Redis 7.2.
+//! Commands that keep a Redis running, users, and what `COMMAND` answers. Texts are those of Redis 7.4.
 
 use super::common::{Faults, World};
 
@@ -46,7 +46,17 @@ fn what_is_always_true_is_answered_at_once() {
         assert_eq!(world.ask(command), expected, "{command}");
     }
     let drawn = world.ask("LOLWUT VERSION 5");
-    assert!(drawn.contains("Redis ver. 7.2"), "{drawn}");
+    assert!(drawn.contains("Redis ver. 7.4.0"), "{drawn}");
+    // Libraries choose their commands by the version.
+    for (command, expected) in [
+        ("INFO server", "\nredis_version:7.4.0\r"),
+        ("HELLO", "\n7.4.0\r"),
+        ("EVAL return(redis.REDIS_VERSION) 0", "\n7.4.0\r"),
+        ("EVAL return(redis.REDIS_VERSION_NUM) 0", ":459776\r"),
+    ] {
+        let said = world.ask(command);
+        assert!(said.contains(expected), "{command}: {said}");
+    }
     let said = world.ask("MEMORY DOCTOR");
     assert!(said.contains("This node uses 1B"), "{said}");
 }

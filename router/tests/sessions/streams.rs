@@ -38,6 +38,11 @@ fn readers_wait_for_what_comes_after_their_command() {
                 "*1 *2 $1 a *1 *2 $3 2-0 *2 $1 f $1 v ",
             ),
             (
+                "XREAD BLOCK 0 STREAMS a d $ +",
+                &["XADD d 1 f v", "XADD d 2 f v"],
+                "*1 *2 $1 d *1 *2 $3 2-0 *2 $1 f $1 v ",
+            ),
+            (
                 "XREADGROUP GROUP g me BLOCK 0 STREAMS b >",
                 &["XADD b 1 f v"],
                 "*1 *2 $1 b *1 *2 $3 1-0 *2 $1 f $1 v ",
@@ -82,6 +87,20 @@ fn streams_of_several_ranges_are_read_together() {
         ("XADD c 2 f w", "$3 2-0 "),
         ("XREAD STREAMS a b c 0 0 1", found),
         ("XREAD STREAMS a b c 1 0 2", "*-1 "),
+        ("XREAD BLOCK 0 STREAMS a b c + + +", found),
+        // A script does not wait.
+        (
+            "EVAL return(redis.call('xread','block',0,'streams','a','c',0,0)) 0",
+            found,
+        ),
+        (
+            "EVAL return(redis.call('xread','block',0,'streams','a','c','$','$')) 0",
+            "$-1 ",
+        ),
+        (
+            "EVAL return(redis.call('xread','block',0,'streams',KEYS[1],'$')) 1 a",
+            "$-1 ",
+        ),
         ("XGROUP CREATE a g 0", "+OK "),
         (
             "XREADGROUP GROUP g me STREAMS a c > >",

@@ -40,6 +40,19 @@ fn replies(world: &mut World) -> Vec<String> {
 }
 
 #[test]
+fn exec_checks_the_keys_of_queued_commands_again() {
+    let mut world = world();
+    world.ask("MULTI");
+    assert_eq!(world.ask("SET b 1"), "+QUEUED\r\n");
+    assert_eq!(admin(&mut world, "ACL SETUSER u resetkeys ~a*"), OK);
+    let reply = world.ask("EXEC");
+    assert!(
+        reply.starts_with("*1\r\n-NOPERM ACLs rules changed"),
+        "{reply}"
+    );
+}
+
+#[test]
 fn scripts_and_functions_have_the_rights_of_their_user_wherever_they_run() {
     let mut world = world();
     let alone = "return redis.pcall('get', 'secret')";

@@ -36,11 +36,12 @@ impl Node for NodeInfo {
 
     fn lookups(&self) -> Option<Lookups> {
         let [found, missed] = self.node.shared.found_and_missed();
-        let expired = self.node.shared.metrics.lookups.expired.get();
+        let counters = &self.node.shared.metrics.lookups;
         Some(Lookups {
             found,
             missed,
-            expired,
+            expired: counters.expired.get(),
+            expired_fields: counters.expired_fields.get(),
         })
     }
 

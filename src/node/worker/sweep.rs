@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Time between two passes over one range.
 const PASS_EVERY_MS: u64 = 10_000;
-/// The same while somebody wants to hear of keys that expire (`notify-keyspace-events`, `CLIENT TRACKING`).
+/// The same while somebody wants to hear of keys or fields that expire (`notify-keyspace-events`, `CLIENT TRACKING`).
 const HEARD_PASS_EVERY_MS: u64 = 1_000;
 /// Records that a page looks at: well below a millisecond of the worker.
 const PAGE_RECORDS: u32 = 500;
@@ -64,7 +64,7 @@ impl Swept {
 
 /// Time between two passes, by what others [wish](rangekv_model::eval::Txn::with_wishes) to know.
 fn pass_every_ms(wishes: u32) -> u64 {
-    if wishes & (Classes::EXPIRED.bits() | UNITS) != 0 {
+    if wishes & (Classes::EXPIRED.bits() | Classes::HASH.bits() | UNITS) != 0 {
         HEARD_PASS_EVERY_MS
     } else {
         PASS_EVERY_MS
@@ -183,6 +183,7 @@ mod tests {
     fn caches_of_clients_hear_of_expired_keys_as_soon_as_subscribers() {
         let every = [0, Classes::GENERIC.bits(), Classes::EXPIRED.bits(), UNITS].map(pass_every_ms);
         assert_eq!(every, [10_000, 10_000, 1_000, 1_000]);
+        assert_eq!(pass_every_ms(Classes::HASH.bits()), 1_000, "hexpired");
     }
 
     #[test]

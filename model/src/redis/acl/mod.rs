@@ -1,4 +1,4 @@
-//! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.2.
+//! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4.
 //!
 //! The door checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
 //! passwords are the door's affair.

@@ -1,15 +1,15 @@
 //! The events of each command, found when it has been evaluated: from its name, its reply, and what its keys held before
-//! and hold now. Names and order are those of Redis 7.2, and of 8.0 for fields that expire.
+//! and hold now. Names and order are those of Redis 8.8.
 //!
 //! Invariant: a command that answers an error has no event, except for keys that it has found expired.
 
 use super::{note, Classes};
 use crate::eval::View;
 use crate::redis::call::Call;
-use crate::redis::parcel;
 use crate::redis::spec::{self, Flags, Group, Spec};
 use crate::redis::stream::Stream;
 use crate::redis::value::{Kind, Value};
+use crate::redis::{hash_expiry, parcel};
 use bytes::Bytes;
 
 /// A key that a command names, before and after it.
@@ -145,9 +145,14 @@ fn of_writes(call: &mut Call<'_, '_>, keys: &[Bytes], reply: &[u8]) {
 
 /// The events of a command that changes one key.
 fn of_one(call: &mut Call<'_, '_>, seen: &Seen, reply: &[u8]) {
-    // Redis reports that it has trimmed even if nothing was removed.
+    // Redis reports these even if nothing has changed, or if the new fields are gone at once.
     let trims = call.name == "ltrim" && seen.was.is_some();
-    if !seen.is_written && !trims {
+    let sets_fields = call.name == "hsetex" && reply == b":1\r\n";
+    let times_fields = matches!(
+        call.name,
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat"
+    );
+    if !seen.is_written && !trims && !sets_fields && !times_fields {
         return;
     }
     let key = &seen.key;
@@ -155,19 +160,11 @@ fn of_one(call: &mut Call<'_, '_>, seen: &Seen, reply: &[u8]) {
         // The bit was so before.
         return;
     }
-    if seen.is.is_none() && seen.was.is_none() {
-        let is_set =
-            reply.starts_with(b"+") || has_word(call, 3, b"get") && !has_word(call, 3, b"xx");
-        if matches!(call.name, "set" | "setex" | "psetex") && is_set {
-            // It has expired already.
-            note(call.txn, Classes::NEW, "new", key);
-            note(call.txn, Classes::STRING, "set", key);
-            note(call.txn, Classes::GENERIC, "expire", key);
-            note(call.txn, Classes::EXPIRED, "expired", key);
-        }
+    let has_value = seen.is.is_some() || sets_fields;
+    if !has_value && seen.was.is_none() {
         return;
     }
-    if seen.is.is_some() && (seen.was.is_none() || call.name == "restore") {
+    if has_value && (seen.was.is_none() || call.name == "restore") {
         note(call.txn, Classes::NEW, "new", key);
     }
     let (class, events) = names(call, seen, reply);
@@ -179,12 +176,7 @@ fn of_one(call: &mut Call<'_, '_>, seen: &Seen, reply: &[u8]) {
         note(call.txn, class, event, key);
     }
     if seen.is.is_none() {
-        // A `SET` whose time is over leaves a key that expires at once.
-        let (class, event) = match call.name {
-            "set" | "setex" | "psetex" => (Classes::EXPIRED, "expired"),
-            _ => (Classes::GENERIC, "del"),
-        };
-        note(call.txn, class, event, key);
+        note(call.txn, Classes::GENERIC, "del", key);
     }
 }
 
@@ -241,12 +233,14 @@ fn stored(seen: &Seen, class: Classes, event: &'static str) -> Names {
 fn names(call: &Call<'_, '_>, seen: &Seen, reply: &[u8]) -> Names {
     let is_there = seen.is.is_some();
     match call.name {
+        // Its time is over, so it only removes the key.
+        "set" if !is_there => one(Classes::STRING, ""),
         "set" => {
             let expires = seen.is.as_ref().is_some_and(|v| v.expires_at_ms.is_some());
             let expires = expires && !has_word(call, 3, b"keepttl");
             (
                 Classes::STRING,
-                ["set", if expires || !is_there { "expire" } else { "" }],
+                ["set", if expires { "expire" } else { "" }],
             )
         }
         "setex" | "psetex" => (Classes::STRING, ["set", "expire"]),
@@ -275,7 +269,6 @@ fn names(call: &Call<'_, '_>, seen: &Seen, reply: &[u8]) -> Names {
 
 /// As [`names`], for commands on collections.
 fn of_collection(call: &Call<'_, '_>, seen: &Seen, reply: &[u8]) -> Names {
-    let has = |word: &[u8]| has_word(call, 2, word);
     match call.name {
         "lpush" | "lpushx" => one(Classes::LIST, "lpush"),
         "rpush" | "rpushx" => one(Classes::LIST, "rpush"),
@@ -305,14 +298,11 @@ fn of_collection(call: &Call<'_, '_>, seen: &Seen, reply: &[u8]) -> Names {
             let will = event(says(b":1\r\n"), "hexpire");
             (Classes::HASH, [will, event(says(b":2\r\n"), "hdel")])
         }
-        "hgetex" if has(b"persist") => one(Classes::HASH, "hpersist"),
-        "hgetex" => one(Classes::HASH, "hexpire"),
+        // It has noted its event itself.
+        "hgetex" => one(Classes::HASH, ""),
         "hsetex" => {
-            let expires = [&b"ex"[..], b"px", b"exat", b"pxat"].into_iter().any(has);
-            (
-                Classes::HASH,
-                ["hset", if expires { "hexpire" } else { "" }],
-            )
+            let then = hash_expiry::event_of_hsetex(call);
+            (Classes::HASH, ["hset", then.unwrap_or_default()])
         }
         "zadd"
             if call.args[2..]

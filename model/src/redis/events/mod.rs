@@ -1,4 +1,4 @@
-//! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 7.2.
+//! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 8.8.
 //!
 //! A command that is evaluated with [wishes](crate::eval::Txn::with_wishes) notes its events ([`commands`]). The leader
 //! passes them on when the command has taken effect. Expiry is noted where an expired key is removed: by the command that
@@ -232,6 +232,26 @@ mod tests {
             (swept.removed, told(&mut keyspace)),
             (1, "expired k".into())
         );
+    }
+
+    #[test]
+    fn fields_expire_before_the_command_that_finds_them() {
+        for (fields, line, expected) in [
+            ("1 a", "HGET h a", "hexpired h"),
+            ("1 a", "HDEL h a", "hexpired h"),
+            ("1 a", "HDEL h b", "hexpired h, hdel h, del h"),
+            ("1 a", "PERSIST h", "hexpired h"),
+            ("2 a b", "HDEL h a", "hexpired h, del h"),
+            ("2 a b", "DEL h", "hexpired h, del h"),
+            ("2 a b", "HSET h a 1", "hexpired h, del h, new h, hset h"),
+        ] {
+            let mut keyspace = Keyspace::new();
+            keyspace.run("HSET h a 1 b 2");
+            keyspace.run(&format!("HPEXPIRE h 10 FIELDS {fields}"));
+            keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+            keyspace.now_ms += 10;
+            assert_eq!(run(&mut keyspace, line), expected, "{fields}: {line}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Replies as values of Lua, and values of Lua as replies, in the ways of Redis 7.2.
+//! Replies as values of Lua, and values of Lua as replies, in the ways of Redis 7.4.
 
 use super::super::reply::Reply;
 use super::interpreter::spend;

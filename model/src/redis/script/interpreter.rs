@@ -31,7 +31,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The version of Redis whose scripts run here.
-pub const VERSION: [u32; 3] = [7, 2, 0];
+pub const VERSION: [u32; 3] = [7, 4, 0];
 
 /// Most bytes of an interpreter; see [`limit_memory`].
 static MEMORY_MAX: AtomicUsize = AtomicUsize::new(256 << 20);

@@ -1,4 +1,4 @@
-//! `EVAL`: scripts in Lua 5.1, as Redis 7.2 runs them.
+//! `EVAL`: scripts in Lua 5.1, as Redis 7.4 runs them.
 //!
 //! A script is one evaluation, like an [`EXEC`](super::exec): its commands are evaluated one after the other, each on top
 //! of the writes of those before it, and all writes are one entry of the log. As in Redis, an error ends the script, and
@@ -48,7 +48,7 @@ use super::keys::DATABASES;
 use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::spec::{self, Flags, Group, Scope, Spec};
-use super::{stream, subcommands};
+use super::subcommands;
 use crate::eval::{Context, Txn, SEED_STEP};
 use crate::quarantine;
 use bytes::Bytes;
@@ -382,12 +382,6 @@ impl Own {
                 } else {
                     Err(spec)
                 }
-            }
-            "xread" if stream::asks_to_wait(args) => {
-                refuse("ERR XREAD command is not allowed with BLOCK option from scripts")
-            }
-            "xreadgroup" if stream::asks_to_wait(args) => {
-                refuse("ERR XREADGROUP command is not allowed with BLOCK option from scripts")
             }
             _ if spec.flags.contains(Flags::NOSCRIPT) || spec.group == Group::Transactions => {
                 refuse("ERR This Redis command is not allowed from script")

@@ -263,7 +263,7 @@ redis.log = lift(function(...)
     return fail("First argument must be a number (log level).")
   end
   if level < redis.LOG_DEBUG or level > redis.LOG_WARNING then
-    return fail("Invalid debug level.")
+    return fail("Invalid log level.")
   end
   local words = {}
   for at = 2, count do

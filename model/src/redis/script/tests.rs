@@ -10,7 +10,7 @@ fn eval(keyspace: &mut Keyspace, args: &[&str]) -> Bytes {
     keyspace.run_args(&args)
 }
 
-/// The replies of Redis 7.2.11, and of 7.4 for `os`. Each script stands above its reply, whose special bytes are escaped.
+/// The replies of Redis 7.4.7. Each script stands above its reply, whose special bytes are escaped.
 #[test]
 fn replies_are_those_of_redis() {
     let mut keyspace = Keyspace::new();

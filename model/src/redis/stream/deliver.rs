@@ -33,6 +33,11 @@ impl From {
                  by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
                  result set.",
             )),
+            b"+" => Err(CommandError::Of(
+                "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+                 by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty \
+                 result set.",
+            )),
             text => Id::parse(text, 0).map(|id| match id {
                 // Redis knows `>` by this id.
                 Id::MAX => From::New,

@@ -79,6 +79,14 @@ impl Follow {
         key + self.keys.len()
     }
 
+    /// The id after which an entry ends the wait for the key at this index. `+` waits for any entry.
+    pub fn after(&self, args: &[Bytes], key: usize) -> Bytes {
+        match &args[self.id_of(key)] {
+            id if id == "+" => Bytes::from_static(b"0"),
+            id => id.clone(),
+        }
+    }
+
     /// Whether an id is still `$`.
     pub fn has_open_end(&self, args: &[Bytes]) -> bool {
         self.group.is_empty() && self.keys.clone().any(|key| args[self.id_of(key)] == "$")

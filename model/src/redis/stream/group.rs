@@ -539,6 +539,8 @@ pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
             ))
         }
     };
+    // No group has read more entries than the stream has had.
+    let read = read.map(|read| read.min(stream.added));
     let group = stream.group(&*call.txn, &call.args[3]);
     match (action, group) {
         (Action::Create, group) => create(call, stream, group.is_some(), read),

@@ -356,7 +356,7 @@ fn reply_entry(reply: &mut Reply, id: Id, record: &[u8]) {
 
 /// The indexes of the keys among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
 pub(crate) fn keys_of(args: &[Bytes]) -> Range<usize> {
-    let at = read::positions(args).1;
+    let at = read::keys_at(args);
     at.map_or(0..0, |at| at..at + (args.len() - at) / 2)
 }
 
@@ -368,11 +368,6 @@ pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
         "xreadgroup"
     };
     read::Reading::parse(args, name).ok()?.block_ms
-}
-
-/// Whether an `XREAD` or `XREADGROUP` has the option `BLOCK`.
-pub(crate) fn asks_to_wait(args: &[Bytes]) -> bool {
-    read::positions(args).0.is_some_and(|at| at < args.len())
 }
 
 /// A `COUNT`, where 0 and negative numbers mean no limit.

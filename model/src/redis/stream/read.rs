@@ -192,27 +192,22 @@ fn block_ms(typed: &[u8]) -> Result<u64, CommandError> {
     u64::try_from(ms).map_err(|_| CommandError::Of("ERR timeout is negative"))
 }
 
-/// Where `BLOCK` says how long to wait, and where the keys begin; each `None` if it is not there. These are the arguments
-/// of an `XREAD` or `XREADGROUP`, which need not be right.
-pub(crate) fn positions(args: &[Bytes]) -> (Option<usize>, Option<usize>) {
-    let (mut block, mut at) = (None, 1);
-    while let Some(option) = args.get(at) {
-        match &option.to_ascii_lowercase()[..] {
-            b"streams" => return (block, Some(at + 1)),
-            b"block" => {
-                block = Some(at + 1);
-                at += 2;
-            }
-            b"count" => at += 2,
-            b"group" => at += 3,
-            b"noack" => at += 1,
-            _ => break,
-        }
+/// Where the keys begin among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
+pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += match &args.get(at)?.to_ascii_lowercase()[..] {
+            b"streams" => return Some(at + 1),
+            b"block" | b"count" => 2,
+            b"group" => 3,
+            b"noack" => 1,
+            _ => return None,
+        };
     }
-    (block, None)
 }
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`: the entries after each id; a null if there are none.
+/// The id `+` asks for the last entry.
 pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
     let reading = Reading::parse(call.args, call.name)?;
     let count = reading.keys.len();
@@ -222,6 +217,10 @@ pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
         let stream = call.stream(&key)?;
         let after = match &call.args[index + count][..] {
             b"$" => stream.as_ref().map_or(Id::ZERO, |stream| stream.last),
+            b"+" => {
+                let last = stream.as_ref().and_then(|s| s.nearest(&*call.txn, Id::MAX, true));
+                last.and_then(Id::previous).unwrap_or(Id::ZERO)
+            }
             b">" => {
                 return Err(CommandError::Of(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",

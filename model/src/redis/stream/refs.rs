@@ -1,4 +1,4 @@
-//! `XDELEX XACKDEL`, and what `KEEPREF`, `DELREF` and `ACKED` mean, as in Redis 8.2.
+//! `XDELEX XACKDEL`, and what `KEEPREF`, `DELREF` and `ACKED` mean, as in Redis 8.8.
 //!
 //! Consumer groups refer to the entries that are pending in them. An entry can be removed and stay pending (`KEEPREF`), it
 //! can be removed from all groups as well (`DELREF`), or it is removed only when no group needs it any more (`ACKED`).
@@ -128,9 +128,10 @@ fn options(args: &[Bytes]) -> Result<(Refs, &[Bytes]), CommandError> {
 
 /// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was removed.
 pub(crate) fn xdelex(call: &mut Call<'_, '_>) -> Outcome {
-    let (refs, ids) = options(&call.args[2..])?;
     let key = call.key(1);
-    let Some(stream) = call.stream(&key)? else {
+    let stream = call.stream(&key)?;
+    let (refs, ids) = options(&call.args[2..])?;
+    let Some(stream) = stream else {
         return Ok(all_missing(call, ids.len()));
     };
     remove(call, stream, refs, ids, None)
@@ -139,9 +140,9 @@ pub(crate) fn xdelex(call: &mut Call<'_, '_>) -> Outcome {
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was acknowledged, and
 /// removed.
 pub(crate) fn xackdel(call: &mut Call<'_, '_>) -> Outcome {
-    let (refs, ids) = options(&call.args[3..])?;
     let key = call.key(1);
     let stream = call.stream(&key)?;
+    let (refs, ids) = options(&call.args[3..])?;
     let exists = |stream: &Stream| stream.group(&*call.txn, &call.args[2]).is_some();
     let Some(stream) = stream.filter(exists) else {
         return Ok(all_missing(call, ids.len()));

@@ -2,7 +2,7 @@ use super::super::harness::Keyspace;
 use super::super::{keys, paging, sweep};
 use bytes::Bytes;
 
-/// Runs commands, each with the reply of Redis 7.2.11.
+/// Runs commands, each with the reply of Redis 8.8.
 fn compare(keyspace: &mut Keyspace, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         assert_eq!(keyspace.run(line).trim_end(), *expected, "{line}");
@@ -46,6 +46,43 @@ fn a_group_is_set_to_either_end() {
 }
 
 #[test]
+fn a_group_has_read_no_more_than_was_added() {
+    let mut keyspace = Keyspace::new();
+    for id in 1..=7 {
+        keyspace.run(&format!("XADD s {id} a b"));
+    }
+    for (line, key, read) in [
+        ("XGROUP CREATE s g $ ENTRIESREAD 1000", "s", 7),
+        ("XGROUP SETID s g 3 ENTRIESREAD 3", "s", 3),
+        ("XGROUP SETID s g $ ENTRIESREAD 1000", "s", 7),
+        ("XGROUP CREATE t g $ MKSTREAM ENTRIESREAD 1", "t", 0),
+    ] {
+        assert_eq!(keyspace.run(line), "+OK ");
+        let groups = keyspace.run(&format!("XINFO GROUPS {key}"));
+        let lag = if read == 3 { 4 } else { 0 };
+        let end = format!("entries-read :{read} $3 lag :{lag} ");
+        assert!(groups.ends_with(&end), "{line}: {groups}");
+    }
+}
+
+#[test]
+fn a_plus_reads_the_last_entry_that_exists() {
+    let entry = |id| format!("*1 *2 $1 s *1 *2 $3 {id} *2 $1 a $1 b");
+    compare(
+        &mut Keyspace::new(),
+        &[
+            ("XADD s 0-1 a b", "$3 0-1"),
+            ("XADD s 2 a b", "$3 2-0"),
+            ("XREAD COUNT 5 STREAMS none s + +", &entry("2-0")),
+            ("XDEL s 2", ":1"),
+            ("XREAD STREAMS s +", &entry("0-1")),
+            ("XTRIM s MAXLEN 0", ":1"),
+            ("XREAD STREAMS s +", "*-1"),
+        ],
+    );
+}
+
+#[test]
 fn a_stream_is_read_trimmed_and_described() {
     let mut keyspace = Keyspace::new();
     compare(
@@ -84,7 +121,7 @@ fn a_stream_is_read_trimmed_and_described() {
             ("XREAD BLOCK 100 STREAMS s $", "*-1"),
             (
                 "XREAD STREAMS s t 0",
-                "-ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
+                "-ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must be specified.",
             ),
             ("XTRIM s MAXLEN ~ 1", ":0"),
             ("XTRIM s MAXLEN 1", ":2"),

@@ -93,10 +93,9 @@ impl Effects {
         self.plan.is_empty()
     }
 
-    /// As [`Index::check`], for all indexes.
-    pub fn check(&self, item: &Item, before: Option<&Item>) -> Result<(), String> {
-        let mut indexes = self.plan.indexes.iter();
-        indexes.try_for_each(|index| index.check(item, before))
+    /// Runs one of the checks of [`Index`] for all indexes.
+    pub fn check(&self, check: impl Fn(&Index) -> Result<(), String>) -> Result<(), String> {
+        self.plan.indexes.iter().try_for_each(check)
     }
 
     /// Notes the entries for an operation that has made `new` of `old`. Returns the index and the bytes of each entry

@@ -12,7 +12,7 @@ use super::codec::{decode_item, encode_item};
 use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
 use super::effects::{self, Effect, Effects};
 use super::encoded::measure;
-use super::expr::ast::Condition;
+use super::expr::ast::{Condition, Update};
 use super::expr::path::{project, Path};
 use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
 use super::expr::{Kind, Placeholders};
@@ -340,6 +340,20 @@ fn operate(
         None => None,
     };
     let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
+    let changes = e
+        .update
+        .as_deref()
+        .map(|text| parse_update(text, &placeholders));
+    let changes = changes.transpose().map_err(Stop::Failed)?;
+    // As in DynamoDB, these faults of the request come before the condition.
+    let checked = effects.check(|index| match (one.verb, &changes) {
+        (Verb::Put, _) => index.check(&one.item),
+        (_, Some(changes)) => index.check_assignments(changes),
+        _ => Ok(()),
+    });
+    if let Err(why) = checked {
+        return Ok(Ended::Invalid(why));
+    }
     if let Some(text) = &e.condition {
         let wanted = parse_condition(Kind::Condition, text, &placeholders).map_err(Stop::Failed)?;
         let empty = Item::new();
@@ -372,35 +386,16 @@ fn operate(
             }
         }
         Verb::Put => new = Some(one.item.clone()),
-        Verb::Update => {
-            let before = old.clone().unwrap_or_else(|| one.item.clone());
-            new = match &e.update {
-                None => Some(before),
-                Some(text) => {
-                    let changes = parse_update(text, &placeholders).map_err(Stop::Failed)?;
-                    let after = match update::apply(&changes, &before) {
-                        Ok(after) => after,
-                        Err(why) => return Ok(Ended::Invalid(why.to_string())),
-                    };
-                    // Each value is within the limit, but values nested in one another may exceed it.
-                    if after.values().any(|value| value.deeper_than(DEPTH_MAX)) {
-                        return Ok(Ended::Invalid(NESTED_TOO_DEEP.into()));
-                    }
-                    // An update that only removes creates no item.
-                    (old.is_some() || changes.gives()).then_some(after)
-                }
-            };
-        }
+        Verb::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
+            Ok(updated) => new = updated,
+            Err(why) => return Ok(Ended::Invalid(why)),
+        },
     }
     let new_bytes = new.as_ref().map_or(0, item_size);
     if new_bytes > ITEM_BYTES_MAX {
         return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
     }
     if let Some(new) = &new {
-        let kept = old.as_ref().filter(|_| one.verb == Verb::Update);
-        if let Err(why) = effects.check(new, kept) {
-            return Ok(Ended::Invalid(why));
-        }
         txn.put(key.clone(), encode_item(new));
     }
     let mut entries = Vec::new();
@@ -415,6 +410,30 @@ fn operate(
         old: old.filter(|_| one.want_old),
         new: new.filter(|_| one.want_new),
     }))
+}
+
+/// The item that an update leaves in place of `old`; `None` = there is still none. The error is for the client.
+fn updated(
+    one: &Operation,
+    changes: Option<&Update>,
+    old: Option<&Item>,
+    effects: &Effects,
+) -> Result<Option<Item>, String> {
+    let before = old.unwrap_or(&one.item);
+    let after = match changes {
+        Some(changes) => update::apply(changes, before).map_err(|why| why.to_string())?,
+        None => before.clone(),
+    };
+    // Each value is within the limit, but values nested in one another may exceed it.
+    if after.values().any(|value| value.deeper_than(DEPTH_MAX)) {
+        return Err(NESTED_TOO_DEEP.into());
+    }
+    // An update that only removes creates no item.
+    if old.is_none() && changes.is_some_and(|changes| !changes.gives()) {
+        return Ok(None);
+    }
+    effects.check(|index| index.check_updated(&after, old))?;
+    Ok(Some(after))
 }
 
 /// Writes an item where only the size of the one before matters.

@@ -8,8 +8,10 @@
 //!
 //! The record of an entry is an item with the projected attributes. So a page reads an index as it reads a table.
 
+use super::expr::ast::{SetOperand, Update};
 use super::keys;
-use super::schema::{KeyAttribute, KeySchema, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use super::schema::{check_key_sizes, KeyAttribute, KeySchema, EMPTY_KEY};
+use super::schema::{PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use super::value::{Item, Value};
 use bytes::Bytes;
 
@@ -28,6 +30,15 @@ pub struct Index {
     pub included: Option<Vec<String>>,
     /// Whether items that are older than the index may still lack their entries.
     pub is_filling: bool,
+}
+
+/// Why a value can't be a key of an index.
+enum Misfit {
+    Type,
+    /// `string` or `binary`.
+    Empty(&'static str),
+    /// The most bytes.
+    Size(usize),
 }
 
 impl Index {
@@ -53,7 +64,9 @@ impl Index {
 
     /// The key of the entry of `item`. `None`: it has no entry, because a key attribute is absent or does not fit.
     pub fn key_of(&self, table: &KeySchema, item: &Item) -> Option<Bytes> {
-        self.check(item, None).ok()?;
+        if self.misfits(|name| item.get(name)).next().is_some() {
+            return None;
+        }
         let value = |a: &KeyAttribute| item.get(&a.name).filter(|value| a.kind.fits(value));
         let partition: Option<Vec<&Value>> = self.partition.iter().map(value).collect();
         let mut key = keys::partition_of(self.id, partition?);
@@ -63,40 +76,103 @@ impl Index {
         Some(key.into())
     }
 
-    /// Refuses an item with a value that can't be a key of this index, in DynamoDB's words. Values that the item had
-    /// `before` are not checked: they may be older than the index.
-    pub fn check(&self, item: &Item, before: Option<&Item>) -> Result<(), String> {
+    /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
+    pub fn check(&self, item: &Item) -> Result<(), String> {
+        match self.misfits(|name| item.get(name)).next() {
+            Some((key, value, misfit)) => Err(self.refusal(key, value, &misfit)),
+            None => self.check_sums(item),
+        }
+    }
+
+    /// Refuses an update that assigns a value of the wrong type or size to a key attribute. This needs no item.
+    pub fn check_assignments(&self, update: &Update) -> Result<(), String> {
+        let assigned = |name: &str| {
+            update.set.iter().find_map(|(path, operand)| match operand {
+                SetOperand::Value(value) if path.attribute == name && path.steps.is_empty() => {
+                    Some(value)
+                }
+                _ => None,
+            })
+        };
+        let mut misfits = self.misfits(assigned);
+        match misfits.find(|(.., misfit)| !matches!(misfit, Misfit::Empty(_))) {
+            Some((key, value, misfit)) => Err(self.refusal(key, value, &misfit)),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses the result of an update. Values that the item had `before` are not checked: they may be older than the index.
+    pub fn check_updated(&self, item: &Item, before: Option<&Item>) -> Result<(), String> {
+        const ATTEMPTED: &str = "The update expression attempted to update";
+        let changed = |name: &str| {
+            let old = before.and_then(|old| old.get(name));
+            item.get(name).filter(|value| old != Some(*value))
+        };
+        let too_large =
+            || format!("{ATTEMPTED} the secondary index key beyond allowed size limits");
+        match self.misfits(changed).next().map(|(.., misfit)| misfit) {
+            Some(Misfit::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type")),
+            Some(Misfit::Empty(what)) => Err(format!(
+                "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
+            )),
+            Some(Misfit::Size(_)) => Err(too_large()),
+            None if self.attributes().all(|key| changed(&key.name).is_none()) => Ok(()),
+            // An item with an older value that does not fit gets no entry.
+            None if self.misfits(|name| item.get(name)).next().is_some() => Ok(()),
+            None => self.check_sums(item).map_err(|_| too_large()),
+        }
+    }
+
+    /// Refuses an item whose key attributes are too large together. An older such item has an entry all the same.
+    fn check_sums(&self, item: &Item) -> Result<(), String> {
+        if self.partition.len() == 1 && self.sort.len() <= 1 {
+            return Ok(());
+        }
+        let sizes = |keys: &[KeyAttribute]| -> Option<Vec<usize>> {
+            let size = |key: &KeyAttribute| item.get(&key.name).map(Value::size);
+            keys.iter().map(size).collect()
+        };
+        let both = sizes(&self.partition).zip(sizes(&self.sort));
+        both.map_or(Ok(()), |(partition, sort)| {
+            check_key_sizes(&partition, &sort)
+        })
+    }
+
+    /// The key attributes for which `value_of` has a value that does not fit.
+    fn misfits<'a>(
+        &'a self,
+        value_of: impl Fn(&str) -> Option<&'a Value> + 'a,
+    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a Value, Misfit)> {
         let partition = self.partition.iter().map(|a| (a, PARTITION_KEY_BYTES_MAX));
         let sort = self.sort.iter().map(|a| (a, SORT_KEY_BYTES_MAX));
-        for (KeyAttribute { name, kind }, bytes_max) in partition.chain(sort) {
-            let is_new = |value: &&Value| before.and_then(|old| old.get(name)) != Some(*value);
-            let Some(value) = item.get(name).filter(is_new) else {
-                continue;
+        partition.chain(sort).filter_map(move |(key, bytes_max)| {
+            let value = value_of(&key.name)?;
+            let misfit = match value {
+                _ if !key.kind.fits(value) => Misfit::Type,
+                Value::S(text) if text.is_empty() => Misfit::Empty("string"),
+                Value::B(bytes) if bytes.is_empty() => Misfit::Empty("binary"),
+                _ if value.size() > bytes_max => Misfit::Size(bytes_max),
+                _ => return None,
             };
-            let (index, bytes) = (&self.name, value.size());
-            if !kind.fits(value) {
-                return Err(format!(
-                    "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
-                    kind.name(),
-                    value.type_name()
-                ));
-            }
-            let what = match value {
-                Value::S(_) => "string",
-                Value::B(_) => "binary",
-                _ => continue,
-            };
-            if bytes == 0 {
-                return Err(format!(
-                    "One or more parameter values are not valid. A value specified for a secondary index key is not supported. The AttributeValue for a key attribute cannot contain an empty {what} value. IndexName: {index}, IndexKey: {name}"
-                ));
-            }
-            if bytes > bytes_max {
-                return Err(format!(
-                    "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {bytes} bytes Max Size: {bytes_max} bytes IndexName: {index}"
-                ));
-            }
+            Some((key, value, misfit))
+        })
+    }
+
+    fn refusal(&self, key: &KeyAttribute, value: &Value, misfit: &Misfit) -> String {
+        let (index, name) = (&self.name, &key.name);
+        match misfit {
+            Misfit::Type => format!(
+                "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
+                key.kind.name(),
+                value.type_name()
+            ),
+            Misfit::Empty(what) => format!(
+                "One or more parameter values are not valid. A value specified for a secondary index key is not supported. {EMPTY_KEY} {what} value. IndexName: {index}, IndexKey: {name}"
+            ),
+            Misfit::Size(bytes_max) => format!(
+                "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {} bytes Max Size: {bytes_max} bytes IndexName: {index}",
+                value.size()
+            ),
         }
-        Ok(())
     }
 }

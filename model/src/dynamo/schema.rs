@@ -7,6 +7,9 @@ pub const PARTITION_KEY_BYTES_MAX: usize = 2048;
 /// Most bytes of a sort key.
 pub const SORT_KEY_BYTES_MAX: usize = 1024;
 
+/// A part of every error about an empty key, of a table or of an index. The value's type follows.
+pub const EMPTY_KEY: &str = "The AttributeValue for a key attribute cannot contain an empty";
+
 /// The type of a key attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyType {
@@ -75,4 +78,22 @@ impl KeySchema {
     pub fn find(&self, name: &str) -> Option<&KeyAttribute> {
         self.attributes().find(|a| a.name == name)
     }
+}
+
+/// Refuses a key that is too large, in DynamoDB's words. The arguments have the bytes of each attribute of the partition
+/// key, and of the sort key. The bounds hold for their sums.
+pub fn check_key_sizes(partition: &[usize], sort: &[usize]) -> Result<(), String> {
+    let why = if partition.iter().any(|one| *one > PARTITION_KEY_BYTES_MAX) {
+        // DynamoDB has no blank before the number.
+        format!(
+            "Size of hashkey has exceeded the maximum size limit of{PARTITION_KEY_BYTES_MAX} bytes"
+        )
+    } else if partition.iter().sum::<usize>() > PARTITION_KEY_BYTES_MAX {
+        format!("Aggregated size of all hash keys has exceeded the size limit of {PARTITION_KEY_BYTES_MAX} bytes")
+    } else if sort.iter().sum::<usize>() > SORT_KEY_BYTES_MAX {
+        format!("Aggregated size of all range keys has exceeded the size limit of {SORT_KEY_BYTES_MAX} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(format!("One or more parameter values were invalid: {why}"))
 }

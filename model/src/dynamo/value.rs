@@ -11,6 +11,9 @@ pub type Item = BTreeMap<String, Value>;
 /// The most bytes of an item ("Item size", Amazon DynamoDB Developer Guide).
 pub const ITEM_BYTES_MAX: usize = 400 * 1024;
 
+/// The most bytes of the name of an attribute, or of a key in a map. The least is 1.
+pub const NAME_BYTES_MAX: usize = 65_535;
+
 /// How deep lists and maps may be nested.
 pub const DEPTH_MAX: usize = 32;
 

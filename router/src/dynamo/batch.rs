@@ -204,7 +204,7 @@ pub async fn write_all<B: Backend>(
                 check_key(&table.schema, &item, verb != Verb::Put)?;
                 // The leaders check this, too. But nothing of an invalid batch should be written.
                 for index in &indexes {
-                    index.check(&item, None).map_err(DynamoError::validation)?;
+                    index.check(&item).map_err(DynamoError::validation)?;
                 }
             }
             let key = key.ok_or_else(|| DynamoError::validation(NOT_THE_SCHEMA))?;

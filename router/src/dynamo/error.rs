@@ -64,6 +64,8 @@ pub enum Exception {
     UnrecognizedClient,
     /// The access key does not allow the request.
     AccessDenied,
+    /// The request has more than [`REQUEST_BYTES_MAX`](super::REQUEST_BYTES_MAX) bytes.
+    RequestTooLarge,
 }
 
 impl Exception {
@@ -112,6 +114,7 @@ impl Exception {
             Exception::InvalidSignature => "com.amazon.coral.service#InvalidSignatureException",
             Exception::UnrecognizedClient => "com.amazon.coral.service#UnrecognizedClientException",
             Exception::AccessDenied => "com.amazon.coral.service#AccessDeniedException",
+            Exception::RequestTooLarge => "com.amazon.coral.service#RequestEntityTooLargeException",
         }
     }
 
@@ -140,6 +143,7 @@ impl Exception {
         "InvalidSignatureException",
         "UnrecognizedClientException",
         "AccessDeniedException",
+        "RequestEntityTooLargeException",
     ];
 
     /// The name without its name space.
@@ -151,6 +155,7 @@ impl Exception {
     /// The HTTP status.
     pub fn status(self) -> u16 {
         match self {
+            Exception::RequestTooLarge => 413,
             Exception::Internal => 500,
             Exception::Unavailable => 503,
             _ => 400,
@@ -261,6 +266,7 @@ mod tests {
             Exception::InvalidSignature,
             Exception::UnrecognizedClient,
             Exception::AccessDenied,
+            Exception::RequestTooLarge,
         ];
         assert_eq!(all.map(Exception::short_name), Exception::SHORT_NAMES);
     }

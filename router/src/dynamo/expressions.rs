@@ -1,8 +1,8 @@
 //! Reads the expressions of a request. The older parameters are translated into expressions first.
 
 use super::error::DynamoError;
-use super::legacy;
 use super::request::Parameters;
+use super::{json, legacy};
 use rangekv_model::dynamo::command::Expressions;
 use rangekv_model::dynamo::expr::ast::{Condition, Update};
 use rangekv_model::dynamo::expr::path::Path;
@@ -13,6 +13,9 @@ use rangekv_model::dynamo::schema::KeySchema;
 use std::collections::BTreeMap;
 
 type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most bytes of a placeholder, with its `#` or `:`.
+const PLACEHOLDER_BYTES_MAX: usize = 255;
 
 /// The expressions of a request: as they are sent to a range, and parsed.
 #[derive(Default)]
@@ -41,46 +44,50 @@ pub fn read(request: &Parameters<'_>, kinds: &[Kind]) -> Result<Parsed> {
         checked.map_err(DynamoError::validation)?;
     }
     let names = request.names("ExpressionAttributeNames")?;
-    let values = request.item("ExpressionAttributeValues")?;
+    let values = request.values("ExpressionAttributeValues")?;
     check_placeholders(&texts, names.as_ref(), values.as_ref())?;
-    let mut texts: BTreeMap<&'static str, String> = texts
-        .into_iter()
-        .filter_map(|(kind, text)| Some((kind.name(), text?.to_owned())))
-        .collect();
-    let mut placeholders = Placeholders::new(names.unwrap_or_default(), values.unwrap_or_default());
-    legacy::translate(request, kinds, &mut texts, &mut placeholders)?;
+    let given = Placeholders::new(names.unwrap_or_default(), values.unwrap_or_default());
+    let (translated, made) = legacy::translate(request, kinds)?;
+    let find = |kind: Kind| match texts.iter().find(|(other, _)| *other == kind)? {
+        (_, Some(text)) => Some((*text, &given)),
+        (_, None) => Some((translated.get(kind.name())?.as_str(), &made)),
+    };
     let mut parsed = Parsed::default();
-    let mut take = |kind: Kind| texts.remove(kind.name());
     let wrong = DynamoError::validation;
-    if let Some(text) = take(Kind::KeyCondition) {
-        let condition = parse_condition(Kind::KeyCondition, &text, &placeholders).map_err(wrong)?;
+    if let Some((text, placeholders)) = find(Kind::KeyCondition) {
+        let condition = parse_condition(Kind::KeyCondition, text, placeholders).map_err(wrong)?;
         parsed.key_condition = Some(condition);
     }
     for kind in [Kind::Condition, Kind::Filter] {
-        if let Some(text) = take(kind) {
-            parsed.condition = Some(parse_condition(kind, &text, &placeholders).map_err(wrong)?);
-            parsed.expressions.condition = Some(text);
+        if let Some((text, placeholders)) = find(kind) {
+            parsed.condition = Some(parse_condition(kind, text, placeholders).map_err(wrong)?);
+            parsed.expressions.condition = Some(text.to_owned());
         }
     }
-    if let Some(text) = take(Kind::Update) {
-        parsed.update = Some(parse_update(&text, &placeholders).map_err(wrong)?);
-        parsed.expressions.update = Some(text);
+    if let Some((text, placeholders)) = find(Kind::Update) {
+        parsed.update = Some(parse_update(text, placeholders).map_err(wrong)?);
+        parsed.expressions.update = Some(text.to_owned());
     }
-    if let Some(text) = take(Kind::Projection) {
-        parsed.projection = Some(parse_projection(&text, &placeholders).map_err(wrong)?);
-        parsed.expressions.projection = Some(text);
+    if let Some((text, placeholders)) = find(Kind::Projection) {
+        parsed.projection = Some(parse_projection(text, placeholders).map_err(wrong)?);
+        parsed.expressions.projection = Some(text.to_owned());
     }
-    placeholders.check_used().map_err(wrong)?;
-    parsed.expressions.names = placeholders.names;
-    parsed.expressions.values = placeholders.values;
+    given.check_used().map_err(wrong)?;
+    // Only the key condition may be in the other dialect, and it is not sent.
+    let has_expressions = texts.iter().any(|(_, text)| text.is_some());
+    let sent = if has_expressions { given } else { made };
+    parsed.expressions.names = sent.names;
+    parsed.expressions.values = sent.values;
     Ok(parsed)
 }
 
-/// Refuses a request that has both expressions and older parameters.
+/// Refuses a request that has both expressions and older parameters. But `KeyConditions` goes with every expression
+/// except the one that has replaced it.
 fn check_dialect(request: &Parameters<'_>, kinds: &[Kind]) -> Result<()> {
     let older: Vec<&str> = legacy::parameters(kinds)
         .into_iter()
         .filter(|name| request.has(name))
+        .filter(|name| *name != "KeyConditions" || request.has(Kind::KeyCondition.name()))
         .collect();
     let newer: Vec<&str> = kinds
         .iter()
@@ -112,10 +119,14 @@ fn check_placeholders(
             let why = "ExpressionAttributeNames must not be empty";
             return Err(DynamoError::validation(why));
         }
-        if let Some(placeholder) = names.keys().find(|name| !is_placeholder(name, '#')) {
-            return Err(DynamoError::validation(format!(
-                "ExpressionAttributeNames contains invalid key: Syntax error; key: \"{placeholder}\""
-            )));
+        for (placeholder, name) in names {
+            check_placeholder("ExpressionAttributeNames", '#', placeholder)?;
+            json::check_name(name).map_err(|error| {
+                DynamoError::validation(format!(
+                    "ExpressionAttributeNames contains invalid value: {} for key {placeholder}",
+                    error.message
+                ))
+            })?;
         }
     }
     let Some(values) = values else {
@@ -143,18 +154,28 @@ fn check_placeholders(
         let why = "ExpressionAttributeValues must not be empty";
         return Err(DynamoError::validation(why));
     }
-    match values.keys().find(|name| !is_placeholder(name, ':')) {
-        None => Ok(()),
-        Some(placeholder) => Err(DynamoError::validation(format!(
-            "ExpressionAttributeValues contains invalid key: Syntax error; key: \"{placeholder}\""
-        ))),
-    }
+    let mut placeholders = values.keys();
+    placeholders.try_for_each(|one| check_placeholder("ExpressionAttributeValues", ':', one))
 }
 
-fn is_placeholder(name: &str, mark: char) -> bool {
-    name.strip_prefix(mark).is_some_and(|rest| {
+/// Refuses a key of `parameter` unless it is `mark` and a word.
+fn check_placeholder(parameter: &str, mark: char, placeholder: &str) -> Result<()> {
+    let is_word = |rest: &str| {
         !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
-    })
+    };
+    let why = if placeholder.len() > PLACEHOLDER_BYTES_MAX {
+        format!(
+            "The expression attribute map contains a key that is too long; size of key: {}",
+            placeholder.len()
+        )
+    } else if placeholder.strip_prefix(mark).is_some_and(is_word) {
+        return Ok(());
+    } else {
+        format!("Syntax error; key: \"{placeholder}\"")
+    };
+    Err(DynamoError::validation(format!(
+        "{parameter} contains invalid key: {why}"
+    )))
 }
 
 /// Refuses an update that changes the key.

@@ -81,6 +81,7 @@ impl<'de> Visitor<'de> for Attributes {
         let mut out = Vec::with_capacity(512);
         put_length(&mut out, all.len() as u128);
         for (name, attribute) in all {
+            json::check_name(name).map_err(|_| Error::custom("an invalid name"))?;
             put_bytes(&mut out, name.as_bytes());
             let put = attribute.put(&mut out);
             put.ok_or_else(|| Error::custom("an invalid value"))?;

@@ -4,10 +4,10 @@ use super::error::{DynamoError, Exception};
 use base64::engine::general_purpose::STANDARD as BASE64;
 use base64::Engine;
 use rangekv_model::dynamo::number::Number;
-use rangekv_model::dynamo::value::{Item, Value, DEPTH_MAX};
+use rangekv_model::dynamo::value::{Item, Value, DEPTH_MAX, NAME_BYTES_MAX};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{json, Map, Value as Json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
@@ -17,9 +17,15 @@ const INVALID: &str = "One or more parameter values were invalid: ";
 pub fn item(json: &Json) -> Result<Item> {
     let mut item = Item::new();
     for (name, value) in object(json)? {
+        check_name(name)?;
         item.insert(name.clone(), attribute(value)?);
     }
     Ok(item)
+}
+
+/// An item of a response. Its names are not checked: an earlier release has stored any name.
+pub fn stored_item(json: &Json) -> Result<Item> {
+    members(json, 0)
 }
 
 /// An attribute value of a request: an object whose only key is the type.
@@ -28,7 +34,30 @@ pub fn attribute(json: &Json) -> Result<Value> {
     if parsed.deeper_than(DEPTH_MAX) {
         return Err(nested_too_deep());
     }
+    check_names_in(&parsed)?;
     Ok(parsed)
+}
+
+/// Refuses the name of an attribute, or a key of a map, that is empty or has more than [`NAME_BYTES_MAX`] bytes.
+pub fn check_name(name: &str) -> Result<()> {
+    match name.len() {
+        0 => Err(DynamoError::validation("Empty attribute name")),
+        1..=NAME_BYTES_MAX => Ok(()),
+        _ => Err(DynamoError::validation(format!(
+            "Attribute name is too large, must be less than {} bytes",
+            NAME_BYTES_MAX + 1
+        ))),
+    }
+}
+
+fn check_names_in(value: &Value) -> Result<()> {
+    match value {
+        Value::L(list) => list.iter().try_for_each(check_names_in),
+        Value::M(map) => map
+            .iter()
+            .try_for_each(|(name, inner)| check_name(name).and_then(|()| check_names_in(inner))),
+        _ => Ok(()),
+    }
 }
 
 fn nested_too_deep() -> DynamoError {
@@ -69,16 +98,18 @@ fn value(json: &Json, depth: usize) -> Result<Value> {
                 .map(|element| value(element, depth + 1))
                 .collect::<Result<_>>()?,
         ),
-        "M" => Value::M(
-            object(inner)?
-                .iter()
-                .map(|(name, inner)| Ok((name.clone(), value(inner, depth + 1)?)))
-                .collect::<Result<BTreeMap<_, _>>>()?,
-        ),
+        "M" => Value::M(members(inner, depth + 1)?),
         "SS" => Value::Ss(set(inner, "string", |e| Ok(text(e)?.to_owned()))?),
         "NS" => Value::Ns(set(inner, "number", |e| number(text(e)?))?),
         _ => Value::Bs(set(inner, "binary", |e| Ok(binary(e)?.into()))?),
     })
+}
+
+fn members(json: &Json, depth: usize) -> Result<Item> {
+    let members = object(json)?.iter();
+    members
+        .map(|(name, inner)| Ok((name.clone(), value(inner, depth)?)))
+        .collect()
 }
 
 fn number(text: &str) -> Result<Number> {

@@ -4,7 +4,7 @@ use super::error::DynamoError;
 use bytes::Bytes;
 use rangekv_model::dynamo::expr::ast::{Comparator, Condition, Operand};
 use rangekv_model::dynamo::keys;
-use rangekv_model::dynamo::schema::KeyAttribute;
+use rangekv_model::dynamo::schema::{check_key_sizes, KeyAttribute, EMPTY_KEY};
 use rangekv_model::dynamo::value::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,6 +12,17 @@ use std::ops::Range;
 type Result<T> = std::result::Result<T, DynamoError>;
 
 const INVALID: &str = "Invalid KeyConditionExpression: ";
+
+/// The keys that fulfil a key condition.
+pub struct Bounds {
+    /// The prefix of all keys of their partition.
+    pub partition: Bytes,
+    /// They lie side by side.
+    pub keys: Range<Bytes>,
+}
+
+/// The parts of a key condition, by their attributes. Each has its attribute on the left.
+type Parts<'a> = BTreeMap<&'a str, Condition>;
 
 /// The keys under the id `table` that fulfil `condition`. `partition` and `sort` are the attributes of these keys.
 ///
@@ -22,19 +33,23 @@ pub fn bounds(
     partition: &[KeyAttribute],
     sort: &[KeyAttribute],
     condition: &Condition,
-) -> Result<Range<Bytes>> {
+) -> Result<Bounds> {
     let mut parts = Vec::new();
     flatten(condition, &mut parts)?;
-    if parts.len() > partition.len() + sort.len().max(1) {
+    let is_multi_attribute = partition.len() > 1 || sort.len() > 1;
+    if parts.len() > 2 && !is_multi_attribute {
         return Err(unsupported());
     }
-    let mut left = BTreeMap::new();
+    let mut left = Parts::new();
     for part in parts {
         if left.insert(attribute_of(part)?, oriented(part)?).is_some() {
             return Err(DynamoError::validation(format!(
                 "{INVALID}KeyConditionExpressions must only contain one condition per key"
             )));
         }
+    }
+    if is_multi_attribute {
+        check_equalities(partition, sort, &left)?;
     }
     let sorted = left.len().saturating_sub(partition.len());
     let mut named = Vec::new();
@@ -45,6 +60,9 @@ pub fn bounds(
     if !left.is_empty() {
         return Err(unsupported());
     }
+    let sizes: Vec<usize> = named.iter().map(|(_, part)| value_bytes(part)).collect();
+    let (partition_sizes, sort_sizes) = sizes.split_at(partition.len());
+    check_key_sizes(partition_sizes, sort_sizes).map_err(DynamoError::validation)?;
     let last = if sorted > 0 { named.pop() } else { None };
     let mut values = Vec::new();
     for (key, part) in named {
@@ -57,14 +75,61 @@ pub fn bounds(
     }
     let (of_partition, of_sort) = values.split_at(partition.len());
     let mut prefix = keys::partition_of(table, of_partition);
+    let partition = Bytes::copy_from_slice(&prefix);
     of_sort
         .iter()
         .for_each(|value| keys::encode(value, &mut prefix));
-    let Some((key, part)) = last else {
-        let end = keys::after_prefix(&prefix);
-        return Ok(prefix.into()..end);
+    let keys = match last {
+        Some((key, part)) => sort_bounds(&prefix, key, &part)?,
+        None => partition.clone()..keys::after_prefix(&partition),
     };
-    sort_bounds(&prefix, key, &part)
+    Ok(Bounds { partition, keys })
+}
+
+/// Refuses a condition on a multi-attribute key that lacks a `=`. DynamoDB has other words for such keys.
+fn check_equalities(
+    partition: &[KeyAttribute],
+    sort: &[KeyAttribute],
+    parts: &Parts<'_>,
+) -> Result<()> {
+    let unequal = |keys: &[KeyAttribute]| {
+        let is_equal = |name: &str| {
+            matches!(
+                parts.get(name),
+                Some(Condition::Compare(Comparator::Eq, ..))
+            )
+        };
+        let names = keys.iter().map(|key| key.name.as_str());
+        let names: Vec<&str> = names.filter(|name| !is_equal(name)).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let (count, most) = (parts.len(), partition.len() + sort.len());
+    let last = sort.iter().rposition(|key| parts.contains_key(&*key.name));
+    let why = if count > most {
+        format!("The number of query conditions ({count}) exceeds the number of key attributes defined in the schema ({most})")
+    } else if let Some(names) = unequal(partition) {
+        format!("HASH key attributes {names} must have equality conditions specified in the query")
+    } else if let Some((last, names)) =
+        last.and_then(|at| Some((&sort[at].name, unequal(&sort[..at])?)))
+    {
+        format!("RANGE key attributes {names} must have equality conditions specified in the query because a condition is present on key attribute {last}")
+    } else {
+        return Ok(());
+    };
+    Err(DynamoError::validation(why))
+}
+
+/// The bytes of the largest value in a part.
+fn value_bytes(part: &Condition) -> usize {
+    let bytes = |operand: &Operand| match operand {
+        Operand::Value(value) => value.size(),
+        _ => 0,
+    };
+    match part {
+        Condition::Compare(_, _, value) | Condition::BeginsWith(_, value) => bytes(value),
+        Condition::Between(_, low, high) => bytes(low).max(bytes(high)),
+        _ => 0,
+    }
 }
 
 fn missed(name: &str) -> DynamoError {
@@ -156,8 +221,12 @@ fn check(key: &KeyAttribute, value: &Value) -> Result<()> {
     if matches!(value, Value::S(s) if s.is_empty()) || matches!(value, Value::B(b) if b.is_empty())
     {
         return Err(DynamoError::validation(format!(
-            "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty {} value. Key: {}",
-            if matches!(value, Value::S(_)) { "string" } else { "binary" },
+            "One or more parameter values are not valid. {EMPTY_KEY} {} value. Key: {}",
+            if matches!(value, Value::S(_)) {
+                "string"
+            } else {
+                "binary"
+            },
             key.name
         )));
     }

@@ -36,17 +36,13 @@ pub fn parameters(kinds: &[Kind]) -> Vec<&'static str> {
     names
 }
 
-/// Adds the older parameters of `request` to the expressions in `texts`.
+/// The expressions that stand for the older parameters of `request`, by [`Kind::name`], and their placeholders. The
+/// client's own placeholders may have the same names, so the two sets must be kept apart.
 pub fn translate(
     request: &Parameters<'_>,
     kinds: &[Kind],
-    texts: &mut BTreeMap<&'static str, String>,
-    placeholders: &mut Placeholders,
-) -> Result<()> {
-    let mut writer = Writer {
-        placeholders,
-        next: 0,
-    };
+) -> Result<(BTreeMap<&'static str, String>, Placeholders)> {
+    let (mut texts, mut writer) = (BTreeMap::new(), Writer::default());
     let joined = request.choice("ConditionalOperator", &["AND", "OR"])?;
     let mut joins = None;
     for kind in kinds {
@@ -63,6 +59,7 @@ pub fn translate(
                     return Err(constraint("[]", parameter, rule));
                 }
                 Some(names) => {
+                    names.iter().try_for_each(|name| json::check_name(name))?;
                     let mut seen = BTreeSet::new();
                     if let Some(twice) = names.iter().find(|name| !seen.insert(*name)) {
                         return Err(DynamoError::validation(format!(
@@ -79,6 +76,7 @@ pub fn translate(
                 Some(updates) => {
                     let mut sections = Sections::default();
                     for (name, update) in updates {
+                        json::check_name(name)?;
                         writer.update(name, Parameters::of(update)?, &mut sections)?;
                     }
                     sections.text()
@@ -99,6 +97,10 @@ pub fn translate(
                 }
                 let mut parts = Vec::new();
                 for (name, condition) in conditions {
+                    // DynamoDB takes the empty name in a filter, and nowhere else.
+                    if !(name.is_empty() && *kind == Kind::Filter) {
+                        json::check_name(name)?;
+                    }
                     let condition = Parameters::of(condition)?;
                     parts.push(match kind {
                         Kind::Condition => writer.expected(name, condition)?,
@@ -117,11 +119,13 @@ pub fn translate(
     let conditional = kinds
         .iter()
         .any(|k| matches!(k, Kind::Condition | Kind::Filter));
+    let has_operator = conditional && request.has("ConditionalOperator");
     let why = match joins {
-        _ if !conditional || !request.has("ConditionalOperator") => return Ok(()),
-        None => "cannot be used without Filter or Expected",
-        Some(1) => "can only be used when Filter or Expected has two or more elements",
-        Some(_) => return Ok(()),
+        None if has_operator => "cannot be used without Filter or Expected",
+        Some(1) if has_operator => {
+            "can only be used when Filter or Expected has two or more elements"
+        }
+        _ => return Ok((texts, writer.placeholders)),
     };
     Err(DynamoError::validation(format!(
         "{INVALID}ConditionalOperator {why}"
@@ -150,12 +154,13 @@ impl Sections {
     }
 }
 
-struct Writer<'a> {
-    placeholders: &'a mut Placeholders,
+#[derive(Default)]
+struct Writer {
+    placeholders: Placeholders,
     next: usize,
 }
 
-impl Writer<'_> {
+impl Writer {
     fn name(&mut self, name: String) -> String {
         self.next += 1;
         let placeholder = format!("#__{}", self.next);

@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
-//! `transact` and `tables` are the operations, and `partiql` translates statements into them. [`access`]
+//! `transact`, `tables` and `tags` are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
 //! `plain` is a short way for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
@@ -34,6 +34,7 @@ pub mod request;
 pub mod streams;
 pub mod table;
 mod tables;
+mod tags;
 mod throughput;
 mod transact;
 pub mod upkeep;
@@ -175,9 +176,9 @@ async fn answer_other<B: Backend>(
         "DescribeTable" => tables::describe_table(backend, caller, request).await,
         "ListTables" => tables::list(backend, request).await,
         "UpdateTable" => tables::update_table(backend, caller, request).await,
-        "TagResource" => tables::tag(backend, request).await,
-        "UntagResource" => tables::untag(backend, request).await,
-        "ListTagsOfResource" => tables::list_tags(backend, request).await,
+        "TagResource" => tags::tag(backend, request).await,
+        "UntagResource" => tags::untag(backend, request).await,
+        "ListTagsOfResource" => tags::list(backend, request).await,
         "UpdateTimeToLive" => tables::update_ttl(backend, request).await,
         "DescribeTimeToLive" => tables::describe_ttl(backend, request).await,
         "DescribeContinuousBackups" => tables::describe_backups(backend, request).await,

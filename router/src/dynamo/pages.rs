@@ -8,9 +8,9 @@ use super::indexes;
 use super::items::usable;
 use super::items_text;
 use super::json::{body, ItemText};
-use super::key_condition;
+use super::key_condition::{self, Bounds};
 use super::request::{check_table_name, Parameters};
-use super::table::check_key;
+use super::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
 use rangekv_model::dynamo::command::{Command, Page, PageFound, Reply, Table};
 use rangekv_model::dynamo::expr::ast::Condition;
@@ -31,6 +31,8 @@ type Result<T> = std::result::Result<T, DynamoError>;
 pub const PAGE_BYTES_MAX: u32 = 1 << 20;
 /// Most segments of a parallel scan.
 const SEGMENTS_MAX: i64 = 1_000_000;
+
+const INVALID_START: &str = "The provided starting key is invalid";
 
 /// How often a walk may reach a range that is not the expected one.
 const ASTRAY_MAX: u32 = 16;
@@ -53,9 +55,10 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
         source.check_filter(filter)?;
     }
     let reverse = request.has("ScanIndexForward") && !request.flag("ScanIndexForward")?;
-    let start = options.start_key(&source, &bounds, || {
-        "The provided starting key is outside query boundaries based on provided conditions".into()
-    })?;
+    let start = options.start_key(&source, INVALID_START)?;
+    if let Some(start) = &start {
+        source.check_start(start, &bounds, reverse)?;
+    }
     // The key condition is not sent, so its placeholders are not sent either.
     parsed.expressions.names.retain(|name, _| {
         uses(
@@ -68,7 +71,7 @@ pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<S
         .expressions
         .values
         .retain(|name, _| uses(&parsed.expressions.condition, &None, name));
-    let bounds = after(bounds, start, reverse);
+    let bounds = after(bounds.keys, start, reverse);
     options
         .answer(backend, &source, bounds, reverse, parsed)
         .await
@@ -85,10 +88,16 @@ pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<St
         None => keys::table_start(source.id())..keys::table_end(source.id()),
         Some((segment, total)) => keys::segment(source.id(), segment, total),
     };
-    let start = options.start_key(&source, &bounds, || match segment {
-        Some(_) => "The provided starting key is invalid: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. TotalSegments and Segment do not match the key".into(),
-        None => "The provided starting key is invalid".into(),
-    })?;
+    let misfit = match source.index {
+        Some(_) => INVALID_START.to_owned(),
+        None => format!("{INVALID_START}: {NOT_THE_SCHEMA}"),
+    };
+    let start = options.start_key(&source, &misfit)?;
+    if start.as_ref().is_some_and(|key| !bounds.contains(key)) {
+        return Err(DynamoError::validation(format!(
+            "{INVALID_START}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. TotalSegments and Segment do not match the key"
+        )));
+    }
     let bounds = after(bounds, start, false);
     options
         .answer(backend, &source, bounds, false, parsed)
@@ -156,6 +165,22 @@ impl Source {
         }
         let sort = schema.sort.as_ref().map(|key| &last[&key.name]);
         Some(keys::item(self.id(), &last[&schema.partition.name], sort))
+    }
+
+    /// Refuses the start key of a Query unless it lies within the bounds, and another key can follow it there.
+    fn check_start(&self, start: &Bytes, bounds: &Bounds, reverse: bool) -> Result<()> {
+        if bounds.keys.contains(start) && !is_last(&bounds.keys, start, reverse) {
+            return Ok(());
+        }
+        let is_only = bounds.keys == (start.clone()..keys::after_prefix(start));
+        let has_one_item = self.index.is_none() && self.table.schema.sort.is_none();
+        Err(DynamoError::validation(if is_only || has_one_item {
+            "The provided exclusive start key is invalid"
+        } else if start.starts_with(&bounds.partition) {
+            "The provided starting key does not match the range key predicate"
+        } else {
+            "The provided starting key is outside query boundaries based on provided conditions"
+        }))
     }
 
     /// Refuses the filter of a Query if it names key attributes. They belong in the key condition.
@@ -268,24 +293,13 @@ impl PageOptions {
         Ok(source)
     }
 
-    /// The key of `ExclusiveStartKey`.
-    fn start_key(
-        &self,
-        source: &Source,
-        bounds: &Range<Bytes>,
-        outside: impl Fn() -> String,
-    ) -> Result<Option<Bytes>> {
-        let Some(item) = &self.start else {
-            return Ok(None);
+    /// The key of `ExclusiveStartKey`. `misfit` is the error for one with other attributes or types than `source` has.
+    fn start_key(&self, source: &Source, misfit: &str) -> Result<Option<Bytes>> {
+        let key = |item| {
+            let key = source.key_of(item);
+            key.ok_or_else(|| DynamoError::validation(misfit))
         };
-        let key = source.key_of(item).ok_or_else(|| {
-            DynamoError::validation("The provided starting key is invalid: The provided key element does not match the schema")
-        })?;
-        if bounds.contains(&key) {
-            Ok(Some(key))
-        } else {
-            Err(DynamoError::validation(outside()))
-        }
+        self.start.as_ref().map(key).transpose()
     }
 
     async fn answer<B: Backend>(
@@ -298,8 +312,8 @@ impl PageOptions {
     ) -> Result<String> {
         let page = Page {
             table: source.table.clone(),
-            start: bounds.start,
-            end: bounds.end,
+            start: bounds.start.clone(),
+            end: bounds.end.clone(),
             reverse,
             items_max: self.limit.unwrap_or(u32::MAX),
             bytes_max: PAGE_BYTES_MAX,
@@ -324,7 +338,10 @@ impl PageOptions {
         };
         let unreadable = || not_understood(&Reply::Failed("an unreadable key".into()));
         let decode = |key: &Bytes| keys::decode(source.stored(), key).ok_or_else(unreadable);
-        let last = found.stopped_at.as_ref().map(decode).transpose()?;
+        // A key that nothing can follow would be refused as a start key.
+        let last = found.stopped_at.as_ref();
+        let last = last.filter(|key| !is_last(&bounds, key, reverse));
+        let last = last.map(decode).transpose()?;
         let summary = body(&Found {
             count: found.count,
             scanned_count: found.scanned,
@@ -383,6 +400,11 @@ pub fn after(bounds: Range<Bytes>, last: Option<Bytes>, reverse: bool) -> Range<
         Some(last) if reverse => bounds.start..last,
         Some(last) => keys::after_prefix(&last)..bounds.end,
     }
+}
+
+/// Whether no key can follow `key` within `bounds`.
+fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
+    after(bounds.clone(), Some(key.clone()), reverse).is_empty()
 }
 
 /// Walks over as many ranges as one page takes.

@@ -62,6 +62,17 @@ impl<'a> Parameters<'a> {
         self.get(name).map(json::item).transpose()
     }
 
+    /// An object of attribute values whose keys are placeholders, not names.
+    pub fn values(&self, name: &str) -> Result<Option<Item>> {
+        let Some(object) = self.object(name)? else {
+            return Ok(None);
+        };
+        let values = object
+            .iter()
+            .map(|(k, v)| Ok((k.clone(), json::attribute(v)?)));
+        values.collect::<Result<_>>().map(Some)
+    }
+
     /// An array of strings.
     pub fn texts(&self, name: &str) -> Result<Option<Vec<String>>> {
         let Some(array) = self.array(name)? else {

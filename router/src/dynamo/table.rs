@@ -4,9 +4,7 @@ use super::error::{DynamoError, Exception};
 use super::{indexes, streams, throughput};
 use rangekv_model::dynamo::command::Table;
 use rangekv_model::dynamo::plan::Plan;
-use rangekv_model::dynamo::schema::{
-    KeyAttribute, KeySchema, KeyType, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX,
-};
+use rangekv_model::dynamo::schema::{check_key_sizes, KeyAttribute, KeySchema, KeyType, EMPTY_KEY};
 use rangekv_model::dynamo::value::{Item, Value};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -157,7 +155,7 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
     if exact && item.len() != schema.attributes().count() {
         return Err(DynamoError::validation(NOT_THE_SCHEMA));
     }
-    for (i, key) in schema.attributes().enumerate() {
+    for key in schema.attributes() {
         let Some(value) = item.get(&key.name) else {
             return Err(DynamoError::validation(if exact {
                 NOT_THE_SCHEMA.to_string()
@@ -187,20 +185,12 @@ pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
         };
         if length == 0 {
             return Err(DynamoError::validation(format!(
-                "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty {kind} value. Key: {}",
+                "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
                 key.name
             )));
         }
-        let (name, max) = match i {
-            0 => ("hashkey", PARTITION_KEY_BYTES_MAX),
-            _ => ("rangekey", SORT_KEY_BYTES_MAX),
-        };
-        if length > max {
-            return Err(DynamoError::validation(format!(
-                "One or more parameter values were invalid: Size of {name} has exceeded the maximum size limit of{} bytes",
-                if i == 0 { format!(" {max}") } else { format!("{max}") }
-            )));
-        }
     }
-    Ok(())
+    let bytes = |key: &KeyAttribute| item[&key.name].size();
+    let sort = schema.sort.as_ref().map(bytes);
+    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(DynamoError::validation)
 }

@@ -1,25 +1,30 @@
-//! Tables: create, describe, list, update, delete, tags, TTL, limits, endpoints.
+//! Tables: create, describe, list, update, delete, TTL, limits, endpoints.
 
 use super::backend::Backend;
 use super::error::{DynamoError, Exception};
 use super::indexes::define;
 use super::json;
-use super::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
+use super::request::{check_table_name, constraint, missing, Parameters};
 use super::table::{describe, table_not_found};
-use super::{streams, throughput, upkeep, Caller};
+use super::{streams, tags, throughput, upkeep, Caller};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 type Result<T> = std::result::Result<T, DynamoError>;
 
 pub(super) const INVALID: &str = "One or more parameter values were invalid: ";
-/// Most tags of a table.
-const TAGS_MAX: usize = 50;
 /// How often a change is tried while other requests change the table.
 const ATTEMPTS_MAX: usize = 8;
+/// The members of a description that the answer to DeleteTable lacks.
+const NOT_AFTER_DELETION: [&str; 5] = [
+    "AttributeDefinitions",
+    "CreationDateTime",
+    "GlobalSecondaryIndexes",
+    "KeySchema",
+    "LocalSecondaryIndexes",
+];
 
 /// CreateTable.
 pub async fn create<B: Backend>(
@@ -41,12 +46,12 @@ pub async fn create<B: Backend>(
     define::create(&request, &mut record)?;
     read_billing(&request, &mut record, true)?;
     throughput::read(&request, &mut record.throughput)?;
-    define::check_throughput(&record)?;
+    define::check_throughput(&record, true)?;
     if request.has("TableClass") {
         let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
         record.table_class = class.to_owned();
     }
-    record.tags = tags(&request, "Tags")?.into_iter().collect();
+    record.tags = tags::read(&request)?.into_iter().collect();
     record.plan_version = u32::from(!record.indexes.is_empty());
     streams::specify(&request, &mut record, now, true)?;
     record.creating = record.plan_version > 0;
@@ -101,8 +106,13 @@ fn read_billing(request: &Parameters<'_>, record: &mut TableRecord, create: bool
     let on_demand = mode == "PAY_PER_REQUEST";
     let Some(throughput) = throughput else {
         if !on_demand && (create || record.on_demand) {
+            let what = if create {
+                "ReadCapacityUnits and WriteCapacityUnits must both"
+            } else {
+                "ProvisionedThroughput must"
+            };
             return Err(DynamoError::validation(format!(
-                "{INVALID}ReadCapacityUnits and WriteCapacityUnits must both be specified when BillingMode is PROVISIONED"
+                "{INVALID}{what} be specified when BillingMode is PROVISIONED"
             )));
         }
         if on_demand {
@@ -157,7 +167,7 @@ async fn existing<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
 
 /// The record of a table for a description. Clients change a table through one node and wait for the change through
 /// another, so this node's copy serves only if the catalog can't be reached.
-async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option<TableRecord>> {
+pub(super) async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option<TableRecord>> {
     match backend.tables().await {
         Ok(tables) => Ok(tables.into_iter().find(|table| table.name == name)),
         Err(_) => Ok(backend.table(name).await?.map(Arc::unwrap_or_clone)),
@@ -201,11 +211,7 @@ pub async fn delete<B: Backend>(
 ) -> Result<Json> {
     let name = request.table_name()?;
     let record = change(backend, name, || table_not_found(name), |record| {
-        if record.deleting {
-            return Err(in_use(format!(
-                "Attempt to change a resource which is still in use: Table is being deleted: {name}"
-            )));
-        }
+        check_not_deleting(record)?;
         if record.deletion_protection {
             return Err(DynamoError::validation(format!(
                 "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first. Table: {name}"
@@ -218,7 +224,21 @@ pub async fn delete<B: Backend>(
     })
     .await?;
     let size = |id| backend.table_size(&record, id);
-    Ok(json!({ "TableDescription": describe(&record, &caller.region, size) }))
+    let mut description = describe(&record, &caller.region, size);
+    if let Some(members) = description.as_object_mut() {
+        members.retain(|name, _| !NOT_AFTER_DELETION.contains(&name.as_str()));
+    }
+    Ok(json!({ "TableDescription": description }))
+}
+
+fn check_not_deleting(record: &TableRecord) -> Result<()> {
+    if !record.deleting {
+        return Ok(());
+    }
+    Err(in_use(format!(
+        "Attempt to change a resource which is still in use: Table is being deleted: {}",
+        record.name
+    )))
 }
 
 /// UpdateTable.
@@ -229,31 +249,14 @@ pub async fn update_table<B: Backend>(
 ) -> Result<Json> {
     let name = request.table_name()?;
     super::refused::check_table(&request)?;
-    let changes = [
-        "StreamSpecification",
-        "BillingMode",
-        "ProvisionedThroughput",
-        "DeletionProtectionEnabled",
-        "TableClass",
-        "WarmThroughput",
-        "OnDemandThroughput",
-    ];
-    let indexes = request.array("GlobalSecondaryIndexUpdates")?;
-    if indexes.is_none_or(Vec::is_empty) && !changes.iter().any(|parameter| request.has(parameter))
-    {
-        return Err(DynamoError::validation(
-            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates or SSESpecification or ReplicaUpdates is required",
-        ));
-    }
+    check_combination(&request)?;
     let now_ms = backend.now_ms();
     let record = change(
         backend,
         name,
         || table_not_found(name),
         |record| {
-            if record.deleting {
-                return Err(table_not_found(name));
-            }
+            check_not_deleting(record)?;
             edit(&request, record, now_ms)
         },
     )
@@ -261,6 +264,75 @@ pub async fn update_table<B: Backend>(
     let record = published(backend, record).await;
     let size = |id| backend.table_size(&record, id);
     Ok(json!({ "TableDescription": describe(&record, &caller.region, size) }))
+}
+
+/// Refuses an UpdateTable that changes nothing, or things that DynamoDB does not change in one request.
+fn check_combination(request: &Parameters<'_>) -> Result<()> {
+    const INDEXES: &str = "GlobalSecondaryIndexUpdates";
+    let parameters = [
+        "BillingMode",
+        "DeletionProtectionEnabled",
+        INDEXES,
+        "OnDemandThroughput",
+        "ProvisionedThroughput",
+        "StreamSpecification",
+        "TableClass",
+        "WarmThroughput",
+    ];
+    let is_given = |name: &&str| match request.get(name) {
+        Some(Json::Array(list)) => !list.is_empty(),
+        Some(Json::Object(members)) if matches!(*name, "OnDemandThroughput" | "WarmThroughput") => {
+            !members.is_empty()
+        }
+        other => other.is_some(),
+    };
+    let given: Vec<&str> = parameters.into_iter().filter(is_given).collect();
+    if given.is_empty() {
+        return Err(DynamoError::validation(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates, SSESpecification, ReplicaUpdates, MultiAccountReplicaReady, ReplicaTransitRoleArn, MultiRegionConsistency, DeletionProtectionEnabled, OnDemandThroughput, WarmThroughput or TableClass is required",
+        ));
+    }
+    let has_more_than = |name: &str, allowed: &[&str]| {
+        given.contains(&name)
+            && given
+                .iter()
+                .any(|one| *one != name && !allowed.contains(one))
+    };
+    let why = if has_more_than("TableClass", &[]) {
+        "TableClass modification must be the only operation in the request"
+    } else if has_more_than("DeletionProtectionEnabled", &[]) {
+        "DeletionProtection modification must be the only operation in the request"
+    } else if has_more_than("WarmThroughput", &[INDEXES]) {
+        "WarmThroughput must be the only operation in the request"
+    } else if has_more_than("OnDemandThroughput", &["BillingMode", INDEXES]) {
+        "OnDemandThroughput can only be combined with BillingMode in an UpdateTable request"
+    } else if request.has("StreamSpecification") && define::adds_or_removes(request)? {
+        "You cannot create or delete index while changing stream status"
+    } else {
+        return Ok(());
+    };
+    Err(DynamoError::validation(format!("{INVALID}{why}")))
+}
+
+/// Refuses the changes that can't go with a change of the table's `ProvisionedThroughput`.
+fn check_beside_throughput(request: &Parameters<'_>) -> Result<()> {
+    let what = if request.has("StreamSpecification") {
+        "modify stream status"
+    } else if define::adds_or_removes(request)? {
+        "create or delete index"
+    } else {
+        return Ok(());
+    };
+    Err(DynamoError::validation(format!(
+        "{INVALID}You cannot {what} while updating table IOPS"
+    )))
+}
+
+/// The error for a `ProvisionedThroughput` that is the current one. `of` is `table`, or `index` and its name.
+pub(super) fn unchanged(of: &str, reads: u64, writes: u64) -> DynamoError {
+    DynamoError::validation(format!(
+        "The provisioned throughput for the {of} will not change. The requested value equals the current value. Current ReadCapacityUnits provisioned for the {of}: {reads}. Requested ReadCapacityUnits: {reads}. Current WriteCapacityUnits provisioned for the {of}: {writes}. Requested WriteCapacityUnits: {writes}. Refer to the Amazon DynamoDB Developer Guide for current limits and how to request higher limits."
+    ))
 }
 
 /// Makes the changes that UpdateTable asks for.
@@ -271,10 +343,10 @@ fn edit(request: &Parameters<'_>, record: &mut TableRecord, now_ms: u64) -> Resu
         let after = (record.on_demand, record.read_units, record.write_units);
         let is_alone = !request.has("GlobalSecondaryIndexUpdates");
         if before == after && request.has("ProvisionedThroughput") && is_alone {
-            return Err(DynamoError::validation(format!(
-                "The provisioned throughput for the table will not change. The requested value equals the current value. Current ReadCapacityUnits provisioned for the table: {0}. Requested ReadCapacityUnits: {0}. Current WriteCapacityUnits provisioned for the table: {1}. Requested WriteCapacityUnits: {1}. Refer to the Amazon DynamoDB Developer Guide for current limits and how to request higher limits.",
-                record.read_units, record.write_units
-            )));
+            return Err(unchanged("table", record.read_units, record.write_units));
+        }
+        if before != after && !record.on_demand {
+            check_beside_throughput(request)?;
         }
         if before.0 != record.on_demand {
             record.billing_changed_ms = now_ms;
@@ -290,7 +362,7 @@ fn edit(request: &Parameters<'_>, record: &mut TableRecord, now_ms: u64) -> Resu
     throughput::read(request, &mut record.throughput)?;
     streams::specify(request, record, now_ms, false)?;
     define::update(request, record)?;
-    define::check_throughput(record)
+    define::check_throughput(record, false)
 }
 
 /// Changes the current record of a table with `edit`. If another request has changed the record
@@ -317,110 +389,6 @@ pub(super) async fn change<B: Backend>(
     Err(in_use(format!(
         "Attempt to change a resource which is still in use: Table is being updated: {name}"
     )))
-}
-
-// ---- Tags
-
-fn tags(request: &Parameters<'_>, parameter: &str) -> Result<BTreeMap<String, String>> {
-    let mut tags = BTreeMap::new();
-    for tag in request.array(parameter)?.into_iter().flatten() {
-        let tag = Parameters::of(tag)?;
-        let key = tag.text("Key")?.ok_or_else(|| missing("Key"))?;
-        let value = tag.text("Value")?.ok_or_else(|| missing("Value"))?;
-        if key.is_empty() || key.chars().count() > 128 {
-            return Err(constraint(
-                key,
-                "Key",
-                "Member must have length between 1 and 128",
-            ));
-        }
-        if value.chars().count() > 256 {
-            let rule = "Member must have length less than or equal to 256";
-            return Err(constraint(value, "Value", rule));
-        }
-        tags.insert(key.to_owned(), value.to_owned());
-    }
-    if tags.len() > TAGS_MAX {
-        return Err(too_many_tags());
-    }
-    Ok(tags)
-}
-
-fn too_many_tags() -> DynamoError {
-    DynamoError::validation(format!("Too many tags: a table has {TAGS_MAX} at most"))
-}
-
-/// The ARN of a request about tags, and the name of its table.
-fn tagged<'a>(request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
-    let text = request
-        .text("ResourceArn")?
-        .ok_or_else(|| missing("ResourceArn"))?;
-    let name = table_of_arn(text);
-    if !text.starts_with("arn:") || check_table_name(name).is_err() {
-        return Err(DynamoError::validation(format!("Invalid TableArn: {text}")));
-    }
-    Ok((text, name))
-}
-
-fn arn_not_found(arn: &str) -> DynamoError {
-    let why = format!("Requested resource not found: ResourcArn: {arn} not found");
-    DynamoError::new(Exception::ResourceNotFound, why)
-}
-
-async fn change_tags<B: Backend>(
-    backend: &B,
-    request: &Parameters<'_>,
-    edit: impl Fn(&mut TableRecord) -> Result<()>,
-) -> Result<Json> {
-    let (arn, name) = tagged(request)?;
-    change(backend, name, || arn_not_found(arn), edit).await?;
-    Ok(Json::Null)
-}
-
-/// TagResource.
-pub async fn tag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let added = tags(&request, "Tags")?;
-    if added.is_empty() {
-        let why = "Atleast one Tag needs to be provided as Input.";
-        return Err(DynamoError::validation(why));
-    }
-    change_tags(backend, &request, |record| {
-        record.tags.extend(added.clone());
-        if record.tags.len() > TAGS_MAX {
-            Err(too_many_tags())
-        } else {
-            Ok(())
-        }
-    })
-    .await
-}
-
-/// UntagResource.
-pub async fn untag<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let keys = request
-        .texts("TagKeys")?
-        .ok_or_else(|| missing("TagKeys"))?;
-    if keys.is_empty() {
-        let why = "Atleast one Tag Key needs to be provided as Input.";
-        return Err(DynamoError::validation(why));
-    }
-    change_tags(backend, &request, |record| {
-        record.tags.retain(|key, _| !keys.contains(key));
-        Ok(())
-    })
-    .await
-}
-
-/// ListTagsOfResource.
-pub async fn list_tags<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let (arn, name) = tagged(&request)?;
-    let record = latest(backend, name).await?;
-    let record = record.ok_or_else(|| arn_not_found(arn))?;
-    let tags = record
-        .tags
-        .iter()
-        .map(|(key, value)| json!({ "Key": key, "Value": value }));
-    Ok(json!({ "Tags": tags.collect::<Vec<_>>() }))
 }
 
 // ---- Time to live

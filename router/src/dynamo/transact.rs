@@ -19,11 +19,12 @@ use super::indexes;
 use super::items::{self, key_of, usable, Draft};
 use super::json::item_json;
 use super::request::{constraint, missing, Parameters};
+use super::table::check_key;
 use rangekv_model::dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
 use rangekv_model::dynamo::keys;
-use rangekv_model::dynamo::schema::KeyAttribute;
+use rangekv_model::dynamo::schema::EMPTY_KEY;
 use rangekv_model::dynamo::token::{Token, WINDOW_MS};
-use rangekv_model::dynamo::value::item_size;
+use rangekv_model::dynamo::value::{item_size, Value};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
 use std::collections::BTreeSet;
@@ -33,7 +34,7 @@ type Result<T> = std::result::Result<T, DynamoError>;
 
 /// Most items of a transaction.
 const ITEMS_MAX: usize = 100;
-/// Most bytes of the items of a transaction.
+/// Most bytes that a transaction brings, or answers.
 const BYTES_MAX: usize = 4 << 20;
 /// Most characters of a token.
 const TOKEN_MAX: usize = 36;
@@ -64,6 +65,10 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
         Some(done) => done,
         None => return Err(not_understood(&Reply::Repeated)),
     };
+    let items = done.iter().filter_map(|done| done.old.as_ref());
+    if items.map(item_size).sum::<usize>() > BYTES_MAX {
+        return Err(DynamoError::validation("Payload in response is too large."));
+    }
     let responses: Vec<Json> = done
         .iter()
         .map(|done| match &done.old {
@@ -88,34 +93,14 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
     let token = token(&request)?;
     let mut drafts = Vec::new();
-    for entry in entries(&request)? {
-        let entry = Parameters::of(entry)?;
-        let verbs = [
-            ("ConditionCheck", Verb::Check),
-            ("Put", Verb::Put),
-            ("Delete", Verb::Delete),
-            ("Update", Verb::Update),
-        ];
-        let mut found = verbs.iter().filter(|(name, _)| entry.has(name));
-        let (Some((name, verb)), None) = (found.next(), found.next()) else {
-            return Err(DynamoError::validation(
-                "TransactItems can only contain one of Check, Put, Update or Delete",
-            ));
-        };
-        let body = Parameters::of(entry.get(name).unwrap_or(&Json::Null))?;
-        if *verb == Verb::Check && !body.has("ConditionExpression") {
-            return Err(missing("ConditionExpression"));
-        }
-        if *verb == Verb::Update && !body.has("UpdateExpression") {
-            return Err(missing("UpdateExpression"));
-        }
-        drafts.push(Draft::read(&body, *verb)?);
+    for (number, entry) in (1..).zip(entries(&request)?) {
+        drafts.push(read_write(&Parameters::of(entry)?, number)?);
     }
-    let bytes: usize = drafts.iter().map(|d| item_size(&d.item)).sum();
+    let bytes: usize = drafts.iter().map(payload_bytes).sum();
     if bytes > BYTES_MAX {
-        return Err(DynamoError::validation(
-            "Collection size of items in transaction exceeded the maximum allowed size of 4 MB",
-        ));
+        return Err(DynamoError::validation(format!(
+            "Transaction payload size cannot exceed 4MB. Payload Size: {bytes}"
+        )));
     }
     let (operations, records) = operations(backend, &drafts).await?;
     let memory = token.map(|token| Memory {
@@ -153,6 +138,41 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
     Ok(response)
 }
 
+/// Reads an entry of a TransactWriteItems. `number` counts from 1.
+fn read_write(entry: &Parameters<'_>, number: usize) -> Result<Draft> {
+    let verbs = [
+        ("ConditionCheck", Verb::Check),
+        ("Put", Verb::Put),
+        ("Delete", Verb::Delete),
+        ("Update", Verb::Update),
+    ];
+    let verbs = verbs.into_iter();
+    let mut found = verbs.filter_map(|(name, verb)| Some((entry.get(name)?, verb)));
+    let Some((body, verb)) = found.next() else {
+        return Err(DynamoError::validation(
+            "Invalid Request: TransactWriteRequest should contain Delete or Put or Update request",
+        ));
+    };
+    if found.next().is_some() {
+        return Err(DynamoError::validation(
+            "TransactItems can only contain one of Check, Put, Update or Delete",
+        ));
+    }
+    let body = Parameters::of(body)?;
+    let absent = match verb {
+        Verb::Check if !body.has("ConditionExpression") => "conditionCheck.conditionExpression",
+        Verb::Update if !body.has("UpdateExpression") => "update.updateExpression",
+        _ => return Draft::read(&body, verb),
+    };
+    Err(missing(&format!("transactItems.{number}.member.{absent}")))
+}
+
+/// What an operation counts against [`BYTES_MAX`]: its item or key, and the values of its expressions.
+fn payload_bytes(draft: &Draft) -> usize {
+    let values = draft.parsed.expressions.values.values();
+    item_size(&draft.item) + values.map(Value::size).sum::<usize>()
+}
+
 fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
     let Some(token) = request.text("ClientRequestToken")? else {
         return Ok(None);
@@ -188,23 +208,15 @@ async fn operations<B: Backend>(
     let mut operations = Vec::new();
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
-    let mut reasons = vec![Ended::Done(Done::default()); drafts.len()];
-    for (draft, reason) in drafts.iter().zip(&mut reasons) {
+    let mut misfit = None;
+    for (at, draft) in drafts.iter().enumerate() {
         let (record, table) = usable(backend, &draft.table).await?;
-        let fits = |key: &KeyAttribute| {
-            draft
-                .item
-                .get(&key.name)
-                .is_some_and(|value| key.kind.fits(value))
-        };
-        let operation = match draft.operation(&table) {
-            // A key attribute that is absent or of another type is the fault of its part, not of the request.
-            Err(error) if !table.schema.attributes().all(fits) => {
-                *reason = Ended::Invalid(error.message);
-                continue;
-            }
-            operation => operation?,
-        };
+        // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
+        if let Err(error) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
+            misfit = misfit.or(Some((at, error.message)));
+            continue;
+        }
+        let operation = draft.operation(&table)?;
         if !seen.insert(key_of(&operation)) {
             return Err(DynamoError::validation(
                 "Transaction request cannot include multiple operations on one item",
@@ -213,8 +225,10 @@ async fn operations<B: Backend>(
         records.push(record);
         operations.push(operation);
     }
-    if operations.len() < drafts.len() {
-        return Err(cancelled(&reasons, None));
+    if let Some((at, why)) = misfit {
+        let mut reasons = vec![Ended::Done(Done::default()); drafts.len()];
+        reasons[at] = Ended::Invalid(why);
+        return Err(refusal(&reasons));
     }
     Ok((operations, records))
 }
@@ -255,7 +269,7 @@ async fn run<B: Backend>(
             Exception::IdempotentParameterMismatch,
             "The request uses the same client token as a previous request, but is not identical to it: its ClientRequestToken was used with other parameters within the last 10 minutes",
         )),
-        Reply::Cancelled(ended) => Err(cancelled(&ended, None)),
+        Reply::Cancelled(ended) => Err(refusal(&ended)),
         other => Err(not_understood(&other)),
     }
 }
@@ -277,6 +291,16 @@ fn in_one_range<B: Backend>(
         Some(memory) => Command::Claim(operations.to_vec(), memory.token.clone()),
         None => Command::All(operations.to_vec()),
     })
+}
+
+/// The error of a transaction of which an operation has failed. An empty key, of a table or of an index, makes the
+/// request invalid. Every other failure cancels the transaction.
+fn refusal(ended: &[Ended]) -> DynamoError {
+    let empty_key = ended.iter().find_map(|one| match one {
+        Ended::Invalid(why) if why.contains(EMPTY_KEY) => Some(why),
+        _ => None,
+    });
+    empty_key.map_or_else(|| cancelled(ended, None), DynamoError::validation)
 }
 
 /// The error of a transaction that had no effect. `held` is the index of an item that another transaction holds.

@@ -62,7 +62,7 @@ fn requests() -> Vec<(&'static str, Json)> {
         (
             "Query",
             json!({
-                "TableName": "tab", "KeyConditionExpression": "pk = :a AND sk >= :one",
+                "TableName": "tab", "KeyConditionExpression": "pk = :a AND sk <= :one",
                 "FilterExpression": "contains(ss, :a) OR NOT begins_with(n, :a)", "ExpressionAttributeValues": values,
                 "Limit": 3, "ScanIndexForward": false, "Select": "COUNT", "ExclusiveStartKey": key,
             }),
@@ -128,7 +128,11 @@ fn requests() -> Vec<(&'static str, Json)> {
         ("CreateTable", streamed("fourth")),
         (
             "UpdateTable",
-            json!({ "TableName": "streamed", "StreamSpecification": { "StreamEnabled": false }, "GlobalSecondaryIndexUpdates": [{ "Delete": { "IndexName": "many" } }] }),
+            json!({ "TableName": "streamed", "StreamSpecification": { "StreamEnabled": false } }),
+        ),
+        (
+            "UpdateTable",
+            json!({ "TableName": "streamed", "GlobalSecondaryIndexUpdates": [{ "Delete": { "IndexName": "many" } }] }),
         ),
         ("PutItem", json!({ "TableName": "streamed", "Item": item })),
         (
@@ -162,7 +166,11 @@ fn requests() -> Vec<(&'static str, Json)> {
         ),
         (
             "UpdateTable",
-            json!({ "TableName": "tab", "DeletionProtectionEnabled": true, "TableClass": "STANDARD_INFREQUENT_ACCESS" }),
+            json!({ "TableName": "tab", "DeletionProtectionEnabled": true }),
+        ),
+        (
+            "UpdateTable",
+            json!({ "TableName": "tab", "TableClass": "STANDARD_INFREQUENT_ACCESS" }),
         ),
         ("DeleteTable", json!({ "TableName": "tab" })),
         (

@@ -24,7 +24,7 @@ pub fn put(cluster: &Cluster, item: Json) {
     );
 }
 
-fn index(name: &str, partition: &[&str], sort: &[&str], projection: &str) -> Json {
+pub fn index(name: &str, partition: &[&str], sort: &[&str], projection: &str) -> Json {
     let keys = partition
         .iter()
         .map(|name| (name, "HASH"))
@@ -54,7 +54,7 @@ pub fn definition() -> Json {
 }
 
 /// A table with three indexes, each in a range of its own.
-fn indexed() -> Cluster {
+pub fn indexed() -> Cluster {
     let cluster = Cluster::default();
     cluster.ok("CreateTable", definition());
     cluster.split("tab", 3);
@@ -85,11 +85,11 @@ fn entries(cluster: &Cluster, index: &str) -> Vec<Json> {
     )
 }
 
-fn query(index: &str, condition: &str, values: Json) -> Json {
+pub fn query(index: &str, condition: &str, values: Json) -> Json {
     json!({ "TableName": "tab", "IndexName": index, "KeyConditionExpression": condition, "ExpressionAttributeValues": typed(values) })
 }
 
-fn change(update: Json) -> Json {
+pub fn change(update: Json) -> Json {
     json!({ "TableName": "tab", "AttributeDefinitions": definitions(), "GlobalSecondaryIndexUpdates": [update] })
 }
 
@@ -125,7 +125,7 @@ fn wrong_definitions_are_refused() {
         (
             "/GlobalSecondaryIndexes/1/KeySchema/3/KeyType",
             json!("HASH"),
-            "must come before",
+            "must precede",
         ),
         (
             "/GlobalSecondaryIndexes/0/Projection/ProjectionType",
@@ -316,13 +316,13 @@ fn pages_go_through_equal_keys_and_local_indexes_fetch() {
         &cluster,
         "Query",
         many("g = :g AND pk = :p AND sk = :n"),
-        "element: n",
+        "RANGE key attributes n must have equality conditions",
     );
     refuses(
         &cluster,
         "Query",
         many("g = :g AND pk = :p AND n > :n AND sk = :n"),
-        "not supported",
+        "because a condition is present on key attribute sk",
     );
     let mut local = query("local", "pk = :p", json!({ ":p": "a" }));
     (local["Select"], local["ConsistentRead"], local["Limit"]) =

@@ -263,7 +263,7 @@ fn keys_fit_their_table() {
     );
     assert_eq!(put(json!({ "pk": { "S": "" } })), "One or more parameter values are not valid. The AttributeValue for a key attribute cannot contain an empty string value. Key: pk");
     assert!(put(json!({ "pk": { "S": "k".repeat(2049) } }))
-        .contains("Size of hashkey has exceeded the maximum size limit of 2048 bytes"));
+        .contains("Size of hashkey has exceeded the maximum size limit of2048 bytes"));
     for key in [json!({}), json!({ "pk": { "N": "1" } }), key("a", 1)] {
         assert_eq!(
             get(key),

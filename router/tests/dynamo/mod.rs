@@ -9,6 +9,7 @@ mod items;
 mod leaders;
 mod pages;
 mod partiql;
+mod refusals;
 mod streams;
 mod tables;
 mod together;

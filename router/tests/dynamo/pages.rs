@@ -1,6 +1,7 @@
 //! Query and Scan, page by page.
 
-use super::cluster::Cluster;
+use super::cluster::{create, Cluster};
+use super::indexes::{put, refuses};
 use serde_json::{json, Value as Json};
 
 fn filled() -> Cluster {
@@ -196,4 +197,106 @@ fn filters_counts_and_projections() {
         .refused("Scan", elsewhere)
         .1
         .starts_with("The provided starting key is invalid"));
+}
+
+#[test]
+fn key_conditions_go_with_expressions_whatever_their_placeholders_are_called() {
+    let c = filled();
+    let older =
+        json!({ "pk": { "ComparisonOperator": "EQ", "AttributeValueList": [{ "S": "c" }] } });
+    let with = |mut request: Json| {
+        (request["TableName"], request["KeyConditions"]) = ("tab".into(), older.clone());
+        c.ask("Query", request)
+    };
+    let projected = with(json!({ "ProjectionExpression": "sk", "Limit": 1 })).unwrap();
+    assert_eq!(projected["Items"], json!([{ "sk": { "N": "-2" } }]));
+    // `KeyConditions` is translated with these very placeholders.
+    let filtered = with(json!({
+        "FilterExpression": "#__1 > :__2", "ProjectionExpression": "#__1",
+        "ExpressionAttributeNames": { "#__1": "v" }, "ExpressionAttributeValues": { ":__2": { "N": "10" } },
+    }));
+    assert_eq!(filtered.unwrap()["Items"], json!([{ "v": { "N": "20" } }]));
+    for (request, words) in [
+        (json!({ "ProjectionExpression": "#__1" }), "is not defined"),
+        (json!({ "FilterExpression": "v = :__2" }), "is not defined"),
+        (
+            json!({ "ProjectionExpression": "v", "ExpressionAttributeNames": { "#__1": "v" } }),
+            "unused",
+        ),
+        (
+            json!({ "KeyConditionExpression": "pk = v" }),
+            "{KeyConditions}",
+        ),
+        (
+            json!({ "FilterExpression": "a = b", "AttributesToGet": ["v"] }),
+            "{AttributesToGet}",
+        ),
+        (
+            json!({ "ProjectionExpression": "v", "QueryFilter": {} }),
+            "{QueryFilter}",
+        ),
+    ] {
+        let (_, why) = with(request).unwrap_err();
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn a_start_key_must_leave_something_to_read() {
+    let c = filled();
+    let (predicate, only) = (
+        "does not match the range key predicate",
+        "exclusive start key is invalid",
+    );
+    for (operator, forward, pk, sk, words) in [
+        (">=", true, "c", 0, predicate),
+        (">", true, "c", 1, predicate),
+        ("<=", true, "c", 1, predicate),
+        (">=", false, "c", 1, predicate),
+        ("=", true, "c", 1, only),
+        ("=", false, "c", 1, only),
+        ("<", true, "d", 0, "outside query boundaries"),
+        ("<", true, "", 0, "starting key is invalid"),
+    ] {
+        let mut request = query(
+            &format!(" AND sk {operator} :a"),
+            json!({ ":a": { "N": "1" } }),
+        );
+        request["ScanIndexForward"] = forward.into();
+        // No page ends with such a key.
+        let whole = sorts(&c.ok("Query", request.clone()));
+        request["Limit"] = 1.into();
+        let paged = all(&c, "Query", &request).0.into_iter().map(|(_, sk)| sk);
+        assert_eq!(paged.collect::<Vec<_>>(), whole);
+        request["ExclusiveStartKey"] = json!({ "pk": { "S": pk }, "sk": { "N": sk.to_string() } });
+        refuses(&c, "Query", request, words);
+    }
+}
+
+#[test]
+fn a_query_of_a_table_without_a_sort_key_has_one_page() {
+    let c = Cluster::default();
+    c.ok("CreateTable", create("tab", "pk", None));
+    put(&c, json!({ "pk": "c" }));
+    for forward in [true, false] {
+        let mut request = query("", json!({}));
+        (request["Limit"], request["ScanIndexForward"]) = (1.into(), forward.into());
+        let page = c.ok("Query", request.clone());
+        assert_eq!(
+            (&page["Count"], page.get("LastEvaluatedKey")),
+            (&json!(1), None)
+        );
+        for pk in ["c", "d"] {
+            request["ExclusiveStartKey"] = json!({ "pk": { "S": pk } });
+            refuses(
+                &c,
+                "Query",
+                request.clone(),
+                "exclusive start key is invalid",
+            );
+        }
+    }
+    let page = c.ok("Scan", json!({ "TableName": "tab", "Limit": 1 }));
+    let rest = json!({ "TableName": "tab", "ExclusiveStartKey": page["LastEvaluatedKey"] });
+    assert_eq!(c.ok("Scan", rest)["Count"], 0);
 }

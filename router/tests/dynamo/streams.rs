@@ -207,6 +207,13 @@ fn shards_close_have_children_and_go_after_a_day() {
             (20 - left, false)
         ]
     );
+    let untyped = json!({ "StreamArn": arn, "ShardFilter": { "ShardId": shards[0]["ShardId"] } });
+    refuses(
+        &cluster,
+        "DescribeStream",
+        untyped,
+        "null at 'shardFilter.type'",
+    );
     let filter = json!({ "Type": "CHILD_SHARDS", "ShardId": shards[0]["ShardId"] });
     let page = json!({ "StreamArn": arn, "ShardFilter": filter, "ExclusiveStartShardId": shards[1]["ShardId"] });
     assert_eq!(

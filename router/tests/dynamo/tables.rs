@@ -232,3 +232,24 @@ fn one_table_too_many_is_not_called_a_duplicate() {
         "LimitExceededException"
     );
 }
+
+#[test]
+fn the_answer_to_delete_table_has_no_schema() {
+    let c = super::indexes::indexed();
+    let table = json!({ "TableName": "tab" });
+    let before = c.ok("DescribeTable", table.clone())["Table"].take();
+    let after = c.ok("DeleteTable", table)["TableDescription"].take();
+    let names = before.as_object().unwrap().keys();
+    let mut gone: Vec<_> = names.filter(|name| after.get(name).is_none()).collect();
+    gone.sort();
+    let expected = [
+        "AttributeDefinitions",
+        "CreationDateTime",
+        "GlobalSecondaryIndexes",
+        "KeySchema",
+        "LocalSecondaryIndexes",
+    ];
+    assert_eq!(gone, expected);
+    let update = json!({ "TableName": "tab", "TableClass": "STANDARD" });
+    assert_eq!(c.refused("UpdateTable", update).0, "ResourceInUseException");
+}

@@ -5,7 +5,7 @@
 use crate::dynamo::error::{DynamoError, Exception};
 use crate::dynamo::refused;
 use crate::dynamo::request::{check_table_name, constraint, missing, Parameters};
-use crate::dynamo::tables::{in_use, read_units, INVALID};
+use crate::dynamo::tables::{in_use, read_units, unchanged, INVALID};
 use crate::dynamo::throughput;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,9 +48,12 @@ pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             return Err(invalid(format!("List of {parameter} is empty")));
         }
         if all.len() > max {
-            return Err(invalid(format!(
-                "Number of {parameter} exceeds per-table limit of {max}"
-            )));
+            let what = if local {
+                "Number of LocalSecondaryIndexes exceeds"
+            } else {
+                "GlobalSecondaryIndex count exceeds the"
+            };
+            return Err(invalid(format!("{what} per-table limit of {max}")));
         }
         for one in all {
             let index = read_index(&Parameters::of(one)?, &types, local)?;
@@ -83,9 +86,12 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
         let update = Parameters::of(update)?;
         let actions = ["Create", "Update", "Delete"].into_iter();
         let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
-        let (Some((action, body)), None) = (actions.next(), actions.next()) else {
+        let Some((action, body)) = actions.next() else {
             return Err(invalid("One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null"));
         };
+        if actions.next().is_some() {
+            return Err(invalid("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object"));
+        }
         let body = Parameters::of(body)?;
         let name = read_name(&body)?;
         if !seen.insert(name) {
@@ -95,8 +101,11 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
             "Create" => create_later(request, &body, record)?,
             "Update" => {
                 let units = read_throughput(&body)?;
-                let index = global(record, name)?;
+                let index = global(record, name, "update")?;
                 match (units, throughput::read(&body, &mut index.throughput)?) {
+                    (Some(units), false) if units == (index.read_units, index.write_units) => {
+                        return Err(unchanged(&format!("index {name}"), units.0, units.1));
+                    }
                     (Some(units), _) => (index.read_units, index.write_units) = units,
                     (None, true) => {}
                     (None, false) => return Err(missing("ProvisionedThroughput")),
@@ -104,7 +113,7 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
                 continue;
             }
             _ => {
-                let index = global(record, name)?;
+                let index = global(record, name, "delete")?;
                 (index.deleting, index.backfill) = (true, None);
             }
         }
@@ -118,16 +127,27 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
     Ok(())
 }
 
-/// Refuses global indexes whose throughput contradicts the billing mode of their table.
-pub fn check_throughput(record: &TableRecord) -> Result<()> {
+/// Whether `GlobalSecondaryIndexUpdates` creates or deletes an index.
+pub fn adds_or_removes(request: &Parameters<'_>) -> Result<bool> {
+    let updates = request.array("GlobalSecondaryIndexUpdates")?;
+    let mut updates = updates.into_iter().flatten();
+    Ok(updates.any(|update| !update["Create"].is_null() || !update["Delete"].is_null()))
+}
+
+/// Refuses global indexes whose throughput contradicts the billing mode of their table. `is_new`: the table is being
+/// created.
+pub fn check_throughput(record: &TableRecord, is_new: bool) -> Result<()> {
     let mut global = record.indexes.iter().filter(|i| !i.local && !i.deleting);
-    match global.find(|index| record.on_demand != (index.read_units == 0)) {
-        None => Ok(()),
-        Some(IndexRecord { name, .. }) if record.on_demand => Err(invalid(format!(
-            "ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"
-        ))),
-        Some(IndexRecord { name, .. }) => Err(invalid(format!("ProvisionedThroughput must be specified for index: {name}"))),
-    }
+    let Some(IndexRecord { name, .. }) = global.find(|i| record.on_demand != (i.read_units == 0))
+    else {
+        return Ok(());
+    };
+    Err(invalid(match (is_new, record.on_demand) {
+        (true, true) => format!("ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (true, false) => format!("ProvisionedThroughput is not specified for index: {name}"),
+        (false, true) => format!("Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (false, false) => format!("ProvisionedThroughput must be specified for index: {name}"),
+    }))
 }
 
 /// Adds a global index to a table that may have items.
@@ -136,13 +156,20 @@ fn create_later(
     body: &Parameters<'_>,
     record: &mut TableRecord,
 ) -> Result<()> {
-    let types = read_types(request)?;
-    for (name, kind) in used_types(record) {
-        if let Some(other) = types.get(name).filter(|other| **other != kind) {
-            return Err(invalid(format!("Attributes cannot be redefined. Attribute: {name} Existing type: {kind} New type: {other}")));
+    if !request.has("AttributeDefinitions") {
+        let name = read_name(body)?;
+        return Err(invalid(format!(
+            "AttributeDefinitions is not specified for index: {name}"
+        )));
+    }
+    let mut index = read_index(body, &read_types(request)?, false)?;
+    // Definitions that the new index does not use are ignored.
+    let used = used_types(record);
+    for KeyRecord { name, kind } in index.partition.iter().chain(&index.sort) {
+        if let Some(old) = used.get(name.as_str()).filter(|old| *old != kind) {
+            return Err(invalid(format!("Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}")));
         }
     }
-    let mut index = read_index(body, &types, false)?;
     if record.indexes.iter().any(|other| other.name == index.name) {
         return Err(DynamoError::validation(format!(
             "Attempting to create an index which already exists: {}",
@@ -157,13 +184,12 @@ fn create_later(
     add(record, index)
 }
 
-/// The global index of this name, for a change.
-fn global<'a>(record: &'a mut TableRecord, name: &str) -> Result<&'a mut IndexRecord> {
-    match record
-        .indexes
-        .iter_mut()
-        .find(|i| i.name == name && !i.local)
-    {
+/// The global index of this name, for a change. `verb` is `update` or `delete`.
+fn global<'a>(record: &'a mut TableRecord, name: &str, verb: &str) -> Result<&'a mut IndexRecord> {
+    match record.indexes.iter_mut().find(|i| i.name == name) {
+        Some(index) if index.local => Err(DynamoError::validation(format!(
+            "Cannot {verb} an index that is not a GlobalSecondaryIndex: {name}"
+        ))),
         Some(index) if index.deleting => Err(in_use(format!(
             "Attempt to change a resource which is still in use: Index is being deleted: {name}"
         ))),
@@ -311,7 +337,8 @@ fn read_keys(
     let schema = body
         .array("KeySchema")?
         .ok_or_else(|| missing("KeySchema"))?;
-    check_length(schema.len(), "KeySchema", 2 * max)?;
+    let length_max = if max == 1 { 2 } else { usize::MAX };
+    check_length(schema.len(), "KeySchema", length_max)?;
     let (mut names, mut hashes) = (Vec::new(), 0);
     for (at, key) in schema.iter().enumerate() {
         let key = Parameters::of(key)?;
@@ -325,15 +352,18 @@ fn read_keys(
         let is_hash = key.choice("KeyType", &["HASH", "RANGE"])? == "HASH";
         hashes += usize::from(is_hash);
         let why = if hashes == 0 {
-            "Invalid KeySchema: The first KeySchemaElement is not a HASH key type"
+            "Invalid KeySchema: The first KeySchemaElement is not a HASH key type".into()
         } else if hashes > 1 && max == 1 {
-            "Invalid KeySchema: The second KeySchemaElement is not a RANGE key type"
+            "Invalid KeySchema: The second KeySchemaElement is not a RANGE key type".into()
         } else if is_hash && hashes <= at {
-            "Invalid KeySchema: All HASH keys must come before the RANGE keys"
+            format!("{INVALID}All HASH key attributes must precede RANGE key attributes in the KeySchema")
         } else if hashes.max(at + 1 - hashes) > max {
-            "Invalid KeySchema: An index has at most 4 HASH keys and 4 RANGE keys"
+            let role = if is_hash { "HASH" } else { "RANGE" };
+            format!("{INVALID}The KeySchema exceeds the maximum allowed number of {role} key attributes")
+        } else if names.contains(&name) && schema.len() == 2 && !is_hash {
+            "Both the Hash Key and the Range Key element in the KeySchema have the same name".into()
         } else if names.contains(&name) {
-            "Both the Hash Key and the Range Key element in the KeySchema have the same name"
+            "The KeySchema contains multiple key attributes with the same name".into()
         } else {
             names.push(name);
             continue;

@@ -197,7 +197,7 @@ impl<'a> Plan<'a> {
         let mut outside = 0;
         for found in items.as_array_mut().into_iter().flatten() {
             if let Some(span) = span {
-                let item = json::item(found)?;
+                let item = json::stored_item(found)?;
                 if !span.contains(&self.schema, &item) {
                     outside += 1;
                     continue;

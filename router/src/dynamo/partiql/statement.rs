@@ -131,7 +131,7 @@ impl Columns {
         if self.0.is_empty() {
             return Ok(item);
         }
-        let item = json::item(&item)?;
+        let item = json::stored_item(&item)?;
         let cell =
             |(name, path): &(String, Path)| Some((name.clone(), value_json(path.find(&item)?)));
         Ok(Json::Object(self.0.iter().filter_map(cell).collect()))

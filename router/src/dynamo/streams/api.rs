@@ -134,6 +134,9 @@ pub async fn describe<B: Backend>(
     let after = request.text("ExclusiveStartShardId")?;
     let mut parent = None;
     if let Some(filter) = request.get("ShardFilter").map(Parameters::of).transpose()? {
+        if !filter.has("Type") {
+            return Err(missing("ShardFilter.type"));
+        }
         filter.choice("Type", &["CHILD_SHARDS"])?;
         parent = Some(filter.text("ShardId")?.ok_or_else(|| missing("ShardId"))?);
     }

@@ -57,12 +57,17 @@ pub(super) fn specify(
             record.name
         )))
     };
-    match (wanted.flag("StreamEnabled")?, enabled(record).is_some()) {
-        (true, _) if !wanted.has("StreamViewType") => {
-            return refuse(&format!(
-                "{INVALID}StreamViewType is required when StreamEnabled is true"
-            ));
-        }
+    let is_wanted = wanted.flag("StreamEnabled")?;
+    if is_wanted != wanted.has("StreamViewType") {
+        let why = match (is_new, is_wanted) {
+            (true, true) => "Table is being created with a stream enabled, UpdateViewType is required",
+            (true, false) => "Table is being created with a stream disabled, UpdateViewType should not be specified",
+            (false, true) => "If stream is being enabled then UpdateViewType is required",
+            (false, false) => "If stream is being disabled, then UpdateViewType must not be specified",
+        };
+        return Err(DynamoError::validation(format!("{INVALID}{why}")));
+    }
+    match (is_wanted, enabled(record).is_some()) {
         (true, true) => return refuse("Table already has an enabled stream"),
         (false, false) if is_new => {}
         (false, false) => return refuse("Table has no stream to disable"),

@@ -6,9 +6,13 @@ Prints the finished steps. Ends with an error at the first answer that differs f
 """
 
 import decimal
+import gzip
+import http.client
 import itertools
+import json
 import sys
 import threading
+import zlib
 
 import boto3
 import botocore.exceptions
@@ -197,7 +201,37 @@ def transactions():
     assert ["Item" in one for one in found] == [True, True, False], found
 
 
+def post(operation, body, headers=()):
+    """The response to a request that no SDK sends, and its body as it came."""
+    connection = http.client.HTTPConnection(ENDPOINTS[0].removeprefix("http://"))
+    connection.request("POST", "/", body, {"X-Amz-Target": f"DynamoDB_20120810.{operation}", **dict(headers)})
+    response = connection.getresponse()
+    return response, response.read()
+
+
+def large_bodies():
+    too_large = b"{}" + b" " * (17 << 20)
+    # An iterator is sent in chunks, without its length.
+    for body in (too_large, iter([too_large])):
+        assert post("ListTables", body)[0].status == 413
+    key = {"pk": {"S": "large"}, "sk": {"N": "1"}}
+    get = json.dumps({"TableName": "music", "Key": key, "ConsistentRead": True})
+    for size, accepted, coding in [
+        (200_000, "gzip", "gzip"),
+        (6_000, "gzip;q=0.5, deflate", "deflate"),
+        (6_000, "gzip;q=0", None),
+        (3_000, "gzip", None),
+    ]:
+        item = key | {"v": {"S": "x" * size}}
+        CLIENT.put_item(TableName="music", Item=item)
+        response, sent = post("GetItem", get, {"Accept-Encoding": accepted})
+        assert response.headers["Content-Encoding"] == coding, accepted
+        assert int(response.headers["x-amz-crc32"]) == zlib.crc32(sent)
+        plain = {"gzip": gzip.decompress, "deflate": zlib.decompress, None: bytes}[coding](sent)
+        assert json.loads(plain) == {"Item": item} and (not coding or 30 * len(sent) < len(plain)), len(sent)
+
+
 if __name__ == "__main__":
-    for part in (tables, items, pages, counter, transactions):
+    for part in (tables, items, pages, counter, transactions, large_bodies):
         part()
         print(part.__name__, "ok", flush=True)

@@ -93,7 +93,7 @@ def bodies(key):
     assert send(prepare(signer), iter([b"{", b"}"])) == "ok"
     for payload, answer in [(hashlib.sha256(b"{}").hexdigest(), "InvalidSignature"), ("UNSIGNED-PAYLOAD", "ok")]:
         assert send(prepare(signer, headers={"X-Amz-Content-SHA256": payload}), b"{ }").startswith(answer)
-    for plain, answer in [(b"{}", "ok"), (b"{}" + b" " * (16 << 20), "Serialization")]:
+    for plain, answer in [(b"{}", "ok"), (b"{}" + b" " * (16 << 20), "RequestEntityTooLarge")]:
         assert send(prepare(signer, gzip.compress(plain), {"Content-Encoding": "gzip"})).startswith(answer)
 
     checksum = base64.b64encode(zlib.crc32(b"{}").to_bytes(4, "big"))

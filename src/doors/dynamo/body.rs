@@ -43,7 +43,11 @@ pub async fn read(
     let broken = |why| DynamoError::serialization(format!("the request broke off: {why}"));
     while let Some(data) = next_bytes(&mut body).await.map_err(broken)? {
         let length = bytes.len() + data.len();
-        check_length(length)?;
+        if let Err(error) = check_length(length) {
+            drop((bytes, taken));
+            discard(body).await;
+            return Err(error);
+        }
         if length > FREE_BYTES {
             let more = room.map(|room| room.try_acquire_many(data.len() as u32));
             let Some(more) = more.transpose().ok().filter(|_| claim(data.len())) else {
@@ -144,9 +148,8 @@ fn check_trailer(trailer: &str, body: &[u8]) -> Result<()> {
 
 fn check_length(bytes: usize) -> Result<()> {
     if bytes > REQUEST_BYTES_MAX {
-        return Err(DynamoError::serialization(format!(
-            "the request is longer than {REQUEST_BYTES_MAX} bytes"
-        )));
+        let why = format!("the request is longer than {REQUEST_BYTES_MAX} bytes");
+        return Err(DynamoError::new(Exception::RequestTooLarge, why));
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The DynamoDB door: takes HTTP requests and sends commands to ranges.
 //!
-//! `server.rs` speaks HTTP. `ranges.rs` reaches the ranges. `catalog.rs` caches the tables, and `count.rs`
-//! counts their items. `chores.rs` removes deleted and expired records.
+//! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. `ranges.rs` reaches the ranges.
+//! `catalog.rs` caches the tables, and `count.rs` counts their items. `chores.rs` removes deleted and expired records.
 //!
 //! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `room.rs` bounds its
 //! memory. `audit.rs` records refusals.
@@ -10,6 +10,7 @@ mod audit;
 mod body;
 mod catalog;
 mod chores;
+mod compression;
 mod count;
 mod ranges;
 mod room;

@@ -10,7 +10,7 @@ use crate::node::running::Running;
 use crate::node::transactions;
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_model::dynamo::command::Reply;
+use rangekv_model::dynamo::command::{Ended, Reply};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
@@ -67,11 +67,10 @@ impl Backend for Ranges {
 
     fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
         let decoded = backend::decode(reply)?;
-        match room::claim_items(&decoded, reply.len()) {
-            true => Ok(decoded),
-            false if read_only => Err(room::no_memory()),
-            false => Err(DoorError::OutcomeUnknown(request::NO_MEMORY.into()).into()),
+        if !room::claim_items(&decoded, reply.len()) {
+            return Err(no_memory_for(&decoded, read_only).into());
         }
+        Ok(decoded)
     }
 
     fn claim(&self, bytes: usize) -> Result<(), DynamoError> {
@@ -84,16 +83,10 @@ impl Backend for Ranges {
         let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
-        if decoded.is_some_and(|decoded| !room::claim_items(&decoded, reply.len())) {
-            let why = request::NO_MEMORY.into();
-            let error = if read_only {
-                DoorError::Busy
-            } else {
-                DoorError::OutcomeUnknown
-            };
-            return Err(Failure::Door(error(why)));
+        match decoded.filter(|decoded| !room::claim_items(decoded, reply.len())) {
+            Some(decoded) => Err(Failure::Door(no_memory_for(&decoded, read_only))),
+            None => Ok(reply),
         }
-        Ok(reply)
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
@@ -134,9 +127,48 @@ impl Backend for Ranges {
     }
 }
 
+/// The error for a reply that has arrived, but whose items find no memory. The reply says whether anything was written.
+fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
+    let has_written = match reply {
+        _ if read_only => false,
+        Reply::Ended(all) => all.iter().any(|one| matches!(one, Ended::Done(_))),
+        Reply::Cancelled(_) | Reply::Failed(_) => false,
+        _ => true,
+    };
+    let why = request::NO_MEMORY.into();
+    if has_written {
+        DoorError::ReplyLost(why)
+    } else {
+        DoorError::Busy(why)
+    }
+}
+
 /// Version 4 of RFC 9562.
 pub fn uuid() -> String {
     let bits = uuid::Builder::from_random_bytes(rand::rng().random());
     let mut text = uuid::Uuid::encode_buffer();
     bits.as_uuid().hyphenated().encode_lower(&mut text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_without_memory_says_whether_the_write_has_taken_effect() {
+        let (done, failed) = (
+            Ended::Done(Default::default()),
+            Ended::ConditionFailed(None),
+        );
+        let lost = DoorError::ReplyLost(request::NO_MEMORY.into());
+        let busy = DoorError::Busy(request::NO_MEMORY.into());
+        for (reply, read_only, expected) in [
+            (Reply::Ended(vec![done.clone()]), false, &lost),
+            (Reply::Ended(vec![done.clone()]), true, &busy),
+            (Reply::Ended(vec![failed.clone()]), false, &busy),
+            (Reply::Cancelled(vec![done, failed]), false, &busy),
+        ] {
+            assert_eq!(no_memory_for(&reply, read_only), *expected, "{reply:?}");
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! SDKs in web pages may use this door if [`Pages`] allows their site. Browsers ask with a preflight request first,
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
+use super::compression::{self, Coding};
 use super::ranges::{uuid, Ranges};
 use super::room::{self, Room};
 use super::verifier::Verifier;
@@ -173,8 +174,8 @@ async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> 
     if let Some(origin) = origin {
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(header::VARY, HeaderValue::from_static("Origin"));
-        let exposed =
-            HeaderValue::from_static("x-amzn-RequestId,x-amzn-ErrorType,x-amz-crc32,Date");
+        // Not the checksum: a page never sees the compressed bytes that it covers.
+        let exposed = HeaderValue::from_static("x-amzn-RequestId,x-amzn-ErrorType,Date");
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
     }
     response
@@ -267,21 +268,47 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
                 .kind(error.kind.short_name().as_bytes()),
         );
     }
-    match answered {
-        Ok(body) => response(StatusCode::OK, body),
+    let (status, body) = match answered {
+        Ok(body) => (StatusCode::OK, body),
         Err(error) => {
             if error.kind == Exception::Internal {
                 tracing::warn!(target, error = error.message, "a DynamoDB request failed");
             }
             let status = StatusCode::from_u16(error.kind.status());
             let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            response(status, error.to_json().to_string())
+            (status, error.to_json().to_string())
+        }
+    };
+    drop(json);
+    encoded_response(&parts.headers, status, body).await
+}
+
+/// A response that is compressed if it is large, and if the request's headers allow that.
+async fn encoded_response(asked: &HeaderMap, status: StatusCode, body: String) -> Response<Body> {
+    let is_large = body.len() >= compression::BYTES_MIN;
+    let Some(coding) = is_large.then(|| Coding::accepted(asked)).flatten() else {
+        return response(status, body);
+    };
+    match coding.compress(body.as_bytes()).await {
+        Ok(compressed) => {
+            let mut response = response(status, compressed);
+            let name = HeaderValue::from_static(coding.name());
+            response
+                .headers_mut()
+                .insert(header::CONTENT_ENCODING, name);
+            response
+        }
+        Err(error) => {
+            tracing::warn!(%error, "an answer is sent without compression");
+            response(status, body)
         }
     }
 }
 
-fn response(status: StatusCode, body: String) -> Response<Body> {
-    let checksum = HeaderValue::from(crc32fast::hash(body.as_bytes()));
+/// The checksum covers the bytes that are sent, as in DynamoDB.
+fn response(status: StatusCode, body: impl Into<bytes::Bytes>) -> Response<Body> {
+    let body = body.into();
+    let checksum = HeaderValue::from(crc32fast::hash(&body));
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response

@@ -90,6 +90,7 @@ setup_for_processes() {
     install_missing missing_for_processes
     python_clients
     conda_program actionlint actionlint
+    conda_program vault vault=2.0
 }
 
 # Sets ROCKSDB_LIB_DIR, so that tests, demo and release share one RocksDB. store/build.rs checks its version.

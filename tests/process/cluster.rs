@@ -426,7 +426,7 @@ pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T
 
 /// Free ports, chosen by the kernel, at a loopback address that no other node uses, neither in this
 /// suite nor in another that runs at the same time.
-fn draw_ports<const N: usize>() -> [SocketAddr; N] {
+pub fn draw_ports<const N: usize>() -> [SocketAddr; N] {
     static DRAWN: AtomicU8 = AtomicU8::new(0);
     let suite = std::process::id();
     let node = 1 + DRAWN.fetch_add(1, Ordering::Relaxed) % 250;

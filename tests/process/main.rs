@@ -3,7 +3,7 @@
 //!
 //! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`long`], [`bank`],
 //! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`clocks`]. By interface:
-//! [`grpc`], [`dynamo`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
+//! [`grpc`], [`dynamo`], [`vault`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
 //! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles. [`acceptance`] types
 //! the guides into containers, and [`release`] installs the package.
 //!
@@ -45,6 +45,8 @@ mod recovering;
 mod grpc;
 
 mod dynamo;
+
+mod vault;
 
 mod pubsub;
 

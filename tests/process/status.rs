@@ -9,14 +9,15 @@ use std::net::{SocketAddr, TcpStream};
 /// Environment variable that names a directory for screenshots of the page.
 const PICTURES: &str = "RANGEKV_PICTURES";
 
-struct Answer {
-    status: u16,
+/// A response over HTTP.
+pub struct Answer {
+    pub status: u16,
     headers: String,
-    body: String,
+    pub body: String,
 }
 
 impl Answer {
-    fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
     }
 
@@ -27,7 +28,7 @@ impl Answer {
 }
 
 /// Sends one request on a connection of its own.
-fn request(to: SocketAddr, head: &str, body: &str) -> std::io::Result<Answer> {
+pub fn request(to: SocketAddr, head: &str, body: &str) -> std::io::Result<Answer> {
     let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     let length = body.len();

@@ -26,8 +26,8 @@ struct Known {
     as_of_ms: Option<u64>,
     /// How often they were forgotten.
     changes: u64,
-    /// The text of each function's library, by the function's name in lower case.
-    libraries: HashMap<Vec<u8>, Bytes>,
+    /// The text of each function's library, and whether the function has the flag `no-writes`, by its name in lower case.
+    libraries: HashMap<Vec<u8>, (Bytes, bool)>,
 }
 
 /// A read of the libraries.
@@ -49,10 +49,18 @@ impl Functions {
             return None;
         }
         match known.libraries.get(&name.to_ascii_lowercase()) {
-            Some(library) => Some(script::called(name, library)),
+            Some((library, _)) => Some(script::called(name, library)),
             // The range answers that there is no such function.
             None => since.map(|_| Bytes::copy_from_slice(name)),
         }
+    }
+
+    /// Whether a function is known to write nothing. `called` is what [`find`](Self::find) has returned.
+    pub fn is_read_only(&self, called: &[u8]) -> bool {
+        let name = called.split(|byte| *byte == 0).next().unwrap_or_default();
+        let known = self.0.read();
+        let found = known.libraries.get(&name.to_ascii_lowercase());
+        found.is_some_and(|(_, is_read_only)| *is_read_only)
     }
 
     /// Notes when a read of the libraries begins, for [`learn`](Self::learn).
@@ -75,11 +83,12 @@ impl Functions {
             known.as_of_ms = Some(reading.began_ms);
             known.libraries.clear();
             for library in all {
-                let code = &library.code;
-                let functions = library.functions.iter();
-                let names = functions.map(|function| function.name.to_ascii_lowercase());
-                let entries = names.map(|name| (name.into_bytes(), code.clone()));
-                known.libraries.extend(entries);
+                for function in &library.functions {
+                    let name = function.name.to_ascii_lowercase().into_bytes();
+                    // The first of `script::FLAGS`.
+                    let entry = (library.code.clone(), function.flags & 1 != 0);
+                    known.libraries.insert(name, entry);
+                }
             }
         }
         true

@@ -48,6 +48,8 @@ mod config;
 mod connection;
 mod debug;
 mod info;
+mod invalidations;
+mod kill;
 mod latency;
 mod memory;
 mod monitor;
@@ -90,6 +92,7 @@ use blocking::Blocked;
 use bytes::{Bytes, BytesMut};
 use clients::{ClientState, Holdings};
 use expected::Expected;
+use invalidations::Invalidations;
 use pubsub::Subscriptions;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::script::messages::Message;
@@ -100,7 +103,7 @@ use start::{Begun, Starting};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tally::Tally;
-use tracking::{is_caching, Tracking};
+use tracking::Tracking;
 use transaction::{Taken, Transaction};
 use unanswered::{door_error, Context, Did, Stage, Unanswered};
 use upload::Uploads;
@@ -179,6 +182,7 @@ pub struct Session {
     /// Subscriptions, and questions to other nodes.
     pubsub: Subscriptions,
     tracking: Tracking,
+    invalidations: Invalidations,
     tally: Tally,
     sampler: Sampler,
     closing: bool,
@@ -187,6 +191,8 @@ pub struct Session {
     is_cut: bool,
     /// A clone of the door's [`blocked`](Door::blocked) during a `WAIT`.
     blocked: Option<Arc<()>>,
+    /// Another one while `CLIENT PAUSE` holds a command.
+    paused: Option<Arc<()>>,
     /// Bytes of replies at which other connections get a turn.
     out_bytes_max: usize,
 }
@@ -206,6 +212,7 @@ impl Session {
         Session {
             pubsub: Subscriptions::new(door.pubsub.clone(), client.id),
             tracking: Tracking::new(door.pubsub.clone(), client.id),
+            invalidations: Invalidations::default(),
             login: login::Login::new(&door),
             audited: VecDeque::new(),
             sink,
@@ -247,6 +254,7 @@ impl Session {
             is_refused: false,
             is_cut: false,
             blocked: None,
+            paused: None,
             out_bytes_max: TURN_BYTES,
         }
     }
@@ -262,6 +270,7 @@ impl Session {
             && self.uploads.as_ref().is_none_or(|uploads| uploads.admits())
             && !self.closing
             && self.login.waits_until_ms.is_none()
+            && !self.invalidations.looks_up()
             && !self.holds_back()
             && self.out.len() < self.out_bytes_max
     }
@@ -288,7 +297,9 @@ impl Session {
 
     /// Whether all commands are answered.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.login.waits_until_ms.is_none()
+        self.queue.is_empty()
+            && self.login.waits_until_ms.is_none()
+            && !self.invalidations.looks_up()
     }
 
     /// Stops taking in commands, because the stream is not RESP (`error` says why) or the process
@@ -325,6 +336,10 @@ impl Session {
         {
             return;
         }
+        let is_client = found.is_some_and(|spec| spec.name == "client");
+        if is_client && self.look_up_target(args, now_ms, stores) {
+            return;
+        }
         self.execute_as(found, args, now_ms, stores);
     }
 
@@ -338,6 +353,7 @@ impl Session {
     ) {
         let context = self.context();
         self.state.skip_one = false;
+        self.spend_caching(found);
         self.tally.command(found, &self.door.metrics);
         let mark = self.sampler.mark();
         if mark.is_some() {
@@ -359,9 +375,6 @@ impl Session {
         };
         let began_us = self.start_lap();
         self.state.note_command(spec, args);
-        if self.tracking.redirect().is_some() && !is_caching(spec, args) {
-            self.tracking.next_command();
-        }
         if !spec.accepts(args.len()) {
             let error = CommandError::Arity(spec.name.to_owned());
             return self.answer_instead(context, error.to_reply());
@@ -408,6 +421,7 @@ impl Session {
         {
             return self.answer_here(spec, args, context, began_us, now_ms);
         }
+        let context = self.tracked(context, spec);
         let command = Starting {
             number: self.next_number(),
             spec,
@@ -494,6 +508,9 @@ impl Session {
         if token & ERRAND != 0 {
             return self.on_errand(token, response);
         }
+        if token & QUESTION != 0 && invalidations::is_redirects(token) {
+            return self.on_redirect(token, Some(response), now_ms, stores);
+        }
         if token & QUESTION != 0 {
             return self.on_other(token, &response);
         }
@@ -550,6 +567,7 @@ impl Session {
         let timers = timers.chain(self.front_due_ms());
         let timers = timers.chain(self.together_timer());
         let timers = timers.chain(self.login.waits_until_ms);
+        let timers = timers.chain(self.invalidations.next_timer());
         waiting.into_iter().chain(timers).min()
     }
 
@@ -559,6 +577,7 @@ impl Session {
         self.lap_us = None;
         self.follow_users();
         self.resume(now_ms, stores);
+        self.expire_lookup(now_ms, stores);
         if !self.calls.names_writes() {
             self.begin_names();
         }
@@ -572,6 +591,7 @@ impl Session {
             self.restart(now_ms, stores);
             self.block(now_ms, stores);
             self.interrupt(now_ms, stores);
+            self.interrupt_wait();
             if self.page_due {
                 self.walk(now_ms, stores);
             }
@@ -579,9 +599,11 @@ impl Session {
             while self.start_waiting(now_ms, stores) {
                 self.drain(now_ms, stores);
             }
+            self.show_pause();
         }
         self.send_messages(stores);
         self.take_messages(now_ms);
+        self.redirect_changes(now_ms, stores);
         if self.uploads.is_some() {
             self.send_parts(now_ms, stores);
         }
@@ -811,6 +833,7 @@ impl Session {
             protocol: state.protocol,
             muted: state.muted || state.skip_one,
             remembered: self.tracking.remembers(),
+            is_tracked: false,
             command: usize::MAX,
         }
     }

@@ -5,7 +5,7 @@ use crate::common;
 use bytes::Bytes;
 use common::{Faults, World};
 use parking_lot::Mutex;
-use rangekv_proto::ReplySink;
+use rangekv_proto::{ReplySink, StoreId};
 use rangekv_router::session::{Config, Door, Errand, Node};
 use std::sync::Arc;
 
@@ -154,6 +154,76 @@ fn a_pause_holds_commands_and_nothing_else() {
 }
 
 #[test]
+fn a_pause_of_writes_holds_all_that_may_write() {
+    let library = "#!lua name=l\nredis.register_function('rw', function() return 1 end) \
+                   redis.register_function{function_name='ro', callback=function() return 1 end, flags={'no-writes'}}";
+    let commands: [(&[&[&str]], bool); 9] = [
+        (&[&["EVAL", "return 1", "0"]], true),
+        (&[&["EVAL_RO", "return 1", "0"]], false),
+        (&[&["EVAL", "#!lua flags=no-writes\nreturn 1", "0"]], false),
+        (&[&["FCALL", "rw", "0"]], true),
+        (&[&["FCALL", "RO", "0"]], false),
+        (&[&["FUNCTION", "FLUSH"]], true),
+        (&[&["FUNCTION", "LIST"]], false),
+        (&[&["XGROUP", "DESTROY", "s", "g"]], true),
+        (&[&["MULTI"], &["PUBLISH", "c", "m"], &["EXEC"]], true),
+    ];
+    for (lines, is_held) in commands {
+        let mut world = World::new(23, 3, Faults::default());
+        world.send_args(&["FUNCTION", "LOAD", "REPLACE", library]);
+        world.settle();
+        world.replies();
+        world.ask("CLIENT PAUSE 500 WRITE");
+        lines.iter().for_each(|line| world.send_args(line));
+        assert_eq!(world.settle() > 400, is_held, "{lines:?}");
+    }
+}
+
+#[test]
+fn a_client_that_a_pause_holds_is_blocked() {
+    let mut world = World::new(24, 3, Faults::default());
+    let mut other = World::new(25, 3, Faults::default());
+    other.session = common::session(&world.door, 2);
+    world.ask("CLIENT PAUSE 500 WRITE");
+    world.send("SET k 1");
+    world.step();
+    assert!(other.ask("INFO clients").contains("blocked_clients:1\r"));
+    assert!(other.ask("CLIENT LIST ID 1").contains(" flags=b "));
+    assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
+    world.settle();
+    assert!(other.ask("INFO clients").contains("blocked_clients:0\r"));
+    assert!(other.ask("CLIENT LIST ID 1").contains(" flags=N "));
+}
+
+#[test]
+fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
+    let ids = |store: u64, unix_us: u64| {
+        let door = Door::new(
+            Config::default(),
+            Arc::default(),
+            Arc::new(common::TestNode),
+        );
+        door.clients.begin_ids(StoreId(store), unix_us);
+        let open = |_| common::Closed::default().open(&door, 0).id;
+        let ids: Vec<u64> = (0..100).map(open).collect();
+        assert!(ids.is_sorted() && door.clients.accepted() == 100);
+        ids
+    };
+    let mut all = std::collections::BTreeSet::new();
+    // Stores that join have ids from 100,000 on.
+    for store in [1, 2, 100_000, 108_192, (1 << 20) - 1, (1 << 40) + 7] {
+        for started_us in [1_800_000_000_000_000, 1_800_000_000_020_000, u64::MAX] {
+            for id in ids(store, started_us) {
+                assert!(
+                    id < 1 << 53 && all.insert(id),
+                    "{store}, {started_us}: {id}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn replies_are_left_out_when_the_client_says_so() {
     let mut world = World::new(13, 3, Faults::default());
     for command in [
@@ -231,14 +301,17 @@ fn info_has_what_monitoring_tools_read() {
 
 /// A node whose errands do not end.
 #[derive(Default)]
-struct Patient(Mutex<Option<u64>>);
+struct Patient(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
 
 impl Node for Patient {
     fn unix_micros(&self) -> u64 {
         0
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
-    fn run(&self, _: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+    fn run(&self, errand: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        if let Errand::Wait { waiter, .. } = errand {
+            *self.1.lock() = waiter;
+        }
         *self.0.lock() = Some(token);
         None
     }
@@ -269,4 +342,28 @@ fn a_client_in_a_wait_is_blocked() {
     waiting.pump(1, &*world.fake);
     assert_eq!(text(&waiting.replies().split().freeze()), ":0\r\n");
     assert_eq!(blocked(), "blocked_clients:0");
+}
+
+#[test]
+fn client_unblock_ends_a_wait() {
+    let node = Arc::new(Patient::default());
+    let door = Arc::new(Door::new(Config::default(), Arc::default(), node.clone()));
+    let [mut waiting, mut other] = [1, 2].map(|seed| World {
+        session: common::session(&door, seed),
+        ..World::new(seed, 3, Faults::default())
+    });
+    for (how, expected) in [("ERROR", "-UNBLOCKED "), ("TIMEOUT", ":2")] {
+        waiting.send("WAIT 9 0");
+        waiting.step();
+        assert_eq!(node.1.lock().strong_count(), 1, "the errand goes on");
+        assert_eq!(other.ask(&format!("CLIENT UNBLOCK 1 {how}")), ":1\r\n");
+        waiting.step();
+        assert_eq!(node.1.lock().strong_count(), 0, "the errand ends");
+        let token = node.0.lock().expect("the node was asked");
+        let World { session, fake, .. } = &mut waiting;
+        session.on_response(token, Ok(":2\r\n".into()), 1, &**fake);
+        waiting.settle();
+        assert!(text(&waiting.replies()[0]).starts_with(expected), "{how}");
+        assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
+    }
 }

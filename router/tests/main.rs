@@ -7,6 +7,7 @@ mod events;
 mod kill;
 mod long_values;
 mod pubsub;
+mod receiving;
 mod server;
 mod sessions;
 mod threads;

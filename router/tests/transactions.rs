@@ -375,8 +375,6 @@ fn a_transaction_publishes_if_it_is_executed() {
         .collect();
     assert_eq!(replies[5..], ["*3 :1 :0 *2 :1 :0 ", "$1 5 "]);
     assert_eq!(heard(&mut world, &[]), "*3 $7 message $1 c $1 5 ");
-    for line in ["SUBSCRIBE c", "UNSUBSCRIBE", "CLUSTER INFO"] {
-        let reply = world.ask("MULTI") + &world.ask(line) + &world.ask("DISCARD");
-        assert!(reply.contains("can't be part of a transaction"), "{reply}");
-    }
+    let reply = world.ask("MULTI") + &world.ask("CLUSTER INFO") + &world.ask("DISCARD");
+    assert!(reply.contains("can't be part of a transaction"), "{reply}");
 }

@@ -76,7 +76,9 @@ impl Doors {
     ) {
         let info = Arc::new(NodeInfo::new(node.clone()));
         let mut door = Door::new(config, node.cache.clone(), info);
-        door.pubsub = node.hub.clone();
+        door.set_hub(node.hub.clone());
+        let store = node.identity.store_id();
+        door.clients.begin_ids(store, door.node.unix_micros());
         door.transactions = Some(node.transactions.clone());
         if let Some(tracer) = &node.tracer {
             door.tracer = Some(Arc::new(RedisTracer(tracer.clone())));

@@ -12,6 +12,13 @@ fn call(door: &mut Door, line: &str) -> Reply {
     reply.unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
+fn id_of(door: &mut Door) -> i64 {
+    match call(door, "CLIENT ID") {
+        Reply::Integer(id @ 1..0x20_0000_0000_0000) => id,
+        other => panic!("{other:?} is no id below 2^53"),
+    }
+}
+
 /// Calls until the range has a leader.
 fn set(node: &Node, key: &str, value: usize) {
     let line = format!("SET {key} {value}");
@@ -51,15 +58,28 @@ fn every_node_hears_of_changes_through_all_nodes() {
         });
         assert_eq!(heard.collect::<BTreeSet<_>>(), keys);
     }
+    // A client is reached through any node.
+    let (mut admin, mut far) = (cluster.nodes[0].door(), cluster.nodes[2].door());
+    let id = id_of(&mut far);
+    far.send(&[b"WAIT", b"9", b"0"])
+        .expect("an open connection");
+    let unblock = format!("CLIENT UNBLOCK {id}");
+    until(&unblock, || match call(&mut admin, &unblock) {
+        Reply::Integer(1) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert!(matches!(far.receive(), Ok(Reply::Integer(_))));
+    let killed = call(&mut admin, &format!("CLIENT KILL ID {id}"));
+    assert_eq!(killed, Reply::Integer(1));
+    assert!(far.receive().is_err());
 }
 
 #[test]
 fn no_cache_keeps_an_old_value_when_a_leader_dies() {
     let mut cluster = Cluster::serving(3);
-    let mut hears = cluster.nodes[0].door();
-    let Reply::Integer(id) = call(&mut hears, "CLIENT ID") else {
-        panic!("a connection has an id");
-    };
+    // On another node than the reader.
+    let mut hears = cluster.nodes[1].door();
+    let id = id_of(&mut hears);
     call(&mut hears, "SUBSCRIBE __redis__:invalidate");
     let mut reader = cluster.nodes[0].door();
     let on = call(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {id}"));

@@ -86,6 +86,7 @@ pub mod sweep;
 pub mod text;
 pub mod upload;
 pub mod value;
+pub mod wait;
 mod zset;
 mod zset_algebra;
 mod zset_pop;

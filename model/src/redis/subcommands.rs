@@ -395,7 +395,7 @@ static DEBUG_OF_NODE: Spec = instead("debug", Group::Server, Scope::Node);
 static ACL_OF_CLUSTER: Spec = instead("acl", Group::Server, Scope::Node);
 static CONFIG_OF_CLUSTER: Spec = instead("config", Group::Server, Scope::Node);
 /// All nodes are asked, as for a message.
-static CLIENT_PAUSE: Spec = instead("client", Group::PubSub, Scope::Connection);
+static CLIENT_OF_CLUSTER: Spec = instead("client", Group::PubSub, Scope::Connection);
 
 /// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.
 pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
@@ -409,7 +409,7 @@ pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
     match spec.name {
         "memory" if !is(&["usage", "help"]) => &MEMORY_OF_NODE,
         "debug" if args.len() != 3 || !is(&["object"]) => &DEBUG_OF_NODE,
-        "client" if is(&["pause", "unpause"]) => &CLIENT_PAUSE,
+        "client" if is(&["kill", "pause", "unblock", "unpause"]) => &CLIENT_OF_CLUSTER,
         "acl" if is(&["setuser", "deluser"]) => &ACL_OF_CLUSTER,
         "config" if is(&["set"]) && required_password(args).is_some() => &CONFIG_OF_CLUSTER,
         _ => spec,

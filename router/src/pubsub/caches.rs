@@ -5,18 +5,19 @@
 //! databases are not told apart.
 //!
 //! Invariant: a key is [remembered](Caches::read) before it is read. So a write after the read finds it here.
+//! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
 
-use super::outbox::Outbox;
-use super::wire::{bulk, header};
+use super::changes::Change;
 use crate::session::Client;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::redis::keys;
 use rangekv_model::redis::script::memory_max;
 use rangekv_proto::varint;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// The most keys that are remembered (Redis's default for `tracking-table-max-keys`).
 const KEYS_MAX: usize = 1_000_000;
@@ -24,18 +25,14 @@ const KEYS_MAX: usize = 1_000_000;
 /// Memory of a remembered key besides its own bytes.
 const KEY_BYTES: usize = 200;
 
-/// Where clients that speak RESP2 hear of changed keys.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
+/// Keys share so many [`Stamp`]s, by their hashes.
+const STAMPS: usize = 1 << 14;
 
 /// A client that tracks keys.
 pub struct Cacher {
     /// The connection that has read the keys.
     pub client: Arc<Client>,
-    /// Its messages.
-    pub outbox: Arc<Outbox>,
-    /// The connection that hears of changes in its place: its id, the client, and its messages.
-    pub redirect: Option<(u64, Weak<Client>, Arc<Outbox>)>,
-    /// Its number as an [author](super::Hub::author) if it does not want to hear of its own writes; otherwise 0.
+    /// Its id if it does not want to hear of its own writes; otherwise 0.
     pub author: u64,
     /// It hears of all keys with one of these prefixes; `None`: of the keys that it has read.
     pub prefixes: Option<BTreeSet<Bytes>>,
@@ -55,6 +52,23 @@ struct Table {
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     /// At least the memory of `keys`. Removals count only when it is added up again.
     bytes: usize,
+    /// Counts the writes that this node has heard of.
+    clock: u64,
+    /// When any key may have been written, by `clock`.
+    all_written_at: u64,
+    /// Empty until a client runs a script.
+    stamps: Vec<Stamp>,
+}
+
+/// When the keys with one hash were last written, by [`Table::clock`]. It errs only towards later, like CockroachDB's
+/// timestamp cache.
+#[derive(Clone, Copy, Default)]
+struct Stamp {
+    at: u64,
+    /// The client with `NOLOOP` that wrote then; otherwise 0.
+    author: u64,
+    /// The last write that was not by `author`.
+    by_other_at: u64,
 }
 
 /// Sizes of the table, for `INFO`.
@@ -122,6 +136,37 @@ impl Caches {
         }
     }
 
+    /// The moment before a script is sent, for [`has_read`](Self::has_read).
+    pub fn now(&self) -> u64 {
+        let mut table = self.table.lock();
+        table.stamps.resize(STAMPS, Stamp::default());
+        table.clock
+    }
+
+    /// The client has read these user keys at some moment after `since`. It is told at once of those that may have been
+    /// written since then.
+    pub fn has_read(&self, id: u64, keys: &[Bytes], since: u64) {
+        // First, so that no write falls between the two steps.
+        self.read(id, keys.iter());
+        let mut table = self.table.lock();
+        let author = table.clients.get(&id).map_or(0, |cacher| cacher.author);
+        for key in keys {
+            if table.written_at(key, author) <= since {
+                continue;
+            }
+            let Some(readers) = table.keys.get_mut(key) else {
+                continue;
+            };
+            let is_untold = readers.remove(&id);
+            if readers.is_empty() {
+                table.keys.remove(key);
+            }
+            if is_untold {
+                table.tell(&Bytes::copy_from_slice(key), BTreeSet::from([id]));
+            }
+        }
+    }
+
     /// Units were written. A client that does not hear of its own write is still told of the next one by another.
     pub(super) fn written(&self, mut units: Bytes) {
         let mut table = self.table.lock();
@@ -132,6 +177,7 @@ impl Caches {
             }
         }
         for (key, author) in &all {
+            table.stamp(key, *author);
             let Some(mut readers) = table.keys.remove(key) else {
                 continue;
             };
@@ -153,10 +199,10 @@ impl Caches {
                 let is_own = *author != 0 && cacher.author == *author;
                 !is_own && prefixes.iter().any(|prefix| key.starts_with(prefix))
             });
-            let mut wanted: Vec<&Bytes> = wanted.map(|(key, _)| key).collect();
+            let mut wanted: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).collect();
             wanted.dedup();
             if !wanted.is_empty() {
-                cacher.tell(Some(&wanted));
+                cacher.tell(Some(wanted));
             }
         }
     }
@@ -172,6 +218,7 @@ impl Caches {
         };
         let slots = keys::slot_at(&start)..=last;
         let mut table = self.table.lock();
+        table.stamp_all();
         let here = table.keys.keys();
         let here = here.filter(|key| slots.contains(&keys::slot(key)));
         let here: Vec<Bytes> = here.cloned().collect();
@@ -188,6 +235,7 @@ impl Caches {
     /// All keys are being removed (`FLUSHALL`): every client hears of it.
     pub(super) fn flushed(&self) {
         let mut table = self.table.lock();
+        table.stamp_all();
         table.keys.clear();
         table.clients.values().for_each(|cacher| cacher.tell(None));
     }
@@ -195,6 +243,7 @@ impl Caches {
     /// Changes may have been missed. Clients that have nothing in their caches need not know.
     pub(super) fn forget_all(&self) {
         let mut table = self.table.lock();
+        table.stamp_all();
         let readers: BTreeSet<u64> = std::mem::take(&mut table.keys)
             .into_values()
             .flatten()
@@ -224,91 +273,56 @@ fn take_name(from: &mut Bytes) -> Option<Bytes> {
     (length <= from.len()).then(|| from.split_to(length))
 }
 
+fn stamp_index(key: &[u8]) -> usize {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish() as usize % STAMPS
+}
+
 impl Table {
+    /// Notes that a key was written.
+    fn stamp(&mut self, key: &[u8], author: u64) {
+        if self.stamps.is_empty() {
+            return;
+        }
+        self.clock += 1;
+        let stamp = &mut self.stamps[stamp_index(key)];
+        if stamp.author != author {
+            stamp.by_other_at = stamp.at;
+        }
+        (stamp.at, stamp.author) = (self.clock, author);
+    }
+
+    /// Notes that any key may have been written.
+    fn stamp_all(&mut self) {
+        self.clock += 1;
+        self.all_written_at = self.clock;
+    }
+
+    /// When a key may last have been written. Writes of `author` don't count, unless that is 0.
+    fn written_at(&self, key: &[u8], author: u64) -> u64 {
+        let at = match self.stamps.get(stamp_index(key)) {
+            Some(stamp) if author != 0 && stamp.author == author => stamp.by_other_at,
+            Some(stamp) => stamp.at,
+            None => u64::MAX,
+        };
+        at.max(self.all_written_at)
+    }
+
     /// A key has changed.
     fn tell(&self, key: &Bytes, readers: BTreeSet<u64>) {
         for id in readers {
             // Others have stopped to track keys.
             if let Some(cacher) = self.clients.get(&id).filter(|c| c.prefixes.is_none()) {
-                cacher.tell(Some(&[key]));
+                cacher.tell(Some(vec![key.clone()]));
             }
         }
     }
 }
 
 impl Cacher {
-    /// Tells a client that keys have changed; `None`: perhaps all.
-    fn tell(&self, changed: Option<&[&Bytes]>) {
-        let Some((id, client, outbox)) = &self.redirect else {
-            // RESP2 has no messages between replies.
-            if self.client.speaks_resp3() {
-                self.outbox.push(&message(true, changed));
-            }
-            return;
-        };
-        match client.upgrade() {
-            Some(client) => {
-                let resp3 = client.speaks_resp3();
-                if resp3 || client.is_subscribed() {
-                    outbox.push(&message(resp3, changed));
-                }
-            }
-            None => {
-                self.client.lose_redirect(true);
-                if self.client.speaks_resp3() {
-                    let mut broken = BytesMut::new();
-                    header(&mut broken, b'>', 2);
-                    bulk(&mut broken, b"tracking-redir-broken");
-                    header(&mut broken, b':', *id as usize);
-                    self.outbox.push(&broken.freeze());
-                }
-            }
-        }
-    }
-}
-
-/// The message to a client.
-fn message(resp3: bool, changed: Option<&[&Bytes]>) -> Bytes {
-    let mut out = BytesMut::new();
-    if resp3 {
-        header(&mut out, b'>', 2);
-        bulk(&mut out, b"invalidate");
-    } else {
-        header(&mut out, b'>', 3);
-        bulk(&mut out, b"message");
-        bulk(&mut out, CHANNEL);
-    }
-    match changed {
-        Some(keys) => {
-            header(&mut out, b'*', keys.len());
-            keys.iter().for_each(|key| bulk(&mut out, key));
-        }
-        None if resp3 => out.extend_from_slice(b"_\r\n"),
-        None => out.extend_from_slice(b"$-1\r\n"),
-    }
-    out.freeze()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_those_of_redis() {
-        let key = Bytes::from_static(b"a");
-        for (resp3, changed, expected) in [
-            (true, Some(&[&key][..]), ">2 $10 invalidate *1 $1 a "),
-            (true, None, ">2 $10 invalidate _ "),
-            (
-                false,
-                Some(&[&key, &key][..]),
-                ">3 $7 message $20 __redis__:invalidate *2 $1 a $1 a ",
-            ),
-            (false, None, ">3 $7 message $20 __redis__:invalidate $-1 "),
-        ] {
-            let message = message(resp3, changed);
-            let text = String::from_utf8_lossy(&message).replace("\r\n", " ");
-            assert_eq!(text, expected);
-        }
+    /// Leaves a change with the client's session, which decides when and where it goes.
+    fn tell(&self, change: Change) {
+        self.client.leave_change(change);
     }
 }

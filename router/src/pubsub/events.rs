@@ -217,11 +217,6 @@ impl News {
 }
 
 impl Hub {
-    /// The number by which all nodes know a client of this one.
-    pub fn author(&self, client: u64) -> u64 {
-        self.news.known.lock().me.0 << 40 | client
-    }
-
     /// What this node says to the others now.
     pub fn greeting(&self) -> Ask {
         let caches = if self.caches.clients() > 0 { CACHES } else { 0 };

@@ -11,6 +11,7 @@
 //! in the order in which it published them, except for those that are lost.
 
 pub mod caches;
+pub mod changes;
 pub mod events;
 pub mod outbox;
 pub mod registry;
@@ -23,7 +24,7 @@ pub use wire::{Answer, Ask};
 use crate::functions::Functions;
 use crate::scripts::Scripts;
 use crate::session::pause::Pause;
-use crate::session::HangUp;
+use crate::session::{Clients, HangUp};
 use bytes::Bytes;
 use caches::Caches;
 use events::News;
@@ -44,6 +45,8 @@ pub struct Hub {
     // Read while a message is handed out, written when a connection subscribes.
     registry: RwLock<Registry<Arc<Outbox>>>,
     counters: Arc<Counters>,
+    /// This node's connections.
+    pub(crate) clients: Arc<Clients>,
     /// The scripts that this node knows.
     pub scripts: Scripts,
     /// This node's copy of the functions.
@@ -237,6 +240,16 @@ impl Hub {
             Ask::Unpause => {
                 self.pause.end();
                 Answer::Count(1)
+            }
+            Ask::Kill { asker, filter } => Answer::Count(self.clients.kill(filter, *asker)),
+            Ask::Unblock { client, with_error } => {
+                let client = self.clients.get(*client);
+                Answer::Count(client.is_some_and(|it| it.unblock(*with_error)).into())
+            }
+            Ask::Redirect { client, changes } => {
+                let client = self.clients.get(*client);
+                let leave = client.map(|it| it.leave_redirected(changes.clone()));
+                Answer::Count(leave.is_some().into())
             }
             Ask::Greet(greeting) => Answer::Count(self.news.greeted(greeting).into()),
             Ask::Events(notes) => {

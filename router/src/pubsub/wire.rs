@@ -6,6 +6,7 @@
 //! ```
 //! Integers are little-endian.
 
+use super::changes::Change;
 use super::events::Greeting;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -75,6 +76,27 @@ pub enum Ask {
     Flushed,
     /// A line for `MONITOR`.
     Command(Bytes),
+    /// Closes connections, and asks how many.
+    Kill {
+        /// The id of the connection that asks. It is left open.
+        asker: u64,
+        /// The options of `CLIENT KILL`, each with its value.
+        filter: Vec<Bytes>,
+    },
+    /// Ends a connection's blocking command. Answered with 1 if there was one.
+    Unblock {
+        /// The connection's id.
+        client: u64,
+        /// The command gets an error; otherwise it ends as if its time were over.
+        with_error: bool,
+    },
+    /// Tells the target of `CLIENT TRACKING … REDIRECT` of changed keys. Answered with 1 if it exists.
+    Redirect {
+        /// The target's id.
+        client: u64,
+        /// In order; may be empty. Each is one field: a 0 for all keys, or a 1 and a field for each key.
+        changes: Vec<Change>,
+    },
 }
 
 /// The answer to an [`Ask`].
@@ -105,6 +127,9 @@ const TAKEN_OVER: u8 = 22;
 const FLUSHED: u8 = 24;
 const COMMAND: u8 = 26;
 const RECEIVERS: u8 = 28;
+const KILL: u8 = 48;
+const UNBLOCK: u8 = 50;
+const REDIRECT: u8 = 52;
 const COUNT: u8 = 0;
 const NAMES: u8 = 1;
 const COUNTS: u8 = 2;
@@ -162,6 +187,25 @@ impl Ask {
                 put(&mut out, &until_unix_ms.to_le_bytes());
             }
             Ask::Unpause => out.put_u8(UNPAUSE),
+            Ask::Kill { asker, filter } => {
+                out.put_u8(KILL);
+                put(&mut out, &asker.to_le_bytes());
+                filter.iter().for_each(|word| put(&mut out, word));
+            }
+            Ask::Unblock { client, with_error } => {
+                out.put_u8(UNBLOCK + u8::from(*with_error));
+                put(&mut out, &client.to_le_bytes());
+            }
+            Ask::Redirect { client, changes } => {
+                out.put_u8(REDIRECT);
+                put(&mut out, &client.to_le_bytes());
+                for change in changes {
+                    let mut field = BytesMut::new();
+                    field.put_u8(change.is_some().into());
+                    change.iter().flatten().for_each(|key| put(&mut field, key));
+                    put(&mut out, &field);
+                }
+            }
         }
         out.freeze()
     }
@@ -212,6 +256,18 @@ impl Ask {
             (TAKEN_OVER, 1) if !shard => Ask::TakenOver(fields.pop()?),
             (COMMAND, 1) if !shard => Ask::Command(fields.pop()?),
             (FLUSHED, 0) if !shard => Ask::Flushed,
+            (KILL, 3..) if !shard => Ask::Kill {
+                asker: number(fields.remove(0))?,
+                filter: fields,
+            },
+            (UNBLOCK, 1) => Ask::Unblock {
+                client: number(fields.pop()?)?,
+                with_error: shard,
+            },
+            (REDIRECT, 1..) if !shard => Ask::Redirect {
+                client: number(fields.remove(0))?,
+                changes: fields.into_iter().map(change).collect::<Option<_>>()?,
+            },
             _ => return None,
         })
     }
@@ -307,6 +363,13 @@ fn number(field: Bytes) -> Option<u64> {
     Some(u64::from_le_bytes(*field.first_chunk::<8>()?))
 }
 
+fn change(mut field: Bytes) -> Option<Change> {
+    match field.try_get_u8().ok()? {
+        0 => Some(None),
+        _ => fields(field).map(Some),
+    }
+}
+
 fn fields(mut rest: Bytes) -> Option<Vec<Bytes>> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
@@ -352,6 +415,18 @@ mod tests {
             Ask::TakenOver(b("y")),
             Ask::Command(b("+")),
             Ask::Flushed,
+            Ask::Kill {
+                asker: 1 << 52,
+                filter: vec![b("id"), b("7")],
+            },
+            Ask::Unblock {
+                client: 7,
+                with_error: true,
+            },
+            Ask::Redirect {
+                client: 7,
+                changes: vec![Some(vec![b("a"), b("")]), None],
+            },
         ];
         for shard in [false, true] {
             asks.extend([

@@ -22,6 +22,9 @@ use std::sync::Arc;
 /// A command without a timeout waits so long, in milliseconds.
 const FOR_EVER_MS: u64 = u64::MAX / 4;
 
+/// The error of `CLIENT UNBLOCK … ERROR`.
+pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
 /// The command that waits.
 pub(super) struct Blocked {
     number: u64,
@@ -173,10 +176,7 @@ impl Session {
     /// The reply to a command that shall not wait any longer, because its client has gone, or `CLIENT UNBLOCK` says so.
     fn interruption(&self, protocol: Protocol) -> Option<Bytes> {
         match self.client.interruption() {
-            Some(Interruption::Error) => {
-                let text = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-                Some(reply::error(text))
-            }
+            Some(Interruption::Error) => Some(reply::error(UNBLOCKED)),
             how => (how.is_some() || !self.may_wait()).then(|| reply::nil_array(protocol)),
         }
     }

@@ -1,14 +1,31 @@
 //! The connections of a Redis door: `CLIENT LIST` shows them, `CLIENT KILL` closes them.
+//!
+//! An id has 53 bits, so that JavaScript holds it exactly: the low 20 bits of the store's id, and a counter of 33 bits. So
+//! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
+//! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
 
+use crate::pubsub::changes::{Change, Changes};
 use crate::pubsub::{Hub, Limit, Outbox};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::redis::codec::Protocol;
 use rangekv_model::redis::spec::{Flags, Spec};
+use rangekv_proto::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+
+const COUNTER_BITS: u32 = 33;
+const STORE_BITS: u32 = 20;
+/// The counter's beginning grows by 1 in so many microseconds.
+const COUNTER_STEP_US: u64 = 100;
+
+/// Those of `stores` whose nodes may have the connection with this id.
+pub(super) fn owners(id: u64, mut stores: Vec<StoreId>) -> Vec<StoreId> {
+    stores.retain(|store| store.0 % (1 << STORE_BITS) == id >> COUNTER_BITS);
+    stores
+}
 
 /// Reaches a connection from outside its own thread.
 pub trait HangUp: Send + Sync {
@@ -83,7 +100,7 @@ pub(super) struct Holdings {
 
 /// A connection, as other connections see it.
 pub struct Client {
-    /// Never reused within a process.
+    /// Unique in the cluster: see the module's documentation.
     pub id: u64,
     /// The client's address.
     pub address: String,
@@ -106,6 +123,12 @@ pub struct Client {
     waits: AtomicU8,
     /// See [`lose_redirect`](Self::lose_redirect).
     lost_redirect: AtomicBool,
+    /// `CLIENT PAUSE` holds a command.
+    is_paused: AtomicBool,
+    /// Changes of the keys that this connection tracks.
+    pub(super) changes: Changes,
+    /// Changes of the keys that others track, and redirect to this connection.
+    pub(super) redirected: Changes,
 }
 
 const RUNS: u8 = 0;
@@ -153,7 +176,11 @@ impl ClientType {
 /// The connections of a door.
 #[derive(Default)]
 pub struct Clients {
+    /// Changed only while `live` is locked.
     last_id: AtomicU64,
+    accepted: AtomicU64,
+    /// The door's clock, at most one [sample](super::Door::sample) ago. Other nodes' questions have no clock.
+    now_ms: AtomicU64,
     refused: AtomicU64,
     cut_off: AtomicU64,
     too_long: AtomicU64,
@@ -165,6 +192,42 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// Sets where ids begin, before the first connection. `unix_us` is the time, in microseconds since the Unix epoch.
+    pub fn begin_ids(&self, store: StoreId, unix_us: u64) {
+        // The lower half, so that 2^32 ids ascend before the counter wraps around.
+        let counter = unix_us / COUNTER_STEP_US % (1 << (COUNTER_BITS - 1));
+        let id = (store.0 % (1 << STORE_BITS)) << COUNTER_BITS | counter;
+        self.last_id.store(id, Ordering::Relaxed);
+    }
+
+    fn next_id(&self, live: &BTreeMap<u64, Arc<Client>>) -> u64 {
+        let counter = (1 << COUNTER_BITS) - 1;
+        let mut id = self.last_id.load(Ordering::Relaxed);
+        loop {
+            id = id & !counter | (id + 1) & counter;
+            if id != 0 && !live.contains_key(&id) {
+                self.last_id.store(id, Ordering::Relaxed);
+                return id;
+            }
+        }
+    }
+
+    /// Takes in the time of the door's clock.
+    pub(super) fn note_time(&self, now_ms: u64) {
+        self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
+    }
+
+    /// How long a connection has been open, in milliseconds, as of the last [`note_time`](Self::note_time).
+    pub(super) fn age_ms(&self, client: &Client) -> u64 {
+        let now_ms = self.now_ms.load(Ordering::Relaxed);
+        now_ms.saturating_sub(client.since_ms)
+    }
+
+    /// The open connection with this id.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.live.lock().get(&id).cloned()
+    }
+
     /// Registers a connection; `None` if there are `clients_max` already, and all of them are logged in.
     pub fn open(
         &self,
@@ -182,7 +245,8 @@ impl Clients {
                 stranger.kill();
             }
         }
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        self.accepted.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id(&live);
         let seen = Mutex::new(Seen {
             last_ms: now_ms,
             user: crate::users::DEFAULT.into(),
@@ -202,6 +266,9 @@ impl Clients {
             outbox: OnceLock::new(),
             waits: AtomicU8::new(RUNS),
             lost_redirect: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
+            changes: Changes::default(),
+            redirected: Changes::default(),
         });
         live.insert(id, client.clone());
         Some(client)
@@ -229,7 +296,7 @@ impl Clients {
 
     /// Number of connections accepted so far.
     pub fn accepted(&self) -> u64 {
-        self.last_id.load(Ordering::Relaxed)
+        self.accepted.load(Ordering::Relaxed)
     }
 
     /// Number of connections refused because there were too many.
@@ -323,7 +390,7 @@ impl Clients {
     /// stay, as in Redis.
     pub(super) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
         for client in self.all() {
-            let waits = client.waits.load(Ordering::Relaxed) != RUNS;
+            let waits = client.is_blocked();
             let last_ms = client.seen.lock().last_ms;
             let idle_ms = now_ms.saturating_sub(last_ms);
             if idle_ms > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
@@ -407,6 +474,15 @@ impl Client {
         self.waits.store(state, Ordering::Relaxed);
     }
 
+    /// Notes whether `CLIENT PAUSE` holds a command.
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.waits.load(Ordering::Relaxed) != RUNS || self.is_paused.load(Ordering::Relaxed)
+    }
+
     /// What has been said to the blocking command that waits.
     pub(super) fn interruption(&self) -> Option<Interruption> {
         let said = self.waits.load(Ordering::Relaxed);
@@ -416,7 +492,12 @@ impl Client {
     }
 
     /// Ends the connection's blocking command. Returns whether one waits.
-    pub(super) fn unblock(&self, how: Interruption) -> bool {
+    pub(crate) fn unblock(&self, with_error: bool) -> bool {
+        let how = if with_error {
+            Interruption::Error
+        } else {
+            Interruption::Timeout
+        };
         let (old, new) = (WAITS, how as u8);
         let ordering = Ordering::Relaxed;
         let waits = self.waits.compare_exchange(old, new, ordering, ordering);
@@ -437,18 +518,24 @@ impl Client {
         self.outbox.get()
     }
 
-    /// Whether the connection speaks RESP3.
-    pub(crate) fn speaks_resp3(&self) -> bool {
-        self.seen.lock().state.protocol == Protocol::Resp3
+    /// Tells the connection that keys have changed which it tracks.
+    pub(crate) fn leave_change(&self, change: Change) {
+        if self.changes.push(change) {
+            self.hang_up.wake();
+        }
     }
 
-    /// Whether the connection has a subscription.
-    pub(crate) fn is_subscribed(&self) -> bool {
-        self.seen.lock().holdings.subscriptions != [0; 3]
+    /// Tells the connection that keys have changed which another one tracks.
+    pub(crate) fn leave_redirected(&self, changes: Vec<Change>) {
+        for change in changes {
+            if self.redirected.push(change) {
+                self.hang_up.wake();
+            }
+        }
     }
 
     /// The connection that hears of changed keys in the place of this one is gone, or is there again.
-    pub(crate) fn lose_redirect(&self, is_lost: bool) {
+    pub(super) fn lose_redirect(&self, is_lost: bool) {
         self.lost_redirect.store(is_lost, Ordering::Relaxed);
     }
 
@@ -529,7 +616,7 @@ impl Client {
         for (flag, is_set) in [
             ('P', holdings.subscriptions != [0; 3]),
             ('x', holdings.queued.is_some()),
-            ('b', self.waits.load(Ordering::Relaxed) != RUNS),
+            ('b', self.is_blocked()),
             ('t', holdings.redirect.is_some()),
             ('R', self.has_lost_redirect() && holdings.redirect.is_some()),
             ('B', holdings.broadcasts),

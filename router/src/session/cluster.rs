@@ -7,6 +7,7 @@
 //! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
 //! everywhere and slots do not migrate between nodes.
 
+use super::clients::Interruption;
 use super::connection::{arity, unknown_subcommand};
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
@@ -14,13 +15,14 @@ use super::start::{Begun, Starting};
 use super::unanswered::{Context, Stage};
 use super::upkeep::unanswered;
 use super::walk::{integer, Walk};
-use super::{debug, functions};
+use super::{blocking, debug, functions};
 use super::{Session, ERRAND};
 use crate::stores::Stores;
 use crate::users::Change;
 use bytes::Bytes;
 use rangekv_model::redis::codec::Protocol;
 use rangekv_model::redis::reply::{self, Reply};
+use rangekv_model::redis::wait::Wanted;
 use rangekv_model::redis::{keys, number};
 use rangekv_proto::{Response, StoreId};
 use std::sync::{Arc, Weak};
@@ -197,6 +199,7 @@ impl Session {
                     None => {
                         self.walking = Some(number);
                         self.blocked = waits.then(|| self.door.blocked.clone());
+                        self.client.waits(waits);
                         Begun::Errand
                     }
                 }
@@ -206,9 +209,15 @@ impl Session {
 
     /// Takes in the node's reply to an errand.
     pub(super) fn on_errand(&mut self, token: u64, response: Response) {
-        let reply = response.unwrap_or_else(|error| reply::error(&format!("ERR {error}")));
+        let mut reply = response.unwrap_or_else(|error| reply::error(&format!("ERR {error}")));
         if self.reads_functions(token) {
             return self.functions_read(reply);
+        }
+        if self.blocked.take().is_some() {
+            if self.client.interruption() == Some(Interruption::Error) {
+                reply = reply::error(blocking::UNBLOCKED);
+            }
+            self.client.waits(false);
         }
         let Some((entry, place)) = self.of_token(token) else {
             return;
@@ -221,7 +230,14 @@ impl Session {
         if let Some(reply) = done {
             entry.stage = Stage::Done(reply);
         }
-        self.blocked = None;
+    }
+
+    /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
+    pub(super) fn interrupt_wait(&mut self) {
+        if self.blocked.is_some() && self.client.interruption().is_some() {
+            // The errand refers to the old one.
+            self.waiter = self.waiter.take().map(|_| Arc::default());
+        }
     }
 
     /// Answers `WAIT` or `WAITAOF` in an executed transaction with the number of replicas that hold
@@ -373,33 +389,11 @@ impl Session {
 
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
     fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Errand, Bytes> {
-        let (local, counts) = match args {
-            [_, local, rest @ ..] if rest.len() == 2 => match integer(local)? {
-                local @ 0..=1 => (Some(local as u64), rest),
-                _ => {
-                    let text = "ERR value is out of range, value must between 0 and 1";
-                    return Err(reply::error(text));
-                }
-            },
-            args => (None, &args[1..]),
-        };
-        let replicas = match (integer(&counts[0])?, local) {
-            (count @ 0.., _) => count as u64,
-            // Redis accepts a negative number, which asks for no replicas.
-            (_, None) => 0,
-            (_, Some(_)) => {
-                let text = "ERR value is out of range, must be positive";
-                return Err(reply::error(text));
-            }
-        };
-        let timeout_ms = match number::parse_int(&counts[1]) {
-            Some(timeout @ 0..) => timeout as u64,
-            Some(_) => return Err(reply::error("ERR timeout is negative")),
-            None => {
-                let text = "ERR timeout is not an integer or out of range";
-                return Err(reply::error(text));
-            }
-        };
+        let Wanted {
+            local,
+            replicas,
+            timeout_ms,
+        } = Wanted::parse(args).map_err(|error| error.to_reply())?;
         Ok(Errand::Wait {
             key: self.last_write.clone(),
             replicas,

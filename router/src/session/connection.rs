@@ -2,7 +2,7 @@
 //!
 //! Error texts and their precedence are those of Redis 7.4.
 
-use super::clients::{ClientState, ClientType, Interruption};
+use super::clients::{ClientState, ClientType};
 use super::info::REDIS_VERSION;
 use super::walk::integer;
 use super::Session;
@@ -28,7 +28,7 @@ const CLIENT_HELP: &[&str] = &[
     "KILL <ip:port>",
     "    Closes the connection from there.",
     "KILL <option> <value> [<option> <value> ...]",
-    "    Closes connections by ID, ADDR, LADDR, TYPE, USER and MAXAGE; not the own one but with SKIPME no.",
+    "    Closes connections of all nodes by ID, ADDR, LADDR, TYPE, USER and MAXAGE; the own one only with SKIPME no.",
     "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [<id> ...]]",
     "    Describes all connections to this node, or some.",
     "NO-EVICT (ON|OFF)",
@@ -48,7 +48,7 @@ const CLIENT_HELP: &[&str] = &[
     "TRACKINGINFO",
     "    Answers how the connection tracks keys.",
     "UNBLOCK <id> [TIMEOUT|ERROR]",
-    "    Ends the blocking command of another connection to this node.",
+    "    Ends the blocking command of another connection, on any node.",
     "UNPAUSE",
     "    Ends a PAUSE, on all nodes.",
     "HELP",
@@ -83,7 +83,7 @@ impl Session {
             }
             "reset" => {
                 self.end_subscriptions();
-                self.tracking.end();
+                self.end_tracking();
                 self.door.pubsub.monitors.lock().remove(&self.client.id);
                 self.state = ClientState::default();
                 self.transaction.reset();
@@ -215,11 +215,6 @@ impl Session {
             ("tracking", options @ [_, ..]) => self.client_tracking(options),
             ("trackinginfo", []) => Ok(self.tracking_info()),
             ("caching", [answer]) => self.client_caching(answer),
-            ("unblock", [id, how @ ..]) if how.len() <= 1 => self.unblock(id, how),
-            ("unblock", [_, _, _, ..]) => {
-                Err(CommandError::subcommand_syntax("CLIENT", &args[1]).to_reply())
-            }
-            ("kill", [_, ..]) => self.client_kill(&args[2..], now_ms),
             _ => Err(unknown_subcommand("CLIENT", &args[1])),
         }
     }
@@ -285,82 +280,6 @@ impl Session {
         Ok(self.text(&text))
     }
 
-    fn client_kill(&mut self, args: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
-        self.client.update(&self.state, self.holdings(), now_ms);
-        if let [address] = args {
-            let all = self.door.clients.all();
-            let found = all.iter().find(|c| c.address.as_bytes() == &address[..]);
-            let client = found.ok_or_else(|| reply::error("ERR No such client"))?;
-            if client.id == self.client.id {
-                self.closing = true;
-            } else {
-                client.kill();
-            }
-            return Ok(reply::ok());
-        }
-        let mut doomed = self.door.clients.all();
-        let mut skip_me = true;
-        for option in args.chunks(2) {
-            let [name, value] = option else {
-                return Err(CommandError::Syntax.to_reply());
-            };
-            match &name.to_ascii_lowercase()[..] {
-                b"id" => {
-                    let id = integer(value).ok().filter(|id| *id > 0);
-                    let text = "ERR client-id should be greater than 0";
-                    let id = id.ok_or_else(|| reply::error(text))?;
-                    doomed.retain(|client| client.id as i64 == id);
-                }
-                b"addr" => doomed.retain(|client| client.address.as_bytes() == &value[..]),
-                b"laddr" => doomed.retain(|client| client.local_address.as_bytes() == &value[..]),
-                b"type" => {
-                    let kind = client_type(value)?;
-                    doomed.retain(|client| client.is_a(kind));
-                }
-                b"user" if self.login.users.get(value).is_some() => {
-                    doomed.retain(|client| client.user() == value);
-                }
-                b"user" => {
-                    let user = String::from_utf8_lossy(value);
-                    return Err(reply::error(&format!("ERR No such user '{user}'")));
-                }
-                b"maxage" => {
-                    let seconds = max_age(value)?;
-                    doomed.retain(|client| client.age_s(now_ms) >= seconds);
-                }
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => skip_me = true,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => skip_me = false,
-                _ => return Err(CommandError::Syntax.to_reply()),
-            }
-        }
-        doomed.retain(|client| !skip_me || client.id != self.client.id);
-        for client in &doomed {
-            if client.id == self.client.id {
-                self.closing = true;
-            } else {
-                client.kill();
-            }
-        }
-        Ok(reply::int(doomed.len() as i64))
-    }
-
-    fn unblock(&self, id: &[u8], how: &[Bytes]) -> Result<Bytes, Bytes> {
-        let how = match how.first().map(|how| how.to_ascii_lowercase()) {
-            None => Interruption::Timeout,
-            Some(how) if how == b"timeout" => Interruption::Timeout,
-            Some(how) if how == b"error" => Interruption::Error,
-            Some(_) => {
-                let text = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
-                return Err(reply::error(text));
-            }
-        };
-        let id = integer(id)?;
-        let all = self.door.clients.all();
-        let client = all.iter().find(|client| client.id as i64 == id);
-        let was_blocked = client.is_some_and(|client| client.unblock(how));
-        Ok(reply::int(i64::from(was_blocked)))
-    }
-
     pub(super) fn text(&self, text: &str) -> Bytes {
         let mut reply = Reply::new(self.state.protocol);
         reply.verbatim(b"txt", text.as_bytes());
@@ -368,16 +287,7 @@ impl Session {
     }
 }
 
-/// The seconds behind the `MAXAGE` of a `CLIENT KILL`.
-fn max_age(text: &[u8]) -> Result<u64, Bytes> {
-    match integer(text) {
-        Ok(seconds @ 1..) => Ok(seconds as u64),
-        Ok(_) => Err(reply::error("ERR maxage should be greater than 0")),
-        Err(_) => Err(reply::error("ERR maxage is not an integer or out of range")),
-    }
-}
-
-fn client_type(name: &[u8]) -> Result<ClientType, Bytes> {
+pub(super) fn client_type(name: &[u8]) -> Result<ClientType, Bytes> {
     ClientType::parse(name).ok_or_else(|| {
         let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
         reply::error(&format!("ERR Unknown client type '{name}'"))

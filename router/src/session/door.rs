@@ -159,7 +159,7 @@ pub struct Door {
     /// The process that the door belongs to.
     pub node: Arc<dyn Node>,
     /// The open connections.
-    pub clients: Clients,
+    pub clients: Arc<Clients>,
     /// The door's counters.
     pub metrics: DoorMetrics,
     /// The subscriptions. A process has one hub, even if it has several doors.
@@ -182,21 +182,28 @@ pub struct Door {
     pub(super) since: Mutex<Since>,
     pub(super) http_logged: browser::Logged,
     pub(super) rates: Rates,
-    /// Each connection in a `WAIT` holds a clone, so its reference count gives the blocked clients.
+    /// Each connection that waits holds a clone, so its reference count gives the blocked clients.
     pub(super) blocked: Arc<()>,
     pub(super) downloading: Downloading,
 }
 
 impl Door {
+    /// Gives a new door the hub of its process, through which other nodes reach its connections.
+    pub fn set_hub(&mut self, hub: Arc<Hub>) {
+        self.clients = hub.clients.clone();
+        self.pubsub = hub;
+    }
+
     /// A door without connections.
     pub fn new(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> Self {
+        let pubsub = Arc::<Hub>::default();
         Door {
             config,
             cache,
             node,
-            clients: Clients::default(),
+            clients: pubsub.clients.clone(),
             metrics: tally::metrics(),
-            pubsub: Arc::default(),
+            pubsub,
             settings: Settings::new(&config),
             tracer: None,
             transactions: None,

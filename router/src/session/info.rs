@@ -91,6 +91,7 @@ impl Door {
     /// [`SAMPLE_EVERY_MS`](super::SAMPLE_EVERY_MS): `INFO` has no rates otherwise.
     pub fn sample(&self, now_ms: u64) {
         self.rates.sample(now_ms, self.metrics.totals());
+        self.clients.note_time(now_ms);
         self.clients.evict(self.config.clients_bytes_max());
         if !self.node.has_memory_for(0) {
             self.clients.evict_large();

@@ -127,12 +127,21 @@ impl Session {
         if has_changed || self.first < self.login.earlier_user_below {
             self.login.outdated_below = self.next_number();
         }
-        if is_deleted || has_changed && !self.pubsub.are_allowed(&new.rights) {
+        self.set_user(new, self.login.is_logged_in);
+        if is_deleted || !self.may_listen() {
             // A client that has done this to itself still gets the reply.
             self.is_cut |= self.login.changing != Some(self.first);
-            self.close(None);
+            self.revoke();
         }
-        self.login.set(new, self.login.is_logged_in);
+    }
+
+    fn set_user(&mut self, user: Arc<User>, is_logged_in: bool) {
+        let rights = &user.rights;
+        if self.tracking.is_on() && *rights != self.login.user.rights && !rights.read_all() {
+            // Its cache may have keys of whose changes it won't hear any more.
+            self.client.leave_change(None);
+        }
+        self.login.set(user, is_logged_in);
     }
 
     /// `AUTH [user] password`.
@@ -179,7 +188,10 @@ impl Session {
     fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
         self.client.set_user(user.name.clone());
         self.login.earlier_user_below = self.next_number();
-        self.login.set(user, is_logged_in);
+        self.set_user(user, is_logged_in);
+        if !self.may_listen() {
+            self.revoke();
+        }
     }
 
     /// Keeps a command back until the users are confirmed. Returns whether it does.

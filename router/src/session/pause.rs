@@ -6,13 +6,16 @@
 
 use super::clients::HangUp;
 use super::pubsub::Shape;
+use super::together::is_exec;
 use super::Session;
+use crate::functions::Functions;
 use crate::pubsub::Ask;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::redis::error::CommandError;
-use rangekv_model::redis::spec::{Flags, Group, Spec};
-use rangekv_model::redis::{exec, number, reply};
+use rangekv_model::redis::script::Source;
+use rangekv_model::redis::spec::{Flags, Spec};
+use rangekv_model::redis::{exec, number, reply, subcommands};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -59,18 +62,17 @@ impl Pause {
         held.values().for_each(|client| client.wake());
     }
 
-    /// Until when this command has to wait. `unix_ms` tells the time.
+    /// Whether a pause may be under way.
     #[inline]
-    pub fn holds(&self, spec: &Spec, now_ms: u64, unix_ms: impl Fn() -> u64) -> Option<u64> {
-        if self.is_on.load(Ordering::Relaxed) {
-            self.until(spec, now_ms, unix_ms)
-        } else {
-            None
-        }
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
     }
 
-    #[cold]
-    fn until(&self, spec: &Spec, now_ms: u64, unix_ms: impl Fn() -> u64) -> Option<u64> {
+    /// Until when a command has to wait that `writes` or not. `unix_ms` tells the time.
+    fn holds(&self, writes: bool, now_ms: u64, unix_ms: impl Fn() -> u64) -> Option<u64> {
+        if !self.is_on() {
+            return None;
+        }
         let mut order = self.order.lock();
         let until_unix_ms = order.until_unix_ms;
         let left_ms = || until_unix_ms.saturating_sub(unix_ms());
@@ -82,13 +84,6 @@ impl Pause {
             order.held.clear();
             return None;
         }
-        let writes = match spec.group {
-            // It may end the pause.
-            _ if spec.name == "client" => return None,
-            Group::PubSub => matches!(spec.name, "publish" | "spublish"),
-            Group::Transactions => std::ptr::eq(spec, &exec::WRITES),
-            _ => spec.flags.contains(Flags::WRITE),
-        };
         (writes || order.all).then_some(until_ms)
     }
 
@@ -99,10 +94,20 @@ impl Pause {
 
 impl Session {
     /// Whether a command must wait. If so, no waiting command times out before the pause ends.
-    pub(super) fn is_held(&mut self, spec: &Spec, now_ms: u64) -> bool {
+    #[inline]
+    pub(super) fn is_held(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
+        // `CLIENT` may end the pause.
+        self.door.pubsub.pause.is_on()
+            && spec.name != "client"
+            && self.hold_back(spec, args, now_ms)
+    }
+
+    #[cold]
+    fn hold_back(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
         let unix_ms = || self.door.node.unix_micros() / 1000;
         let pause = &self.door.pubsub.pause;
-        let until_ms = pause.holds(spec, now_ms, unix_ms);
+        let writes = may_write(spec, args, &self.door.pubsub.functions);
+        let until_ms = pause.holds(writes, now_ms, unix_ms);
         if until_ms.is_some() {
             pause.note(self.client.id, self.client.thread());
             self.held_until_ms = until_ms;
@@ -115,6 +120,15 @@ impl Session {
     pub(super) fn after_pause(&mut self, now_ms: u64) {
         if self.held_until_ms.take().is_some() {
             self.give_time(now_ms);
+        }
+    }
+
+    /// Counts the connection among the blocked ones while a pause holds it. A blocking command counts already.
+    pub(super) fn show_pause(&mut self) {
+        let is_paused = self.held_until_ms.is_some() && self.blocked_on.is_none();
+        if is_paused != self.paused.is_some() {
+            self.paused = is_paused.then(|| self.door.blocked.clone());
+            self.client.set_paused(is_paused);
         }
     }
 
@@ -143,6 +157,22 @@ impl Session {
     }
 }
 
+/// Whether a pause of writes holds this command. A script may write unless it says otherwise.
+fn may_write(spec: &Spec, args: &[Bytes], functions: &Functions) -> bool {
+    let publishes = |spec: &Spec| matches!(spec.name, "publish" | "spublish");
+    if is_exec(spec) {
+        return std::ptr::eq(spec, &exec::WRITES) || exec::has(args, |spec, _| publishes(spec));
+    }
+    match spec.name {
+        "eval" => !Source::new(args[1].clone()).is_ok_and(|source| source.is_read_only()),
+        "fcall" => !functions.is_read_only(&args[1]),
+        _ => {
+            let flags = subcommands::named(spec, args).map_or(spec.flags, |sub| sub.flags);
+            flags.contains(Flags::WRITE) || publishes(spec)
+        }
+    }
+}
+
 /// The milliseconds of a `CLIENT PAUSE`.
 fn pause_ms(timeout: &[u8]) -> Result<u64, Bytes> {
     match number::parse_int(timeout) {
@@ -164,7 +194,8 @@ mod tests {
         // Unix time is 1000 ahead.
         let holds = |name: &str, now_ms| {
             let spec = lookup(name.as_bytes()).unwrap();
-            pause.holds(spec, now_ms, || now_ms + 1_000)
+            let writes = may_write(spec, &[], &Functions::default());
+            pause.holds(writes, now_ms, || now_ms + 1_000)
         };
         assert_eq!(holds("set", 5), None);
         pause.begin(1_005, 1_100, false);
@@ -175,7 +206,6 @@ mod tests {
         );
         pause.begin(1_006, 1_050, true);
         assert_eq!((holds("set", 99), holds("get", 99)), (Some(100), Some(100)));
-        assert_eq!(holds("client", 99), None);
         pause.begin(1_007, 1_060, false);
         assert_eq!(holds("get", 99), Some(100));
         assert_eq!((holds("set", 100), holds("get", 100)), (None, None));

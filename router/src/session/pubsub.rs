@@ -7,12 +7,14 @@
 //!   It replies when all other nodes have answered, or after [`Config::others_ms`](super::Config::others_ms), and
 //!   counts the subscribers of the nodes that answered.
 //! - `PUBSUB` asks the whole cluster in the same way.
-//! - Between `MULTI` and `EXEC`, `PUBLISH` and `PUBSUB` are queued. They run when the transaction has been executed
+//! - Between `MULTI` and `EXEC`, all these commands are queued. They run when the transaction has been executed
 //!   ([`super::transaction`]).
+//! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
 use super::config;
 use super::connection::help;
 use super::functions;
+use super::kill::{self, Reached};
 use super::scripting;
 use super::start::{Begun, Starting};
 use super::unanswered::{Stage, Unanswered};
@@ -21,8 +23,7 @@ use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{Answer, Ask, Hub, Outbox, Space};
 use crate::reply as parse;
 use crate::stores::Stores;
-use bytes::Bytes;
-use rangekv_model::redis::acl::Rights;
+use bytes::{Bytes, BytesMut};
 use rangekv_model::redis::codec::Protocol;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::reply::{self, Reply};
@@ -63,6 +64,8 @@ pub(super) struct Subscriptions {
     over_since_ms: Option<u64>,
     /// Commands that wait for other nodes, and until when they wait; in order.
     asking: VecDeque<(u64, u64)>,
+    /// Messages that follow the reply at the front of the queue; `None` = messages need not wait for it.
+    pub behind_reply: Option<BytesMut>,
 }
 
 /// A question to other nodes.
@@ -70,6 +73,8 @@ pub(super) struct Asking {
     answer: Answer,
     /// Nodes that have not answered.
     missing: usize,
+    /// A node has answered with an error.
+    has_failed: bool,
     /// Bytes of the question.
     bytes: usize,
     shape: Shape,
@@ -84,6 +89,8 @@ pub(crate) enum Shape {
     /// This is the reply, and the others know of it.
     Told(Bytes),
     Killed,
+    /// Of `CLIENT KILL` and `CLIENT UNBLOCK`.
+    Reached(Reached),
     Names,
     HowManyNames,
     /// The channels that were asked for.
@@ -100,6 +107,7 @@ impl Subscriptions {
             left: 0,
             over_since_ms: None,
             asking: VecDeque::new(),
+            behind_reply: None,
         }
     }
 
@@ -108,15 +116,17 @@ impl Subscriptions {
         [0, 1, 2].map(|space| self.names[space].len())
     }
 
-    /// Whether a user with these rights may keep all subscriptions.
-    pub(super) fn are_allowed(&self, rights: &Rights) -> bool {
-        Space::ALL.into_iter().all(|space| {
-            let mut names = self.names[space as usize].iter();
-            names.all(|name| rights.allow_channel(name, space == Space::Pattern))
-        })
+    /// All subscriptions.
+    pub(super) fn all(&self) -> impl Iterator<Item = (Space, &Bytes)> {
+        let of = |space: Space| {
+            self.names[space as usize]
+                .iter()
+                .map(move |name| (space, name))
+        };
+        Space::ALL.into_iter().flat_map(of)
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.names.iter().all(BTreeSet::is_empty)
     }
 
@@ -130,7 +140,7 @@ impl Subscriptions {
     }
 
     /// Ends all subscriptions. Messages that already wait for the connection stay.
-    fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         for space in Space::ALL {
             for name in std::mem::take(&mut self.names[space as usize]) {
                 self.hub.unsubscribe(space, &name, self.id);
@@ -151,7 +161,7 @@ impl Drop for Subscriptions {
 impl Session {
     /// Whether messages wait until the buffer of replies is written.
     pub fn has_messages(&self) -> bool {
-        self.pubsub.left > 0
+        self.pubsub.left > 0 && self.pubsub.behind_reply.is_none()
     }
 
     /// Whether the last command taken in must run before the next is taken in.
@@ -207,23 +217,19 @@ impl Session {
             if number != self.first {
                 return Begun::Blocked;
             }
-            let space = match spec.name {
-                "psubscribe" | "punsubscribe" => Space::Pattern,
-                "ssubscribe" | "sunsubscribe" => Space::Shard,
-                _ => Space::Channel,
-            };
+            let confirmations = self.change_subscriptions(spec, args);
             if spec.name.ends_with("unsubscribe") {
-                self.unsubscribe(spec.name, space, &args[1..])
-            } else {
-                self.subscribe(spec.name, space, &args[1..])
+                // No message of a subscription follows its end.
+                self.take_all();
             }
+            self.out.extend_from_slice(&confirmations);
             // Confirmations are no replies: they are written whatever CLIENT REPLY says.
             return Begun::Reply(Bytes::new());
         }
         if !self.calls.is_idle() {
             return Begun::Blocked;
         }
-        match self.ask(number, 0, spec, args, stores) {
+        match self.ask(number, 0, spec, args, now_ms, stores) {
             Ok(reply) => Begun::Reply(reply),
             Err(asking) => {
                 if matches!(asking.shape, Shape::Told(_)) {
@@ -243,12 +249,14 @@ impl Session {
         place: usize,
         spec: &'static Spec,
         args: &[Bytes],
+        now_ms: u64,
         stores: &dyn Stores,
     ) -> Result<Bytes, Box<Asking>> {
         // What earlier scripts have published comes first.
         self.send_messages(stores);
         let protocol = self.state.protocol;
         let hub = &self.pubsub.hub.clone();
+        let mut others = stores.others();
         let (ask, shape) = match spec.name {
             "publish" | "spublish" => {
                 let shard = spec.name == "spublish";
@@ -261,12 +269,19 @@ impl Session {
                 (ask, Shape::Published)
             }
             "function" => (Ask::KillScripts, Shape::Killed),
-            "client" if !is_greeting(spec, args) => match self.pause_question(args) {
-                Ok(asked) => asked,
-                Err(reply) => return Ok(reply),
-            },
+            "client" if !is_greeting(spec, args) => {
+                let asked = match &args[1].to_ascii_lowercase()[..] {
+                    b"kill" => self.kill_question(args, &mut others, now_ms),
+                    b"unblock" => kill::unblock_question(args, &mut others),
+                    _ => self.pause_question(args),
+                };
+                match asked {
+                    Ok(asked) => asked,
+                    Err(reply) => return Ok(reply),
+                }
+            }
             "client" | "config" | "monitor" => {
-                let reply = self.connection_command(spec, args, self.tally.turn_us() / 1000);
+                let reply = self.connection_command(spec, args, now_ms);
                 if parse::is_error(&reply) {
                     return Ok(reply);
                 }
@@ -281,7 +296,6 @@ impl Session {
                 Err(reply) => return Ok(reply),
             },
         };
-        let others = stores.others();
         let answer = match &ask {
             Ask::Publish {
                 shard,
@@ -297,6 +311,7 @@ impl Session {
         let asking = Asking {
             answer,
             missing: others.len(),
+            has_failed: false,
             bytes: ask.len(),
             shape,
         };
@@ -386,11 +401,12 @@ impl Session {
 
     /// Moves messages to the buffer of replies until it is full.
     pub(super) fn take_messages(&mut self, now_ms: u64) {
+        self.release_changes();
         let Some(outbox) = self.client.known_outbox().cloned() else {
             return;
         };
-        let (mut left, protocol) = (0, self.state.protocol);
-        self.release(|out| left = outbox.take(out, MOVED_BYTES, protocol));
+        let protocol = self.state.protocol;
+        let left = outbox.take(self.messages_buffer(), MOVED_BYTES, protocol);
         let pubsub = &mut self.pubsub;
         pubsub.left = left;
         pubsub.outbox.get_or_insert_with(|| outbox.clone());
@@ -411,68 +427,63 @@ impl Session {
     }
 
     fn take_all(&mut self) {
-        if let Some(outbox) = &self.pubsub.outbox {
-            self.pubsub.left = outbox.take(&mut self.out, usize::MAX, self.state.protocol);
+        if let Some(outbox) = self.pubsub.outbox.clone() {
+            let protocol = self.state.protocol;
+            self.pubsub.left = outbox.take(self.messages_buffer(), usize::MAX, protocol);
             self.pubsub.over_since_ms = None;
         }
     }
 
-    fn subscribe(&mut self, kind: &str, space: Space, names: &[Bytes]) {
-        let Session {
-            pubsub,
-            client,
-            door,
-            ..
-        } = self;
-        let outbox = client.outbox(&pubsub.hub, door.config.messages_limit);
-        pubsub.outbox = Some(outbox.clone());
-        for name in names {
-            let known = &mut self.pubsub.names[space as usize];
-            let new = !known.contains(name);
-            if new {
-                known.insert(Bytes::copy_from_slice(name));
-            }
-            self.confirm(kind, Some(name), space);
-            if new {
-                let Subscriptions { hub, id, .. } = &self.pubsub;
-                hub.subscribe(space, name, *id, &outbox);
-            }
+    /// Where messages are written now.
+    fn messages_buffer(&mut self) -> &mut BytesMut {
+        let stage = self.queue.front().map(|entry| &entry.stage);
+        if matches!(stage, Some(Stage::Stream(_))) {
+            self.pubsub.behind_reply.get_or_insert_default();
         }
+        self.pubsub.behind_reply.as_mut().unwrap_or(&mut self.out)
     }
 
-    fn unsubscribe(&mut self, kind: &str, space: Space, names: &[Bytes]) {
-        let all: Vec<Bytes>;
-        let names = match names {
-            [] => {
-                all = self.pubsub.names[space as usize].iter().cloned().collect();
-                &all
+    /// Runs `SUBSCRIBE` or one of its relatives, and returns the confirmations. The caller writes them before it
+    /// takes further messages of new subscriptions.
+    pub(super) fn change_subscriptions(&mut self, spec: &Spec, args: &[Bytes]) -> Bytes {
+        let space = match spec.name {
+            "psubscribe" | "punsubscribe" => Space::Pattern,
+            "ssubscribe" | "sunsubscribe" => Space::Shard,
+            _ => Space::Channel,
+        };
+        let (pubsub, protocol) = (&mut self.pubsub, self.state.protocol);
+        let names = match &args[1..] {
+            [] => pubsub.names[space as usize].iter().cloned().collect(),
+            names => names.to_vec(),
+        };
+        let mut out = BytesMut::new();
+        let mut confirm = |name: Option<&Bytes>, count: usize| {
+            header(&mut out, push_byte(protocol), 3);
+            bulk(&mut out, spec.name.as_bytes());
+            match name {
+                Some(name) => bulk(&mut out, name),
+                None => out.extend_from_slice(&reply::nil(protocol)),
             }
-            names => names,
+            header(&mut out, b':', count);
         };
         if names.is_empty() {
-            self.confirm(kind, None, space);
+            confirm(None, pubsub.count(space));
         }
-        for name in names {
-            if self.pubsub.names[space as usize].remove(name) {
-                let Subscriptions { hub, id, .. } = &self.pubsub;
-                hub.unsubscribe(space, name, *id);
-                self.take_all();
+        for name in &names {
+            let known = &mut pubsub.names[space as usize];
+            if spec.name.ends_with("unsubscribe") {
+                if known.remove(name) {
+                    pubsub.hub.unsubscribe(space, name, pubsub.id);
+                }
+            } else if known.insert(Bytes::copy_from_slice(name)) {
+                let limit = self.door.config.messages_limit;
+                let outbox = self.client.outbox(&pubsub.hub, limit);
+                pubsub.hub.subscribe(space, name, pubsub.id, &outbox);
+                pubsub.outbox = Some(outbox);
             }
-            self.confirm(kind, Some(name), space);
+            confirm(Some(name), pubsub.count(space));
         }
-    }
-
-    /// Writes the confirmation that a subscription has begun or ended.
-    fn confirm(&mut self, kind: &str, name: Option<&Bytes>, space: Space) {
-        let protocol = self.state.protocol;
-        let (out, first) = (&mut self.out, push_byte(protocol));
-        header(out, first, 3);
-        bulk(out, kind.as_bytes());
-        match name {
-            Some(name) => bulk(out, name),
-            None => out.extend_from_slice(&reply::nil(protocol)),
-        }
-        header(out, b':', self.pubsub.count(space));
+        out.freeze()
     }
 }
 
@@ -491,6 +502,7 @@ impl Asking {
     ) -> Option<Bytes> {
         let answer = response.as_ref().ok().and_then(Answer::decode);
         if !answer.is_some_and(|answer| self.answer.add(answer)) {
+            self.has_failed = true;
             self.unheard(1, hub);
         }
         self.missing -= 1;
@@ -511,7 +523,12 @@ impl Asking {
     }
 
     fn reply(&self, protocol: Protocol) -> Bytes {
-        self.shape.reply(&self.answer, protocol)
+        match (&self.shape, &self.answer) {
+            (Shape::Reached(reached), Answer::Count(count)) => {
+                reached.reply(*count, self.missing == 0 && !self.has_failed)
+            }
+            (shape, answer) => shape.reply(answer, protocol),
+        }
     }
 }
 
@@ -521,6 +538,7 @@ impl Shape {
         match (self, answer) {
             (Shape::Published, Answer::Count(count)) => return reply::int(*count as i64),
             (Shape::Loaded(name), _) => return reply::bulk(name),
+            (Shape::Reached(reached), Answer::Count(count)) => return reached.reply(*count, true),
             (Shape::Flushed, _) => return reply::ok(),
             (Shape::Told(reply), _) => return reply.clone(),
             (Shape::Killed, Answer::Count(0)) => {
@@ -596,7 +614,7 @@ fn is_greeting(spec: &Spec, args: &[Bytes]) -> bool {
 }
 
 /// Whether the command begins or ends subscriptions, as `SUBSCRIBE` does.
-fn is_subscription(spec: &Spec) -> bool {
+pub(super) fn is_subscription(spec: &Spec) -> bool {
     spec.group == Group::PubSub && spec.name.ends_with("subscribe")
 }
 

@@ -33,6 +33,9 @@ impl Session {
             if let Stage::Done(reply) = entry.stage {
                 self.send_reply(entry.context, entry.began_us, reply);
             }
+            if let Some(messages) = self.pubsub.behind_reply.take() {
+                self.out.extend_from_slice(&messages);
+            }
             self.keep_args(entry.was);
             self.held_bytes -= entry.bytes;
             self.awaited_bytes -= entry.awaited_bytes;

@@ -4,10 +4,13 @@
 //! - `EXEC` checks the queued commands again.
 //! - A command that has waited, such as a `BLPOP`, is checked again before it starts if the rights have changed.
 //! - A script [carries](carried) the rights along, and its commands are checked where it runs.
+//!
+//! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
 
 use super::together::is_exec;
 use super::unanswered::Context;
 use super::Session;
+use crate::pubsub::Space;
 use crate::users::refusals::Refusal;
 use bytes::Bytes;
 use rangekv_model::redis::acl::{carried, Denial, Lack};
@@ -83,7 +86,51 @@ impl Session {
 
     /// Appends the user's rights to a command if it runs a script.
     pub(super) fn attach_rights(&self, args: &mut Vec<Bytes>) {
-        carried::attach(args, &self.login.user.name, &self.login.user.rights);
+        let user = &self.login.user;
+        carried::attach(
+            args,
+            &user.name,
+            &user.rights,
+            self.tracking.follows_reads(),
+        );
+    }
+
+    /// Whether the user may send all the commands by which this connection receives messages.
+    pub(super) fn may_listen(&self) -> bool {
+        let rights = &self.login.user.rights;
+        let allows = |args: &[Bytes]| {
+            let is_allowed = |spec| rights.check(spec, args).is_ok();
+            !self.is_stranger() && spec::lookup(&args[0]).is_some_and(is_allowed)
+        };
+        let subscribes = |(space, name): (Space, &Bytes)| {
+            let command = match space {
+                Space::Channel => "subscribe",
+                Space::Pattern => "psubscribe",
+                Space::Shard => "ssubscribe",
+            };
+            // As in Redis, any selector may allow the channel.
+            allows(&[command.into()]) && rights.allow_channel(name, space == Space::Pattern)
+        };
+        let monitors = || {
+            self.door
+                .pubsub
+                .monitors
+                .lock()
+                .contains_key(&self.client.id)
+        };
+        self.login.is_free
+            || self.pubsub.all().all(subscribes)
+                && (!monitors() || allows(&["monitor".into()]))
+                && (!self.tracking.is_on()
+                    || allows(&["client", "tracking", "on"].map(Bytes::from)))
+    }
+
+    /// Ends the connection because of its user's rights. It gets the replies that it is owed, but no further message.
+    pub(super) fn revoke(&mut self) {
+        self.door.pubsub.monitors.lock().remove(&self.client.id);
+        self.end_tracking();
+        self.pubsub.end();
+        self.close(None);
     }
 
     /// Checks a command that has waited while the rights changed, and gives its scripts the new rights. `sent_as` is the

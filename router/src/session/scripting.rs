@@ -174,7 +174,12 @@ impl Session {
         }
         match messages::unwrap(reply) {
             Some((messages, reply)) => {
-                self.unsent.extend(messages);
+                for message in messages {
+                    match message {
+                        Message::Read(keys) => self.script_has_read(keys.as_deref()),
+                        message => self.unsent.push_back(message),
+                    }
+                }
                 reply
             }
             None => reply::error("ERR a range answered with a reply that can't be read"),
@@ -227,6 +232,7 @@ impl Session {
                     self.show_called(&command, stores);
                     continue;
                 }
+                Message::Read(_) => unreachable!("the keys were taken off with the reply"),
                 Message::Turn => return self.unsent.push_front(message),
             };
             self.door.pubsub.publish(shard, &channel, &payload);

@@ -75,17 +75,18 @@ impl Session {
         stores: &dyn Stores,
     ) -> Begun {
         let spec = command.spec;
-        if self.walking.is_some()
-            || self.fetches_before(command.number)
-            || self.is_held(spec, now_ms)
-        {
+        if self.walking.is_some() || self.fetches_before(command.number) {
             return Begun::Blocked;
         }
-        if command.context.remembered {
-            self.remember(spec, args);
-        }
+        // First, since a pause of writes depends on a function's flags.
         if let Some(begun) = self.find_functions(command, args, now_ms) {
             return begun;
+        }
+        if self.is_held(spec, args, now_ms) {
+            return Begun::Blocked;
+        }
+        if command.context.is_tracked {
+            self.remember(command, args);
         }
         if asks_others(spec, args) {
             return self.begin_pubsub(command, args, now_ms, stores);

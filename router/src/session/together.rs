@@ -42,6 +42,11 @@ impl Together {
         }
     }
 
+    /// Whether it is a blocking command that waits.
+    pub(super) fn only_waits(&self) -> bool {
+        self.waits
+    }
+
     /// Puts the arguments back, for the slow log.
     pub(super) fn give_back(&mut self, args: Vec<Bytes>) {
         self.args = args;

@@ -3,20 +3,25 @@
 //! The node remembers which keys a client reads ([`Caches`](crate::pubsub::caches::Caches)), and hears of written keys from
 //! the leaders. `CLIENT TRACKING ON` is answered when the leaders know that. Replies and error texts are those of Redis 7.4.
 //!
-//! Invariant: the message that a key has changed comes after the replies to all reads that were under way when it arrived.
-//! Otherwise a client might keep an old value for ever.
+//! [`super::invalidations`] tells the client of changes.
+//!
+//! Invariant: the connection takes in no command behind a `CLIENT TRACKING` until that is answered. So each command is
+//! tracked in the way that the client has asked for.
 
 use super::connection::on_or_off;
-use super::unanswered::{Stage, Unanswered};
+use super::start::Starting;
+use super::together::is_exec;
+use super::unanswered::{Context, Stage};
 use super::walk::integer;
 use super::Session;
 use crate::pubsub::caches::Cacher;
 use crate::pubsub::Hub;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::exec;
 use rangekv_model::redis::reply::{self, Reply};
-use rangekv_model::redis::spec::{self, Flags, Spec};
+use rangekv_model::redis::spec::{self, Flags, Group, Scope, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,8 +34,18 @@ pub(super) struct Tracking {
     options: TrackingOptions,
     /// `CLIENT CACHING` was called for the next command.
     caching: bool,
-    /// Messages that wait for the replies to all commands before this number.
-    held: Option<(u64, BytesMut)>,
+    /// There is one at a time, since nothing starts behind a script.
+    script: Option<Script>,
+}
+
+/// A script, or a transaction with scripts, that is under way. Its reply says which keys it has read.
+struct Script {
+    /// The command's number.
+    number: u64,
+    /// When it began, by [the node's count of writes](crate::pubsub::caches::Caches::now).
+    since: u64,
+    /// The keys that it names. They count as read if the reply says nothing, as that of version 0.1.0 does.
+    named: BTreeSet<Bytes>,
 }
 
 #[derive(Clone, Default)]
@@ -58,7 +73,7 @@ impl Tracking {
             is_on: false,
             options: TrackingOptions::default(),
             caching: false,
-            held: None,
+            script: None,
         }
     }
 
@@ -67,6 +82,16 @@ impl Tracking {
             self.hub.caches.remove(self.id);
         }
         (self.is_on, self.options, self.caching) = (false, TrackingOptions::default(), false);
+        self.script = None;
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Whether the client hears of the keys that it reads, or of some of them.
+    pub(super) fn follows_reads(&self) -> bool {
+        self.is_on && !self.options.broadcasts
     }
 
     /// Whether the keys of the next command are remembered if it reads.
@@ -77,17 +102,50 @@ impl Tracking {
         } else {
             !(self.options.opt_out && self.caching)
         };
-        self.is_on && !self.options.broadcasts && is_wanted
+        self.follows_reads() && is_wanted
     }
 
-    /// The connection's number if it does not want to hear of its own writes.
+    /// The connection's id if it does not want to hear of its own writes.
     pub(super) fn author(&self) -> Option<u64> {
-        self.options.no_loop.then(|| self.hub.author(self.id))
+        self.options.no_loop.then_some(self.id)
     }
 
-    /// A command outside a transaction has been taken in.
-    pub(super) fn next_command(&mut self) {
-        self.caching = false;
+    /// Takes in the keys that a script has read; `None` = too many to name. Returns whether the client must forget all keys.
+    fn script_has_read(&mut self, keys: Option<&[Bytes]>) -> bool {
+        let Some(script) = &mut self.script else {
+            return false;
+        };
+        script.named.clear();
+        if let Some(keys) = keys {
+            self.hub.caches.has_read(self.id, keys, script.since);
+        }
+        keys.is_none()
+    }
+
+    fn end_script(&mut self) {
+        if let Some(Script { since, named, .. }) = self.script.take() {
+            self.hub
+                .caches
+                .has_read(self.id, &Vec::from_iter(named), since);
+        }
+    }
+
+    /// Remembers the keys that command `number`, or one of its queued commands, is about to read.
+    fn remember(&mut self, number: u64, spec: &Spec, args: &[Bytes]) {
+        let keys = spec::keys(spec, args).map(|at| &args[at]);
+        if spec.group == Group::Scripting {
+            if self.script.as_ref().is_some_and(|it| it.number != number) {
+                self.end_script();
+            }
+            let script = self.script.get_or_insert_with(|| Script {
+                number,
+                since: self.hub.caches.now(),
+                named: BTreeSet::new(),
+            });
+            script.named.extend(keys.cloned());
+        } else if spec.flags.contains(Flags::READONLY) {
+            self.hub.caches.read(self.id, keys);
+        }
     }
 
     /// Whether the client hears of all keys with some prefix.
@@ -104,7 +162,7 @@ impl Tracking {
 /// Reads the options of `CLIENT TRACKING`.
 fn parse(
     args: &[Bytes],
-    exists: impl Fn(u64) -> bool,
+    mut find: impl FnMut(u64) -> Result<(), Bytes>,
 ) -> Result<(TrackingOptions, Vec<Bytes>), Bytes> {
     let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
     let mut rest = args;
@@ -117,10 +175,7 @@ fn parse(
                     return Err(reply::error(text));
                 }
                 let id = u64::try_from(integer(id)?).unwrap_or(0);
-                if !exists(id) {
-                    let text = "ERR The client ID you want redirect to does not exist";
-                    return Err(reply::error(text));
-                }
+                find(id)?;
                 options.redirect = id;
                 rest = more;
             }
@@ -185,19 +240,21 @@ fn conflict(
     None
 }
 
-/// Whether this is `CLIENT CACHING`, which is about the command behind it.
-pub(super) fn is_caching(spec: &Spec, args: &[Bytes]) -> bool {
-    spec.name == "client" && args.len() > 1 && args[1].eq_ignore_ascii_case(b"caching")
+/// The arguments behind a subcommand of `CLIENT`; `None` for other commands.
+fn behind<'a>(subcommand: &[u8], args: &'a [Bytes]) -> Option<&'a [Bytes]> {
+    let (names, rest) = args.split_at_checked(2)?;
+    let is = names[0].eq_ignore_ascii_case(b"client") && names[1].eq_ignore_ascii_case(subcommand);
+    is.then_some(rest)
 }
 
 impl Session {
     /// `CLIENT TRACKING ON|OFF …`.
     pub(super) fn client_tracking(&mut self, args: &[Bytes]) -> Result<Bytes, Bytes> {
-        let all = self.door.clients.all();
-        let find = |id: u64| all.iter().find(|client| client.id == id);
-        let (mut options, prefixes) = parse(&args[1..], |id| find(id).is_some())?;
+        let mut target = None;
+        let find = |id| self.find_target(id).map(|found| target = Some(found));
+        let (mut options, prefixes) = parse(&args[1..], find)?;
         if !on_or_off(&args[0])? {
-            self.tracking.end();
+            self.end_tracking();
             return Ok(reply::ok());
         }
         let old = self.tracking.is_on.then_some(&self.tracking.options);
@@ -211,24 +268,10 @@ impl Session {
                 options.prefixes.insert(Bytes::new());
             }
         }
-        let limit = self.door.config.messages_limit;
-        let hub = &self.door.pubsub;
-        let redirect = find(options.redirect).map(|client| {
-            let outbox = client.outbox(hub, limit);
-            (client.id, Arc::downgrade(client), outbox)
-        });
-        // Others look there for the protocol.
-        let now_ms = self.tally.turn_us() / 1000;
-        self.client.update(&self.state, self.holdings(), now_ms);
-        hub.caches.add(Cacher {
+        self.invalidations.set_target(target);
+        self.door.pubsub.caches.add(Cacher {
             client: self.client.clone(),
-            outbox: self.client.outbox(hub, limit),
-            redirect,
-            author: if options.no_loop {
-                hub.author(self.client.id)
-            } else {
-                0
-            },
+            author: if options.no_loop { self.client.id } else { 0 },
             prefixes: options.broadcasts.then(|| options.prefixes.clone()),
         });
         self.client.lose_redirect(false);
@@ -303,45 +346,92 @@ impl Session {
         info.finish()
     }
 
-    /// Remembers the keys that a command is about to read.
-    pub(super) fn remember(&self, spec: &Spec, args: &[Bytes]) {
-        let Tracking { hub, id, .. } = &self.tracking;
-        if super::together::is_exec(spec) {
-            for command in exec::commands(args).unwrap_or_default() {
-                if let Some(spec) = spec::lookup(&command.args[0]) {
-                    self.remember(spec, &command.args);
-                }
-            }
-        } else if spec.flags.contains(Flags::READONLY) || spec.group == spec::Group::Scripting {
-            // What a script reads is known only where it runs. These are the keys that it names.
-            let keys = spec::keys(spec, args).map(|at| &args[at]);
-            hub.caches.read(*id, keys);
+    /// Takes in a command. As in Redis, `CLIENT CACHING` holds for the next command other than `CLIENT`, or up to the end
+    /// of a transaction.
+    #[inline]
+    pub(super) fn spend_caching(&mut self, found: Option<&Spec>) {
+        if self.tracking.caching {
+            self.tracking.caching = match found.map(|spec| spec.name) {
+                Some("client" | "multi") => true,
+                Some("exec" | "discard") => false,
+                _ => self.transaction.queued().is_some(),
+            };
         }
     }
 
-    /// Moves messages to the replies, or keeps them back until the reads under way are answered. `take` moves them from
-    /// the outbox to a buffer.
-    pub(super) fn release(&mut self, take: impl FnOnce(&mut BytesMut)) {
-        if let Some((until, messages)) = &self.tracking.held {
-            if self.first < *until {
-                return;
-            }
-            self.out.extend_from_slice(messages);
-            self.tracking.held = None;
+    /// The context of a command that is not answered at once.
+    #[inline]
+    pub(super) fn tracked(&self, context: Context, spec: &Spec) -> Context {
+        let is_on_data = !matches!(spec.scope, Scope::Connection | Scope::Node);
+        Context {
+            is_tracked: self.tracking.is_on && is_on_data,
+            ..context
         }
-        let is_read = |entry: &Unanswered| {
-            entry.context.remembered && !matches!(entry.stage, Stage::Waiting { .. })
-        };
-        match self.queue.iter().rposition(is_read) {
-            Some(last) => {
-                let mut messages = BytesMut::new();
-                take(&mut messages);
-                if !messages.is_empty() {
-                    let until = self.first + last as u64 + 1;
-                    self.tracking.held = Some((until, messages));
-                }
+    }
+
+    /// Remembers the keys that a command is about to read.
+    pub(super) fn remember(&mut self, command: &Starting, args: &[Bytes]) {
+        let tracking = &mut self.tracking;
+        let mut is_wanted = command.context.remembered;
+        if !is_exec(command.spec) || !tracking.follows_reads() {
+            if is_wanted {
+                tracking.remember(command.number, command.spec, args);
             }
-            None => take(&mut self.out),
+            return;
+        }
+        for Command { args, .. } in exec::commands(args).unwrap_or_default() {
+            let options = &tracking.options;
+            match (behind(b"caching", &args), spec::lookup(&args[0])) {
+                (Some([answer]), _) if answer.eq_ignore_ascii_case(b"yes") => {
+                    is_wanted |= options.opt_in;
+                }
+                (Some([answer]), _) if answer.eq_ignore_ascii_case(b"no") => {
+                    is_wanted &= !options.opt_out;
+                }
+                (None, Some(spec)) if is_wanted => tracking.remember(command.number, spec, &args),
+                _ => {}
+            }
+        }
+    }
+
+    /// Takes in the keys that a script has read; `None` = too many to name.
+    pub(super) fn script_has_read(&mut self, keys: Option<&[Bytes]>) {
+        if self.tracking.script_has_read(keys) {
+            self.client.leave_change(None);
+        }
+    }
+
+    /// Ends the wait for a script's keys if its command has a reply.
+    pub(super) fn end_script_if_answered(&mut self) {
+        let Some(script) = &self.tracking.script else {
+            return;
+        };
+        let index = script.number.checked_sub(self.first);
+        let entry = index.and_then(|index| self.queue.get(index as usize));
+        if entry.is_none_or(|entry| matches!(entry.stage, Stage::Done(_))) {
+            self.tracking.end_script();
+        }
+    }
+
+    /// Takes in that the door has answered its commands of a transaction.
+    ///
+    /// A `CLIENT TRACKING` among them took effect only after the range had answered. So what was read behind it was not
+    /// tracked in time, and counts as changed.
+    pub(super) fn track_executed(&mut self, commands: &[Command]) {
+        self.tracking.caching = false;
+        if !self.tracking.is_on {
+            return;
+        }
+        let is_earlier = |command: &&Command| behind(b"tracking", &command.args).is_none();
+        for Command { args, .. } in commands.iter().skip_while(is_earlier) {
+            match spec::lookup(&args[0]) {
+                Some(spec) if spec.group == Group::Scripting => self.client.leave_change(None),
+                Some(spec) if spec.flags.contains(Flags::READONLY) => {
+                    let keys = spec::keys(spec, args).map(|at| args[at].clone());
+                    self.client.leave_change(Some(keys.collect()));
+                }
+                _ => {}
+            }
         }
     }
 }
@@ -356,7 +446,9 @@ mod tests {
                 .split_whitespace()
                 .map(|w| w.to_owned().into())
                 .collect();
-            parse(&args, |id| id == 7)
+            parse(&args, |id| {
+                (id == 7).then_some(()).ok_or("-ERR The client ID".into())
+            })
         };
         let old = old.map(|old| {
             let (mut options, prefixes) = read(old).expect("options");

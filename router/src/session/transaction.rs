@@ -17,7 +17,7 @@
 //!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
 //! - Queued commands are bounded in number and bytes.
 
-use super::pubsub::{asks_others, Asking};
+use super::pubsub::{asks_others, is_subscription, Asking};
 use super::rights::REFUSED;
 use super::scripting;
 use super::unanswered::{Context, Stage, Unanswered};
@@ -250,6 +250,7 @@ impl Session {
             ("multi", true) => reply::error("ERR MULTI calls can not be nested"),
             ("multi", false) => {
                 transaction.open = true;
+                self.invalidations.forget_targets();
                 reply::ok()
             }
             ("watch", true) => reply::error("ERR WATCH inside MULTI is not allowed"),
@@ -321,6 +322,8 @@ impl Session {
             }
         }
         *args = exec::arguments(&transaction.watched, commands);
+        // Only what is sent to a range can be held.
+        to_range |= publishes && self.door.pubsub.pause.is_on();
         if to_door {
             self.transaction.awaited = Some(number);
         }
@@ -339,7 +342,8 @@ impl Session {
     /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
     pub(super) fn await_reply(&mut self, spec: &Spec, args: &[Bytes], number: u64) {
         let is_awaited = match spec.name {
-            "watch" => true,
+            // The last two are here only if they ask other nodes. They change the connection when they run.
+            "watch" | "client" | "monitor" => true,
             "script" => !args[1].eq_ignore_ascii_case(b"load"),
             _ => changes_users(spec),
         };
@@ -432,8 +436,13 @@ impl Session {
             let args = &command.args;
             let reply = match spec::lookup(&args[0]) {
                 Some(spec) if spec.name == "unwatch" => Some(reply::ok()),
+                Some(spec) if spec.name == "ssubscribe" => Some(reply::error(
+                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+                )),
+                // As in Redis, all confirmations stand in the place of one reply.
+                Some(spec) if is_subscription(spec) => Some(self.change_subscriptions(spec, args)),
                 Some(spec) if asks_others(subcommands::row(spec, args), args) => {
-                    match self.ask(number, place, spec, args, stores) {
+                    match self.ask(number, place, spec, args, now_ms, stores) {
                         Ok(reply) => Some(reply),
                         Err(asking) => {
                             executed.asking.push((place, asking));
@@ -452,12 +461,19 @@ impl Session {
             executed.missing += usize::from(reply.is_none());
             executed.places[place] = reply.unwrap_or_default();
         }
+        self.track_executed(&commands);
+        // The user or its rights may have changed since `EXEC` was checked.
+        if !self.may_listen() {
+            self.revoke();
+        }
         if executed.missing == 0 {
             return Stage::Done(executed.reply());
         }
         if !executed.asking.is_empty() {
             self.asked(number, now_ms);
         }
+        // The reply may confirm subscriptions that have messages already.
+        self.pubsub.behind_reply.get_or_insert_default();
         Stage::Executed(Box::new(executed))
     }
 }
@@ -479,14 +495,14 @@ fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
         "client" if args.get(1).is_some_and(replies) => Some(not_allowed()),
         _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
-        "client" | "publish" | "pubsub" | "spublish" | "wait" | "waitaof" => None,
+        "wait" | "waitaof" => None,
         _ if changes_users(spec) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
-        // Their effects are not undone, and their confirmations are no replies.
-        name if spec.group == Group::PubSub || spec.scope == Scope::Node => Some(reply::error(
-            &format!("ERR '{name}' can't be part of a transaction"),
-        )),
+        // Their effects are not undone.
+        name if spec.scope == Scope::Node => Some(reply::error(&format!(
+            "ERR '{name}' can't be part of a transaction"
+        ))),
         _ => None,
     }
 }

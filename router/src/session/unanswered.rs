@@ -44,6 +44,8 @@ pub(super) struct Context {
     pub muted: bool,
     /// The keys that the command reads are [remembered](super::tracking).
     pub remembered: bool,
+    /// It is a command on data of a client that tracks keys. [Changes](super::invalidations) wait for its reply.
+    pub is_tracked: bool,
     /// Index of the command's [counters](super::tally::position).
     pub command: usize,
 }

@@ -65,7 +65,7 @@ fn scripts_and_functions_have_the_rights_of_their_user_wherever_they_run() {
         .iter()
         .for_each(|rule| rights.apply(rule.as_bytes()).unwrap());
     let mut forged = ["EVAL", alone, "0"].map(Bytes::from).to_vec();
-    carried::attach(&mut forged, &"default".into(), &rights);
+    carried::attach(&mut forged, &"default".into(), &rights, false);
     let forged = text(&forged[3]);
     let denied = "-ERR ACL failure in script: No permissions to access a key\r\n";
     for call in [
@@ -132,7 +132,13 @@ fn connections_end_with_their_channel_or_their_user() {
             "ACL SETUSER u resetchannels (&news)",
             false,
         ),
-        ("MONITOR", "ACL SETUSER u off -@all", false),
+        ("SUBSCRIBE news", "ACL SETUSER u -subscribe", true),
+        ("SUBSCRIBE news", "ACL SETUSER u off -psubscribe", false),
+        ("MONITOR", "ACL SETUSER u -monitor", true),
+        ("MONITOR", "ACL SETUSER u off -get", false),
+        ("CLIENT TRACKING ON", "ACL SETUSER u -client|tracking", true),
+        ("CLIENT TRACKING ON", "ACL SETUSER u resetkeys", false),
+        ("CLIENT TRACKING ON BCAST", "ACL DELUSER u", true),
         ("MONITOR", "ACL DELUSER u", true),
         ("BLPOP a 0", "ACL DELUSER u", true),
     ] {

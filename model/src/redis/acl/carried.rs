@@ -4,6 +4,8 @@
 //! \0\0rights\0 | the user's name and rules, encoded as the arguments of a command
 //! ```
 //!
+//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it.
+//!
 //! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
 //! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
 
@@ -21,16 +23,21 @@ pub struct Caller {
     pub name: Bytes,
     /// What the script may do.
     pub rights: Rights,
+    /// The client wants to hear which keys the script has [read](crate::redis::script::messages::Message::Read).
+    pub is_tracking: bool,
 }
 
 /// Appends a user's rights to a command as its client has sent it, if the command runs a script and needs them.
-pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights) {
-    if (!rights.allow_everything() || is_marked(args)) && runs_script(args) {
+pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights, is_tracking: bool) {
+    if (is_tracking || !rights.allow_everything() || is_marked(args)) && runs_script(args) {
         let words = [vec![name.clone()], rights.rules()].concat();
         args.push(
-            [MARK, &encode_command(Protocol::Resp2, 0, &words)]
-                .concat()
-                .into(),
+            [
+                MARK,
+                &encode_command(Protocol::Resp2, is_tracking.into(), &words),
+            ]
+            .concat()
+            .into(),
         );
     }
 }
@@ -44,13 +51,18 @@ pub fn typed(args: &[Bytes]) -> &[Bytes] {
 pub fn caller(args: &[Bytes]) -> Option<Caller> {
     let attached = args.get(typed(args).len())?;
     let read = || {
-        let words = decode_command(&attached.slice(MARK.len()..)).ok()?.args;
+        let command = decode_command(&attached.slice(MARK.len()..)).ok()?;
+        let (words, is_tracking) = (command.args, command.db == 1);
         let (name, mut rights) = (words[0].clone(), Rights::default());
         words[1..]
             .iter()
             .try_for_each(|rule| rights.apply(rule))
             .ok()?;
-        Some(Caller { name, rights })
+        Some(Caller {
+            name,
+            rights,
+            is_tracking,
+        })
     };
     Some(read().unwrap_or_default())
 }

@@ -106,6 +106,16 @@ impl Rights {
         self.selectors().any(|s| s.allows_channel(name, is_pattern))
     }
 
+    /// Whether the user may learn the name of a key. Any right to the key suffices, as it does for `EXISTS`.
+    pub fn cover_key(&self, key: &[u8]) -> bool {
+        self.selectors().any(|selector| selector.covers_key(key))
+    }
+
+    /// Whether the user may read all keys.
+    pub fn read_all(&self) -> bool {
+        self.selectors().any(Selector::reads_all)
+    }
+
     fn selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.others)
     }

@@ -163,6 +163,12 @@ impl Selector {
         self.all_keys || keys.any(|(pattern, rights)| pattern == b"*" && rights & READ != 0)
     }
 
+    /// Whether the selector gives any right to this key.
+    pub(super) fn covers_key(&self, key: &[u8]) -> bool {
+        let mut keys = self.keys.iter();
+        self.all_keys || keys.any(|(pattern, _)| glob::matches(pattern, key))
+    }
+
     /// A pattern is allowed only by a rule with the very same pattern.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let allows = |rule: &Vec<u8>| {

@@ -7,11 +7,12 @@
 //! 2 | length | command                           a called command, in the encoding of `codec`
 //! 3 | lack | length | name                       a command, key or channel that the script's user may not use
 //! 4                                              a turn of the session
+//! 5 | number + 1 | (length | key) × number       the keys that the script has read; 5 | 0: too many to name
 //! ```
 //!
 //! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
-//! only sent to those who [wish](crate::redis::events::CALLS) it. Turns never
-//! leave the router.
+//! only sent to those who [wish](crate::redis::events::CALLS) it, and keys to those who
+//! [track](crate::redis::acl::carried::Caller::is_tracking) them. Turns never leave the router.
 
 use crate::redis::acl::{Denial, Lack};
 use bytes::{Buf, Bytes};
@@ -26,6 +27,8 @@ const CALLED: u8 = 2;
 const DENIED: u8 = 3;
 /// Kind of a turn.
 const TURN: u8 = 4;
+/// Kind of the keys that were read.
+const READ: u8 = 5;
 
 /// What others hear of a script.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +48,8 @@ pub enum Message {
     Denied(Denial),
     /// Here a transaction has a command that the session answers. The messages behind it wait for that command.
     Turn,
+    /// The script has read these keys; `None` = too many to name.
+    Read(Option<Vec<Bytes>>),
 }
 
 /// Puts messages before a reply.
@@ -74,6 +79,14 @@ pub fn wrap(messages: &[Message], reply: Bytes) -> Bytes {
                 put_text(&mut out, command);
             }
             Message::Turn => out.push(TURN),
+            Message::Read(keys) => {
+                out.push(READ);
+                let count = keys.as_ref().map_or(0, |keys| keys.len() + 1);
+                varint::put(&mut out, count as u64);
+                keys.iter()
+                    .flatten()
+                    .for_each(|key| put_text(&mut out, key));
+            }
         }
     }
     out.extend_from_slice(&reply);
@@ -108,6 +121,14 @@ pub fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
                 object: take_text(&mut reply)?,
             }),
             TURN => Message::Turn,
+            READ => Message::Read(match take_number(&mut reply)? {
+                0 => None,
+                end => Some(
+                    (1..end)
+                        .map(|_| take_text(&mut reply))
+                        .collect::<Option<_>>()?,
+                ),
+            }),
             _ => return None,
         });
     }
@@ -146,6 +167,8 @@ mod tests {
             message(false, "a"),
             called,
             Message::Turn,
+            Message::Read(None),
+            Message::Read(Some(vec!["a".into(), "".into()])),
             message(true, ""),
         ];
         let reply = Bytes::from("+OK\r\n");

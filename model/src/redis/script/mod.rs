@@ -49,6 +49,7 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::spec::{self, Flags, Group, Scope, Spec};
 use super::subcommands;
+use super::wait::Wanted;
 use crate::eval::{Context, Txn, SEED_STEP};
 use crate::quarantine;
 use bytes::Bytes;
@@ -59,6 +60,7 @@ use kill::{Long, Since};
 use messages::Message;
 use sha1::{Digest, Sha1};
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 pub use suspended::forget_ended;
 use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
@@ -171,6 +173,11 @@ impl Source {
         })
     }
 
+    /// Whether the first line has the flag `no-writes`.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
     /// The name of the library; empty if it is none.
     pub fn library_name(&self) -> &str {
         self.library.as_deref().unwrap_or_default()
@@ -280,6 +287,9 @@ fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
 /// So many bytes of the commands that a script calls are shown by `MONITOR`. They travel with the script's reply.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
+/// So many bytes of the keys that a script reads are named to a client that tracks keys. Each counts 16 more than it has.
+const READ_BYTES_MAX: usize = 1 << 20;
+
 /// So many denials of one script are logged.
 const DENIALS_MAX: usize = 16;
 
@@ -298,6 +308,8 @@ struct Own {
     messages: Vec<Message>,
     /// How many more bytes of called commands are shown. 0 if nobody monitors the cluster.
     shown_bytes: usize,
+    /// The keys that were read, if the caller tracks keys, and their bytes.
+    read: (BTreeSet<Bytes>, usize),
 }
 
 impl Own {
@@ -319,13 +331,42 @@ impl Own {
             drops_counts: OnceCell::new(),
             messages: Vec::new(),
             shown_bytes: if is_monitored { SHOWN_BYTES_MAX } else { 0 },
+            read: Default::default(),
         }
+    }
+
+    fn is_tracking(&self) -> bool {
+        self.caller.as_ref().is_some_and(|it| it.is_tracking)
+    }
+
+    /// Notes the keys of a command that only reads.
+    fn note_read(&mut self, spec: &Spec, args: &[Bytes]) {
+        let (keys, bytes) = &mut self.read;
+        for key in spec::keys(spec, args).map(|at| &args[at]) {
+            if *bytes <= READ_BYTES_MAX && keys.insert(key.clone()) {
+                *bytes += 16 + key.len();
+            }
+        }
+    }
+
+    /// What travels with the reply of a script that has ended.
+    fn into_messages(mut self) -> Vec<Message> {
+        if self.is_tracking() {
+            let (keys, bytes) = self.read;
+            let keys = (bytes <= READ_BYTES_MAX).then(|| keys.into_iter().collect());
+            self.messages.push(Message::Read(keys));
+        }
+        self.messages
     }
 
     /// Answers a command that needs no range, or that scripts may not call. `Err`: the command is for the range of its
     /// keys, or it [`asks_nodes`].
     fn answer(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, &'static Spec> {
         let answered = self.answer_alone(args, protocol);
+        match answered {
+            Err(spec) if self.is_tracking() && spec.is_readonly() => self.note_read(spec, args),
+            _ => {}
+        }
         let is_refused = answered
             .as_ref()
             .is_ok_and(|reply| reply.first() == Some(&b'-'));
@@ -368,6 +409,7 @@ impl Own {
                 Err(_) => refuse(UNKNOWN_COMMAND),
             },
             "select" => Ok(self.select(&args[1])),
+            "wait" | "waitaof" => Ok(wait(args, protocol)),
             "ping" if args.len() == 1 => Ok(reply::simple("PONG")),
             "ping" | "echo" => Ok(reply::bulk(&args[1])),
             "publish" | "spublish" => {
@@ -399,7 +441,7 @@ impl Own {
     fn refusal(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
         // What no script may call has an error of its own.
         let is_callable = !spec.flags.contains(Flags::NOSCRIPT);
-        let Caller { name, rights } = self.caller.as_ref().filter(|_| is_callable)?;
+        let Caller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
         let Err(denial) = rights.check(spec, args) else {
             return rights.sort_refusal(spec, args);
         };
@@ -438,6 +480,17 @@ impl Own {
             None => CommandError::DatabaseOutOfRange.to_reply(),
         }
     }
+}
+
+/// `WAIT` and `WAITAOF` answer at once, as in Redis. No disk has a script's writes before the script has ended.
+fn wait(args: &[Bytes], protocol: Protocol) -> Bytes {
+    let mut counts = Reply::new(protocol);
+    match Wanted::parse(args) {
+        Ok(Wanted { local: None, .. }) => counts.int(0),
+        Ok(_) => counts.array(2).int(0).int(0),
+        Err(error) => return error.to_reply(),
+    };
+    counts.finish()
 }
 
 fn protocol_of(resp3: bool) -> Protocol {
@@ -561,7 +614,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
     call.txn.take_seeds(1 + commands as u32);
     match ended {
         Ended::Replied(reply) => {
-            call.txn.publish(own.messages);
+            call.txn.publish(own.into_messages());
             Ok(reply)
         }
         Ended::Killed => {
@@ -763,7 +816,7 @@ impl Rerun {
         };
         match (ran, host.next) {
             (Some(Ended::Replied(reply)), _) => {
-                Progress::Replies(messages::wrap(&host.own.messages, reply))
+                Progress::Replies(messages::wrap(&host.own.into_messages(), reply))
             }
             (Some(Ended::Abandoned), Some(next)) => next,
             (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),

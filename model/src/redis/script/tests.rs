@@ -35,6 +35,24 @@ fn replies_are_those_of_redis() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// As in Redis 8.8 without replicas.
+#[test]
+fn wait_answers_at_once() {
+    let mut keyspace = Keyspace::new();
+    for (call, expected) in [
+        ("'wait',1,0", ":0\r\n"),
+        ("'waitaof',0,1,0", "*2\r\n:0\r\n:0\r\n"),
+        ("'wait',1,-1", "-ERR timeout is negative\r\n"),
+        (
+            "'wait','x',0",
+            "-ERR value is not an integer or out of range\r\n",
+        ),
+    ] {
+        let script = format!("return redis.pcall({call})");
+        assert_eq!(eval(&mut keyspace, &["EVAL", &script, "0"]), expected);
+    }
+}
+
 #[test]
 fn eval_reads_its_arguments_as_redis_does() {
     let mut keyspace = Keyspace::new();

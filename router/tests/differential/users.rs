@@ -154,9 +154,10 @@ impl Both {
                 .map(|sub| (sub.name, sub.arity, 0));
             subs.chain([(spec.name, spec.arity, spec.count_at)])
         });
-        // Redis 7.0 has other numbers of arguments for these.
+        // Redis 7.0 has other numbers of arguments for these, and `WAIT` is not in its category `@blocking`.
         let is_alike = |name: &str| {
-            self.is_exact || !name.ends_with("rank") && !name.starts_with("command|getkeys")
+            self.is_exact
+                || !name.ends_with("rank") && !name.starts_with("command|getkeys") && name != "wait"
         };
         all.filter(|(name, ..)| theirs.iter().any(|known| known == name) && is_alike(name))
             .collect()

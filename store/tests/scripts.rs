@@ -25,6 +25,7 @@ scripts!(
     write_and_read,
     clocks_differ,
     disk_is_almost_full,
+    full_disk_gives_up_its_log,
     disks_with_room_are_no_quorum,
     overlay_pipelines_one_key,
     leader_crashes_after_ok,

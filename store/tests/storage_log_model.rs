@@ -178,8 +178,12 @@ fn operate<D: Faulty>(rng: &mut Rng, log: &mut SegmentedLog<D>, model: &mut Mode
                     log.rewrite(id, group);
                 }
             } else {
-                for id in log.pinning_groups() {
+                let is_disk_full = rng.below(2) == 0;
+                for id in log.pinning_groups(is_disk_full) {
                     log.rewrite(id, &model.now.groups[&id]);
+                }
+                if is_disk_full {
+                    log.free_space().unwrap();
                 }
             }
         }

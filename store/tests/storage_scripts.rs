@@ -150,7 +150,7 @@ impl<D: Faulty> Log<D> {
             log.total_bytes(),
             bytes.join(", "),
             log.has_staged(),
-            log.pinning_groups()
+            log.pinning_groups(false)
         )
     }
 

@@ -34,6 +34,31 @@ pub fn own_mounts() -> Result<(), String> {
     run("mount", &["--make-rprivate", "/"])
 }
 
+/// A small disk in memory.
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Mounts a disk of so many MiB at `path`. The error says why this machine does not allow it.
+    pub fn new(path: &Path, mib: u64) -> Result<SmallDisk, String> {
+        std::fs::create_dir_all(path).map_err(|e| e.to_string())?;
+        let size = format!("size={mib}m");
+        run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", &text(path)])?;
+        Ok(SmallDisk(path.into()))
+    }
+
+    /// Free space, in MiB.
+    pub fn free_mib(&self) -> u64 {
+        let stat = rustix::fs::statvfs(&self.0).unwrap();
+        (stat.f_bavail * stat.f_frsize) >> 20
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        run("umount", &["--lazy", &text(&self.0)]).ok();
+    }
+}
+
 impl Disk {
     /// Creates, formats and mounts a disk below `root`. The error says why this machine does not
     /// allow it.

@@ -2,7 +2,8 @@
 //! and restart; in the end every acknowledged write is read back.
 //!
 //! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`long`], [`bank`],
-//! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`clocks`]. By interface:
+//! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`full_disk`],
+//! [`clocks`]. By interface:
 //! [`grpc`], [`dynamo`], [`vault`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
 //! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles. [`acceptance`] types
 //! the guides into containers, and [`release`] installs the package.
@@ -70,6 +71,8 @@ mod sdk;
 mod power;
 
 mod memory;
+
+mod full_disk;
 
 mod clocks;
 

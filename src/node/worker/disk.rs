@@ -17,6 +17,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const COUNT_EVERY: u32 = 10;
 /// While the disk is full, space is reclaimed every so many looks.
 const RECLAIM_EVERY: u32 = 5;
+/// A full disk that has had its reserve for so many looks in a row has room again.
+const SETTLED_LOOKS: u32 = 10;
 
 /// The share of the free space that old entries of the raft log may take.
 const LOG_SHARE: u64 = 8;
@@ -75,7 +77,7 @@ impl DiskWatch {
     ) {
         let mut reclaiming: Option<JoinHandle<()>> = None;
         let mut log_bytes = 0;
-        let mut was_full = false;
+        let mut fullness = Fullness::default();
         let ballast = Ballast::of(&self.path, reserve);
         for look in 0u32.. {
             match free_bytes(&self.path) {
@@ -99,9 +101,8 @@ impl DiskWatch {
                 }
                 Err(error) => tracing::warn!(%error, "no room can be kept for deletions"),
             }
-            let full = is_full(self.free_bytes(), reserve, was_full);
-            if full != was_full {
-                was_full = full;
+            let full = fullness.look(self.free_bytes(), reserve);
+            if full != self.is_full() {
                 self.full.store(full, Ordering::Relaxed);
                 mailbox.push(Event::DiskFull(full));
                 let free = self.free_bytes();
@@ -145,16 +146,29 @@ impl DiskWatch {
     }
 }
 
-/// A full disk counts as full until so much is free, a quarter more than the reserve: no flapping at the edge.
+/// What a full disk tries to get free: a quarter more than the reserve.
 fn enough(reserve: u64) -> u64 {
     reserve + reserve / 4
 }
 
-fn is_full(free: u64, reserve: u64, was_full: bool) -> bool {
-    if was_full {
-        free < enough(reserve)
-    } else {
-        free < reserve
+/// Decides whether a disk counts as full, without flapping at the edge.
+#[derive(Default)]
+struct Fullness {
+    /// Looks for which the disk still counts as full, unless [`enough`] is free. A small disk may never have that much.
+    looks_left: u32,
+}
+
+impl Fullness {
+    /// Whether the disk counts as full now.
+    fn look(&mut self, free: u64, reserve: u64) -> bool {
+        self.looks_left = if free < reserve {
+            SETTLED_LOOKS
+        } else if free < enough(reserve) {
+            self.looks_left.saturating_sub(1)
+        } else {
+            0
+        };
+        self.looks_left > 0
     }
 }
 
@@ -183,10 +197,19 @@ mod tests {
 
     #[test]
     fn full_begins_at_the_reserve_and_ends_a_quarter_above() {
-        assert!(!is_full(100, 100, false));
-        assert!(is_full(99, 100, false));
-        assert!(is_full(124, 100, true));
-        assert!(!is_full(125, 100, true));
+        let mut fullness = Fullness::default();
+        let looks = [100, 99, 124, 125, 100].map(|free| fullness.look(free, 100));
+        assert_eq!(looks, [false, true, true, false, false]);
+    }
+
+    #[test]
+    fn a_disk_that_keeps_its_reserve_does_not_stay_full() {
+        let mut fullness = Fullness::default();
+        for _ in 0..2 {
+            assert!(fullness.look(99, 100));
+            assert!((1..SETTLED_LOOKS).all(|_| fullness.look(100, 100)));
+        }
+        assert!(!fullness.look(100, 100));
     }
 
     #[test]

@@ -153,8 +153,8 @@ pub trait StateEngine: View + Send + Sync {
     /// seconds: not for a worker's thread.
     fn compact_cleared(&self) {}
 
-    /// Returns the space of deleted records to the disk, until `enough` bytes are free. Needs some of the free space.
-    /// May take long: not for a worker's thread.
+    /// Returns the space of deleted and overwritten records to the disk, until `enough` bytes are free. Needs some of the
+    /// free space. May take long: not for a worker's thread.
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
         let _ = (free_bytes, enough);
     }

@@ -333,6 +333,10 @@ impl StateEngine for RocksEngine {
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
         self.brake.is_released.store(true, Ordering::Relaxed);
         self.compact_under_tombstones(free_bytes, enough);
+        let free = free_bytes();
+        if free < enough {
+            self.compact_overwritten(free);
+        }
         self.brake.is_released.store(false, Ordering::Relaxed);
     }
 

@@ -58,4 +58,9 @@ pub trait LogDisk: Send {
     /// Removes a segment, whether it was retired or not. Removals and retirements become durable in their order, but
     /// perhaps later.
     fn remove(&mut self, id: u64) -> io::Result<()>;
+
+    /// Frees the space that is kept for further segments, except that of the next one.
+    fn trim_spares(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

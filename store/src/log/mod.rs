@@ -93,7 +93,11 @@ pub trait RaftLog: Send {
     /// Groups that keep the oldest segments alive although the log exceeds its target size.
     /// [`rewrite`](Self::rewrite) each of them, or compact it further, to free the segments. Empty
     /// if the log is small enough, or if most of it is live: then only compaction helps.
-    fn pinning_groups(&self) -> Vec<RangeId>;
+    /// On a full disk, a few live entries keep no segment alive, however small the log is.
+    fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId>;
+    /// Gives space back to a full disk. Returns whether segments wait for their removal. The caller must then write and
+    /// sync, even if it has nothing to log, and call this again later.
+    fn free_space(&mut self) -> io::Result<bool>;
     /// Stages a copy of the group's whole live state at the tail.
     fn rewrite(&mut self, group: RangeId, state: &GroupLog);
     /// Bytes of live entries of a group, approximately.

@@ -328,14 +328,19 @@ impl<D: LogDisk> SegmentedLog<D> {
         }
     }
 
+    /// The last of the oldest segments that have no live entries.
+    fn dead_through(&self) -> Option<u64> {
+        let dead = self
+            .segments
+            .iter()
+            .take_while(|(&id, segment)| id < self.active && segment.live == 0);
+        dead.last().map(|(&id, _)| id)
+    }
+
     /// Removes segments without live entries; see the invariants above.
     fn collect_garbage(&mut self) -> io::Result<()> {
         if self.doomed.is_none() {
-            let dead = self
-                .segments
-                .iter()
-                .take_while(|(&id, segment)| id < self.active && segment.live == 0);
-            let Some((&through, _)) = dead.last() else {
+            let Some(through) = self.dead_through() else {
                 return Ok(());
             };
             self.rewrite_small(through);
@@ -610,13 +615,19 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
         self.collect_garbage()
     }
 
-    fn pinning_groups(&self) -> Vec<RangeId> {
-        let total = self.total_bytes();
+    fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId> {
+        let (total, live) = (self.total_bytes(), self.live_bytes());
+        // The copies take room before they free any.
+        let target = if is_disk_full && live <= self.config.segment_bytes / 4 {
+            0
+        } else {
+            self.config.target_bytes
+        };
         // Copying a log that is mostly live frees nothing: only compaction helps then.
-        if total <= self.config.target_bytes || self.live_bytes() > total / 2 {
+        if total <= target || live > total / 2 {
             return Vec::new();
         }
-        let mut excess = total - self.config.target_bytes;
+        let mut excess = total - target;
         let mut through = 0;
         for (&id, segment) in self.segments.range(..self.active) {
             through = id;
@@ -635,6 +646,20 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
             .filter(|(_, index)| pins(index))
             .map(|(&id, _)| id)
             .collect()
+    }
+
+    fn free_space(&mut self) -> io::Result<bool> {
+        self.check_poisoned()?;
+        self.remove_collected()?;
+        self.disk
+            .trim_spares()
+            .map_err(|error| self.poison("removing a spare segment", error))?;
+        let is_due = self.dead_through().is_some();
+        if is_due && !self.has_staged() {
+            // A removal waits for a further record that vouches for it, and a store that refuses writes may have none.
+            self.rewrite_small(self.active);
+        }
+        Ok(is_due)
     }
 
     fn rewrite(&mut self, group: RangeId, state: &GroupLog) {
@@ -671,7 +696,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
     }
 
     fn keep_collected(&mut self, bytes_max: u64) {
-        // The next sync removes what is too much.
+        // What is too much goes when the next segment is retired, or by `free_space`.
         self.config.collected_bytes_max = bytes_max;
     }
 

@@ -1,11 +1,14 @@
 //! Log collection: forgets entries that neither a crash nor a lagging replica needs. The log on disk keeps them for a
 //! while, for replicas that come back ([`crate::replica::catch_up`]).
 //!
+//! On a full disk, the log keeps only what a crash needs, and what replicas on live stores are about to get.
+//!
 //! Invariant durable-before-truncated (I4): no entry above the *durable* applied index is removed.
 
-use super::Worker;
+use super::{quiesce, Worker};
 use crate::meta::{self, Applied};
 use crate::replica::Replica;
+use rangekv_proto::StoreId;
 
 impl Worker {
     /// Compacts logs, and moves small live logs off old segments.
@@ -14,7 +17,14 @@ impl Worker {
         let new_durable = self.durable_generation.replace(generation) != Some(generation);
         let total = self.log.lock().total_bytes();
         let crowded = total > self.config.log_total_bytes_max;
-        let mut wants_flush = crowded && !self.unburied.is_empty() || self.engine.is_flush_due();
+        let is_full = self.full_stores.contains(&self.config.store);
+        let keep_bytes = if is_full {
+            0
+        } else {
+            self.config.log_keep_bytes
+        };
+        let mut wants_flush =
+            (crowded || is_full) && !self.unburied.is_empty() || self.engine.is_flush_due();
         let may_flush = crowded || self.ticks.is_multiple_of(self.config.flush_ticks);
         if new_durable {
             self.bury_merged();
@@ -34,13 +44,19 @@ impl Worker {
             }
             let bytes = r.raw.store().entries_bytes();
             let wanted = std::mem::take(&mut r.compact_wanted);
-            if bytes <= self.config.log_keep_bytes && !crowded && !wanted {
+            if bytes <= keep_bytes && !crowded && !wanted {
                 continue;
             }
             // durable-before-truncated (I4)
             let mut target = r.durable_applied.min(r.raw.store().applied.index);
             if bytes <= self.config.log_max_bytes && !crowded {
-                target = target.min(least_matched(r));
+                let is_live = |store| quiesce::is_live(&self.neighbours, store);
+                let needed = if is_full {
+                    least_needed(r, is_live)
+                } else {
+                    least_matched(r)
+                };
+                target = target.min(needed);
             }
             let (truncated, _) = r.raw.store().truncated();
             if target > truncated {
@@ -49,13 +65,18 @@ impl Worker {
                 self.log.lock().compact(*range, index, term);
             }
             wants_flush |= may_flush
-                && r.raw.store().entries_bytes() > self.config.log_keep_bytes
+                && r.raw.store().entries_bytes() > keep_bytes
                 && r.durable_applied < r.raw.store().applied.index;
         }
         if wants_flush {
             self.engine.flush_in_background();
         }
-        let pinning = self.log.lock().pinning_groups();
+        self.release_segments(is_full);
+    }
+
+    /// Moves small live logs off old segments. On a full disk, has segments removed without waiting for writes.
+    fn release_segments(&mut self, is_full: bool) {
+        let pinning = self.log.lock().pinning_groups(is_full);
         for range in pinning {
             match self.replicas.get(&range) {
                 Some(r) => self
@@ -68,6 +89,10 @@ impl Worker {
                     }
                 }
             }
+        }
+        if is_full {
+            let freed = self.log.lock().free_space();
+            self.wants_sync = freed.unwrap_or_else(|e| crate::fatal("collecting the raft log", &e));
         }
     }
 }
@@ -83,6 +108,24 @@ fn least_matched(r: &Replica) -> u64 {
         .iter()
         .filter(|(id, _)| **id != r.id.0)
         .map(|(_, p)| p.matched)
+        .min()
+        .unwrap_or(u64::MAX)
+}
+
+/// As [`least_matched`], but only of members on live stores that can go on from this log, perhaps after the snapshot that
+/// they are getting.
+fn least_needed(r: &Replica, is_live: impl Fn(StoreId) -> bool) -> u64 {
+    let Some(descriptor) = r.descriptor.as_ref().filter(|_| r.is_leader()) else {
+        return u64::MAX;
+    };
+    let (truncated, _) = r.raw.store().truncated();
+    let members = descriptor.replicas.iter();
+    members
+        .filter(|member| member.id != r.id && is_live(member.store))
+        .filter_map(|member| r.raw.raft.prs().get(member.id.0))
+        .map(|progress| progress.matched.max(progress.pending_snapshot))
+        // A new leader knows nothing of a member until it answers.
+        .filter(|index| *index == 0 || *index >= truncated)
         .min()
         .unwrap_or(u64::MAX)
 }

@@ -165,6 +165,8 @@ pub struct Worker {
     poked: bool,
     /// Messages that wait for the next sync.
     after_sync: Vec<(StoreId, Envelope)>,
+    /// The log needs a sync in this round to remove segments.
+    wants_sync: bool,
     /// Ranges that were merged into others on this store.
     merged: BTreeMap<RangeId, MergedInto>,
     /// Merged ranges whose log is kept, since a crash may bring them back.
@@ -467,7 +469,7 @@ impl Worker {
                 .expect("no replica goes within a round");
             r.send_and_log(&mut ctx, &mut round);
         }
-        let mut must_sync = round.must_sync;
+        let mut must_sync = std::mem::take(&mut self.wants_sync) || round.must_sync;
         self.born = round.born;
         self.noted = round.noted;
         if !self.unsynced.is_empty() && !self.is_plain(&taking_part) {

@@ -49,7 +49,8 @@ pub(super) struct Neighbour {
 
 pub(super) type Neighbours = BTreeMap<StoreId, Neighbour>;
 
-fn is_live(neighbours: &Neighbours, store: StoreId) -> bool {
+/// Whether the store was heard within an election timeout.
+pub(super) fn is_live(neighbours: &Neighbours, store: StoreId) -> bool {
     neighbours.get(&store).is_some_and(|n| n.live)
 }
 

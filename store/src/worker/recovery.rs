@@ -96,6 +96,7 @@ impl Worker {
             installing: BTreeSet::new(),
             poked: false,
             after_sync: Vec::new(),
+            wants_sync: false,
             merged: BTreeMap::new(),
             unburied: BTreeSet::new(),
             in_round: false,

@@ -268,8 +268,13 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         Ok(())
     }
 
-    fn pinning_groups(&self) -> Vec<RangeId> {
-        self.log.pinning_groups()
+    fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId> {
+        self.log.pinning_groups(is_disk_full)
+    }
+
+    fn free_space(&mut self) -> io::Result<bool> {
+        let freed = self.log.free_space();
+        Ok(freed.unwrap_or_else(|error| std::panic::panic_any(DiskFailure(error.to_string()))))
     }
 
     fn rewrite(&mut self, group: RangeId, state: &GroupLog) {

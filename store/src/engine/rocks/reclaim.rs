@@ -1,4 +1,4 @@
-//! Returns the space of deleted records to the disk. Without new writes, RocksDB would not compact its files by itself.
+//! Returns the space of deleted and overwritten records to the disk. Without new writes, RocksDB would not compact its files by itself.
 //!
 //! A cleared span leaves one tombstone. RocksDB compacts all that lies under it as soon as the tombstone is in a file, but
 //! only if that is more than a whole level should have. The rest is compacted here.
@@ -24,6 +24,10 @@ const SPANS_MAX: usize = 64;
 
 /// A span with fewer bytes is not worth a flush and a compaction of level 0. Most spans of locks are empty.
 const WORTH_BYTES: u64 = 256 << 10;
+
+/// Files of more than so many times the free space are not searched for overwritten records. RocksDB's own compactions
+/// keep their share small in a large database.
+const SEARCHED_TIMES_FREE: u64 = 8;
 
 struct Span {
     start: Bytes,
@@ -131,6 +135,17 @@ impl RocksEngine {
         self.cleared.has_checked_all.store(true, Ordering::Relaxed);
     }
 
+    /// Compacts all files if that frees a quarter of them, and what is left fits into half of the `free` bytes. Overwritten
+    /// records leave no tombstones. Blocks.
+    pub(super) fn compact_overwritten(&self, free: u64) {
+        let bytes = self.property("rocksdb.live-sst-files-size");
+        if (WORTH_BYTES..=free.saturating_mul(SEARCHED_TIMES_FREE)).contains(&bytes)
+            && self.has_at_most((b"", b""), (free / 2).min(bytes - bytes / 4))
+        {
+            self.compact_range(b"", b"");
+        }
+    }
+
     /// Whether the records that are left in these files take at most so many bytes.
     fn shrinks_to(&self, files: &[&LiveFile], bytes_max: u64) -> bool {
         let sum = |of: fn(&LiveFile) -> u64| files.iter().map(|file| of(file)).sum::<u64>();
@@ -150,24 +165,23 @@ impl RocksEngine {
             return true;
         };
         let after_end = [&end[..], &[0]].concat();
+        self.has_at_most((start, &after_end), bytes_max)
+    }
+
+    /// Whether the records in `[start, end)` (empty = unbounded) take at most so many bytes. Reads no more than that.
+    fn has_at_most(&self, bounds: (&[u8], &[u8]), bytes_max: u64) -> bool {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut found = 0;
-        view::walk(
-            &self.db,
-            options,
-            (start, &after_end),
-            false,
-            &mut |record, _| {
-                let (key, value) = record.unwrap_or_default();
-                found += (key.len() + value.len()) as u64;
-                if found > bytes_max {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        );
+        view::walk(&self.db, options, bounds, false, &mut |record, _| {
+            let (key, value) = record.unwrap_or_default();
+            found += (key.len() + value.len()) as u64;
+            if found > bytes_max {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
         found <= bytes_max
     }
 }
@@ -272,6 +286,20 @@ mod tests {
         engine = RocksEngine::open(dir.path(), &RocksConfig::default()).expect("it opens");
         engine.reclaim(&|| 500_000, u64::MAX);
         assert!(bytes(&engine) < 200_000, "{}", bytes(&engine));
+    }
+
+    #[test]
+    fn overwritten_records_give_their_space_back_to_a_full_disk() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let engine = filled(dir.path());
+        let mut batch = WriteBatch::default();
+        (100..RECORDS).for_each(|n| batch.put(key(n), "short"));
+        engine.write(&batch);
+        engine.reclaim(&|| 150_000, u64::MAX);
+        assert!(bytes(&engine) > 900_000, "what is left does not fit");
+        engine.reclaim(&|| 500_000, u64::MAX);
+        assert!(bytes(&engine) < 200_000, "{}", bytes(&engine));
+        assert_eq!(engine.get(&key(100)), Some("short".into()));
     }
 
     #[test]

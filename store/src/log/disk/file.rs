@@ -123,8 +123,8 @@ impl FileDisk {
         self.dir.join(format!("spare-{:08}", self.next_spare - 1))
     }
 
-    /// A file of at least `capacity` bytes.
-    fn take_spare(&mut self, capacity: u64) -> io::Result<PathBuf> {
+    /// Waits for the file that is being filled, and makes it the next spare.
+    fn finish_filling(&mut self) {
         if let Some(filling) = self.filling.take() {
             match filling.join().expect("filling a file does not panic") {
                 Ok(path) => self.spares.insert(0, (0, path)),
@@ -132,6 +132,11 @@ impl FileDisk {
                 Err(error) => tracing::warn!(%error, "no spare log segment could be prepared"),
             }
         }
+    }
+
+    /// A file of at least `capacity` bytes.
+    fn take_spare(&mut self, capacity: u64) -> io::Result<PathBuf> {
+        self.finish_filling();
         while !self.spares.is_empty() {
             let (chore, path) = self.spares.remove(0);
             self.janitor.wait_for(chore)?;
@@ -291,6 +296,16 @@ impl LogDisk for FileDisk {
             let chore = self.janitor.give(Chore::Rename(path, spare.clone()))?;
             self.spares.push((chore, spare));
         } else {
+            self.janitor.give(Chore::Remove(path))?;
+        }
+        Ok(())
+    }
+
+    fn trim_spares(&mut self) -> io::Result<()> {
+        if self.filling.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.finish_filling();
+        }
+        for (_, path) in self.spares.split_off(self.spares.len().min(1)) {
             self.janitor.give(Chore::Remove(path))?;
         }
         Ok(())

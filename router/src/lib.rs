@@ -38,6 +38,7 @@ pub mod session;
 pub mod functions;
 pub mod scripts;
 pub mod server;
+pub mod settings;
 pub mod users;
 
 pub mod dynamo;

@@ -169,12 +169,7 @@ fn a_subscriber_hears_of_changes_through_every_node() {
     assert_eq!(b.received(), "");
     let set = "CONFIG SET notify-keyspace-events ";
     assert_eq!(a.ask(&format!("{set}K$")), "+OK ");
-    a.greet();
-    assert_eq!(
-        b.world.door.pubsub.news.classes().text(),
-        "$K",
-        "the other node has heard of the setting"
-    );
+    common::node::replicate(&b.world.door);
     let message = "*4 $8 pmessage $10 __key*__:* $16 __keyspace@0__:k $3 set ";
     for node in [&a, &b] {
         node.write("SET k 1");
@@ -187,9 +182,35 @@ fn a_subscriber_hears_of_changes_through_every_node() {
     let shown = a.ask("CONFIG GET notify*");
     assert_eq!(shown, "*2 $22 notify-keyspace-events $2 $K ");
     assert_eq!(a.ask(&format!("{set}AE")), "+OK ");
-    a.greet();
+    common::node::replicate(&b.world.door);
     b.write("SET k 1");
     assert!(b.received().contains("$18 __keyevent@0__:set $1 k "));
+}
+
+#[test]
+fn keys_beyond_the_bound_of_the_tracking_table_are_invalidated() {
+    let [mut a, _] = Node::pair();
+    let shown = a.ask("CONFIG GET tracking-table-max-keys");
+    assert!(shown.ends_with(" 1000000 "), "{shown}");
+    a.ask("HELLO 3");
+    a.ask("CLIENT TRACKING ON");
+    for (command, invalidated, left) in [
+        ("MGET {t}a {t}b {t}c {t}d", 0, 4),
+        ("CONFIG SET tracking-table-max-keys 4", 0, 4),
+        ("CONFIG SET tracking-table-max-keys 1", 3, 1),
+        ("GET {t}e", 1, 1),
+        ("CONFIG SET tracking-table-max-keys 0", 0, 1),
+        ("MGET {t}a {t}b", 0, 3),
+    ] {
+        let heard = a.ask(command) + &a.received();
+        assert_eq!(
+            heard.matches("invalidate").count(),
+            invalidated,
+            "{command}"
+        );
+        let figures = a.world.door.pubsub.caches.figures();
+        assert_eq!(figures.keys, left, "{command}");
+    }
 }
 
 #[test]

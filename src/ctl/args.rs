@@ -298,6 +298,7 @@ pub enum ConfigCommand {
         /// As listed by `config list`
         name: String,
         /// The new value, with its unit if it has one: 30s, 64MiB
+        #[arg(allow_negative_numbers = true)]
         value: String,
     },
 }

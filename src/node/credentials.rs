@@ -1,4 +1,4 @@
-//! This node's copy of the cluster's credentials: Redis's users, access keys.
+//! This node's copy of the cluster's credentials: Redis's users, access keys. Redis's settings are kept with them.
 //!
 //! The credentials are one record of range 1. Doors check requests against the copy, so no request waits for range 1.
 //! The node that changes the record [spreads](Credentials::spread) it before it answers. Each node also reads the record
@@ -73,6 +73,11 @@ impl Credentials {
             known: watch::Sender::new(known),
             followers: Mutex::default(),
         }))
+    }
+
+    /// The copy, which may be out of date if it is not confirmed.
+    pub fn latest(&self) -> Arc<CredentialSet> {
+        self.known().set
     }
 
     /// The copy; `None` until it is confirmed.

@@ -48,6 +48,7 @@ use rangekv_proto::StoreId;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::pubsub::Hub;
 use rangekv_router::server::Workplace;
+use rangekv_router::settings::Values;
 use rangekv_store::event::{Aside, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
@@ -313,6 +314,12 @@ fn publish(
     credentials: &Arc<Credentials>,
 ) -> anyhow::Result<(Arc<Hub>, Inbound)> {
     let hub = Arc::<Hub>::default();
+    let follower = hub.clone();
+    credentials.follow(Box::new(move |set, _| {
+        follower
+            .news
+            .set_classes(Values::new(&set.records).events());
+    }));
     let pubsub = Inbound::start(hub.clone(), credentials.clone()).context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
     hub.news.introduce(stores.me, clock::wall_ms());

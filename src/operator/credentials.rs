@@ -40,7 +40,7 @@ impl Cluster<'_> {
                 break edited;
             }
             if began.elapsed() > CALL_TIME_MAX {
-                let why = "too many clients change users and keys at the same time";
+                let why = "too many clients change users, keys and settings at the same time";
                 return Err(Failure::Unavailable(why.into()));
             }
         };

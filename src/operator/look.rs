@@ -206,7 +206,7 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
         left_ms: moves.left_ms,
     });
     add_transactions(&mut overview, &leader.view(now, state));
-    overview.settings = settings(state);
+    overview.settings = settings(state, &node.credentials.latest());
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
     overview.operators = operators.map(info).collect();

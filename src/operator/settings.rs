@@ -1,17 +1,19 @@
-//! The cluster's settings, which range 1 replicates.
+//! The cluster's settings, which range 1 replicates: those of the placement driver, and those of Redis's `CONFIG SET`.
 
 use super::failure::Failure;
 use super::wire::Setting;
-use super::{placement_state, Cluster};
+use super::{placement_state, Cluster, CALL_TIME_MAX};
 use rangekv_pd::config;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
-use rangekv_proto::internal::PlacementState;
+use rangekv_proto::internal::{CredentialSet, PlacementState};
+use rangekv_router::settings::{self as redis, Parameter, Values};
 
 impl Cluster<'_> {
     /// All settings, by name.
     pub async fn settings(self) -> Result<Vec<Setting>, Failure> {
         let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
-        Ok(settings(&state))
+        let credentials = self.node.credentials.read(self.node, CALL_TIME_MAX).await?;
+        Ok(settings(&state, &credentials))
     }
 
     /// The setting called `name`.
@@ -21,24 +23,56 @@ impl Cluster<'_> {
 
     /// Changes a setting, at once and for all stores; the setting as it is then.
     pub async fn set(self, name: &str, value: &str) -> Result<Setting, Failure> {
+        if let Some(parameter) = redis::find(name) {
+            return self.set_for_redis(parameter, value).await;
+        }
         let set = SetConfig {
             name: name.to_owned(),
             value: value.to_owned(),
         };
         let state = placement_state(self.node, Kind::SetConfig(set)).await?;
-        find(settings(&state), name)
+        find(settings(&state, &self.node.credentials.latest()), name)
+    }
+
+    async fn set_for_redis(self, parameter: &Parameter, value: &str) -> Result<Setting, Failure> {
+        let mut values = Values::default();
+        if value != "default" {
+            let invalid =
+                |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", parameter.name));
+            values.set(parameter, value.as_bytes()).map_err(invalid)?;
+        }
+        self.change_credentials(|records| {
+            records.remove(&parameter.record_name());
+            values.store(records);
+            Ok(())
+        })
+        .await?;
+        Ok(of_redis(parameter, &values))
     }
 }
 
-/// All settings as they are in `state`.
-pub fn settings(state: &PlacementState) -> Vec<Setting> {
+/// All settings, sorted by name.
+pub fn settings(state: &PlacementState, credentials: &CredentialSet) -> Vec<Setting> {
     let setting = |(setting, value): (&config::Setting, String)| Setting {
         name: setting.name.into(),
         value,
         default: setting.default.into(),
         help: setting.help.into(),
     };
-    config::effective(state).map(setting).collect()
+    let mut all: Vec<Setting> = config::effective(state).map(setting).collect();
+    let values = Values::new(&credentials.records);
+    all.extend(redis::PARAMETERS.map(|parameter| of_redis(parameter, &values)));
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+fn of_redis(parameter: &Parameter, values: &Values) -> Setting {
+    Setting {
+        name: parameter.name.into(),
+        value: values.text(parameter).into(),
+        default: parameter.default.into(),
+        help: parameter.help.into(),
+    }
 }
 
 fn find(settings: Vec<Setting>, name: &str) -> Result<Setting, Failure> {

@@ -12,6 +12,7 @@ use anyhow::Context;
 use rangekv_net::gate::Gate;
 use rangekv_router::server::{self, Workplace};
 use rangekv_router::session::{self, Door};
+use rangekv_router::settings::Values;
 use rangekv_router::users::{PasswordHash, Users};
 use std::future::Future;
 use std::sync::Arc;
@@ -86,6 +87,7 @@ impl Doors {
         let door = Arc::new(door);
         let follower = door.clone();
         node.credentials.follow(Box::new(move |set, is_confirmed| {
+            follower.set_settings(Values::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
         site.set_redis(door.clone());

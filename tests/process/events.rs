@@ -1,6 +1,7 @@
 //! Keyspace notifications and client-side caches in a cluster whose leaders fail.
 
 use crate::cluster::{until, Cluster, Node};
+use crate::operator::ask;
 use crate::resp::{Door, Reply};
 use std::collections::BTreeSet;
 
@@ -72,6 +73,42 @@ fn every_node_hears_of_changes_through_all_nodes() {
     let killed = call(&mut admin, &format!("CLIENT KILL ID {id}"));
     assert_eq!(killed, Reply::Integer(1));
     assert!(far.receive().is_err());
+}
+
+#[test]
+fn settings_hold_on_all_nodes_and_outlast_them() {
+    let mut cluster = Cluster::serving(3);
+    cluster.nodes[2].kill();
+    let line = "CONFIG SET notify-keyspace-events E$ slowlog-max-len 7 maxclients 99";
+    until(line, || match call(&mut cluster.nodes[0].door(), line) {
+        Reply::Simple(_) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    let has = |node: &Node, name: &str, value: &str| {
+        let bulk = |text: &str| Reply::Bulk(Some(text.into()));
+        let expected = Reply::Array(Some(vec![bulk(name), bulk(value)]));
+        call(&mut node.door(), &format!("CONFIG GET {name}")) == expected
+    };
+    assert!(has(&cluster.nodes[1], "slowlog-max-len", "7"));
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    cluster.start_all();
+    cluster.wait_until_serving();
+
+    let ctl = |words: &[&str]| until("ctl", || ask(&cluster, words));
+    let all = ctl(&["config", "list"]);
+    let mut all = all.as_array().expect("a list").iter();
+    assert!(all.any(|s| s["name"] == "notify-keyspace-events" && s["value"] == "E$"));
+    ctl(&["config", "set", "timeout", "600"]);
+    ctl(&["config", "set", "maxclients", "default"]);
+    assert!(ask(&cluster, &["config", "set", "timeout", "soon"]).is_err());
+    for node in &cluster.nodes {
+        assert!(has(node, "slowlog-max-len", "7") && has(node, "timeout", "600"));
+        assert!(!has(node, "maxclients", "99"));
+    }
+    let mut subscriber = cluster.nodes[2].door();
+    call(&mut subscriber, "SUBSCRIBE __keyevent@0__:set");
+    set(&cluster.nodes[0], "k", 1);
+    assert_eq!(next(&mut subscriber), Reply::Bulk(Some("k".into())));
 }
 
 #[test]

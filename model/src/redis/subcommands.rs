@@ -194,7 +194,7 @@ static TABLE: &[Subcommand] = &[
     of("config|rewrite", 2, ADMIN, "2.8.0",
         "Refused: there is no configuration file."),
     of("config|set", -4, ADMIN, "2.0.0",
-        "Sets parameters of this node until it ends."),
+        "Sets parameters on all nodes, for good."),
     of("function|delete", 3, LIBRARY, "7.0.0",
         "Deletes a library."),
     of("function|dump", 2, Flags::NOSCRIPT, "7.0.0",
@@ -391,7 +391,7 @@ const fn instead(name: &'static str, group: Group, scope: Scope) -> Spec {
 
 static MEMORY_OF_NODE: Spec = instead("memory", Group::Server, Scope::Connection);
 static DEBUG_OF_NODE: Spec = instead("debug", Group::Server, Scope::Node);
-/// These two change the users, which are replicated.
+/// These two change users and settings, which are replicated.
 static ACL_OF_CLUSTER: Spec = instead("acl", Group::Server, Scope::Node);
 static CONFIG_OF_CLUSTER: Spec = instead("config", Group::Server, Scope::Node);
 /// All nodes are asked, as for a message.
@@ -411,7 +411,7 @@ pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
         "debug" if args.len() != 3 || !is(&["object"]) => &DEBUG_OF_NODE,
         "client" if is(&["kill", "pause", "unblock", "unpause"]) => &CLIENT_OF_CLUSTER,
         "acl" if is(&["setuser", "deluser"]) => &ACL_OF_CLUSTER,
-        "config" if is(&["set"]) && required_password(args).is_some() => &CONFIG_OF_CLUSTER,
+        "config" if is(&["set"]) => &CONFIG_OF_CLUSTER,
         _ => spec,
     }
 }

@@ -19,9 +19,6 @@ use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
-/// The most keys that are remembered (Redis's default for `tracking-table-max-keys`).
-const KEYS_MAX: usize = 1_000_000;
-
 /// Memory of a remembered key besides its own bytes.
 const KEY_BYTES: usize = 200;
 
@@ -52,6 +49,8 @@ struct Table {
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     /// At least the memory of `keys`. Removals count only when it is added up again.
     bytes: usize,
+    /// `tracking-table-max-keys`; 0 = only memory bounds the keys.
+    keys_max: usize,
     /// Counts the writes that this node has heard of.
     clock: u64,
     /// When any key may have been written, by `clock`.
@@ -127,13 +126,14 @@ impl Caches {
             // So that they are not added up for each further key.
             bytes_max -= bytes_max / 8;
         }
-        while table.keys.len() > KEYS_MAX || table.bytes > bytes_max {
-            let Some((key, readers)) = table.keys.pop_first() else {
-                break;
-            };
-            table.bytes = table.bytes.saturating_sub(KEY_BYTES + key.len());
-            table.tell(&key, readers);
-        }
+        table.evict(bytes_max);
+    }
+
+    /// Remembers at most so many keys from now on; 0 = no limit. Keys beyond that count as changed.
+    pub fn set_keys_max(&self, keys_max: usize) {
+        let mut table = self.table.lock();
+        table.keys_max = keys_max;
+        table.evict(usize::MAX);
     }
 
     /// The moment before a script is sent, for [`has_read`](Self::has_read).
@@ -280,6 +280,17 @@ fn stamp_index(key: &[u8]) -> usize {
 }
 
 impl Table {
+    /// Invalidates keys until the table is within its bounds.
+    fn evict(&mut self, bytes_max: usize) {
+        while (1..self.keys.len()).contains(&self.keys_max) || self.bytes > bytes_max {
+            let Some((key, readers)) = self.keys.pop_first() else {
+                break;
+            };
+            self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.len());
+            self.tell(&key, readers);
+        }
+    }
+
     /// Notes that a key was written.
     fn stamp(&mut self, key: &[u8], author: u64) {
         if self.stamps.is_empty() {

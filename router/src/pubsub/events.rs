@@ -4,9 +4,8 @@
 //! ([`Herald`]): events to all nodes, if `notify-keyspace-events` asks for any; written keys to nodes whose clients track
 //! keys.
 //!
-//! Nodes *greet* each other for that. A greeting says what the node listens to, and the setting that it knows. The node
-//! that changes one of them greets before it answers its client, and each node with something to say repeats it every
-//! second. Of two settings the later one holds.
+//! Nodes *greet* each other for that. A greeting says what the node listens to. The node that changes this greets before it
+//! answers its client, and each node that listens repeats it every second.
 //!
 //! Invariants:
 //! - While nobody listens and the setting is empty, [`wishes`](News::wishes) are 0, and stores do nothing for all this.
@@ -42,12 +41,9 @@ pub struct Greeting {
     pub boot: u64,
     /// What it listens to: [`CACHES`] and [`COMMANDS`].
     pub listens: u32,
-    /// The setting that it knows, and when that was made: microseconds since the Unix epoch, 0 = never.
-    pub classes: Classes,
-    /// See `classes`.
-    pub since_us: u64,
 }
 
+/// Bytes behind the fields are zeros, and are ignored. Release 0.1 has its `notify-keyspace-events` there.
 const GREETING_BYTES: usize = 32;
 
 impl Greeting {
@@ -56,8 +52,7 @@ impl Greeting {
         out.put_u64_le(self.from.0);
         out.put_u64_le(self.boot);
         out.put_u32_le(self.listens);
-        out.put_u32_le(self.classes.bits());
-        out.put_u64_le(self.since_us);
+        out.resize(GREETING_BYTES, 0);
         out.freeze()
     }
 
@@ -66,8 +61,6 @@ impl Greeting {
             from: StoreId(bytes.get_u64_le()),
             boot: bytes.get_u64_le(),
             listens: bytes.get_u32_le(),
-            classes: Classes::of_bits(bytes.get_u32_le()),
-            since_us: bytes.get_u64_le(),
         })
     }
 }
@@ -85,7 +78,6 @@ struct Known {
     me: StoreId,
     boot: u64,
     classes: Classes,
-    since_us: u64,
     listeners: BTreeMap<StoreId, Listener>,
     /// Nodes that have confirmed that they know this one's wishes.
     confirmed: BTreeMap<StoreId, bool>,
@@ -117,11 +109,10 @@ impl News {
         self.known.lock().classes
     }
 
-    /// Changes the events that are published. The others hear of it by a greeting.
-    pub fn set_classes(&self, classes: Classes, now_us: u64) {
+    /// Changes the events that are published: [`Values::events`](crate::settings::Values::events).
+    pub fn set_classes(&self, classes: Classes) {
         let mut known = self.known.lock();
         known.classes = classes;
-        known.since_us = now_us.max(known.since_us + 1);
         self.weigh(&known);
     }
 
@@ -145,21 +136,12 @@ impl News {
             from: known.me,
             boot: known.boot,
             listens,
-            classes: known.classes,
-            since_us: known.since_us,
         }
     }
 
     /// Takes in a greeting. Returns whether its sender has heard everything since the last one.
     pub(super) fn greeted(&self, greeting: &Greeting) -> bool {
         let mut known = self.known.lock();
-        let (ours, theirs) = (
-            (known.since_us, known.classes.bits()),
-            (greeting.since_us, greeting.classes.bits()),
-        );
-        if theirs > ours {
-            (known.since_us, known.classes) = (greeting.since_us, greeting.classes);
-        }
         let listener = Listener {
             boot: greeting.boot,
             listens: greeting.listens,
@@ -298,7 +280,7 @@ impl Herald {
         let Ask::Greet(greeting) = &ask else {
             return;
         };
-        if greeting.listens == 0 && greeting.since_us == 0 {
+        if greeting.listens == 0 {
             return;
         }
         let me = self.stores.local();
@@ -334,30 +316,23 @@ impl Herald {
 mod tests {
     use super::*;
 
-    fn greeting(from: u64, listens: u32, classes: &[u8], since_us: u64) -> Greeting {
+    fn greeting(from: u64, listens: u32) -> Greeting {
         Greeting {
             from: StoreId(from),
             boot: 7,
             listens,
-            classes: Classes::parse(classes).expect("classes"),
-            since_us,
         }
     }
 
     #[test]
-    fn the_later_setting_holds_and_wishes_follow() {
+    fn wishes_follow_the_setting_and_the_listeners() {
         let news = News::default();
         let wishes = news.wishes();
-        news.set_classes(Classes::parse(b"Kg").expect("classes"), 10);
+        news.set_classes(Classes::parse(b"Kg").expect("classes"));
         assert_eq!(wishes.load(Ordering::Relaxed), 4);
-        news.greeted(&greeting(2, 0, b"E$", 9));
-        assert_eq!(news.classes().text(), "gK");
-        news.greeted(&greeting(2, CACHES, b"", 11));
-        assert_eq!(news.classes().text(), "");
-        assert_eq!(wishes.load(Ordering::Relaxed), UNITS);
-        // The clock of this node is behind.
-        news.set_classes(Classes::parse(b"El").expect("classes"), 3);
-        assert_eq!(news.greeting(0).since_us, 12);
+        news.greeted(&greeting(2, CACHES));
+        assert_eq!(wishes.load(Ordering::Relaxed), 4 | UNITS);
+        news.set_classes(Classes::parse(b"El").expect("classes"));
         for _ in 0..=SILENT_MAX {
             news.tick();
         }
@@ -367,14 +342,14 @@ mod tests {
     #[test]
     fn whoever_has_missed_something_hears_of_it_once() {
         let news = News::default();
-        let caches = greeting(2, CACHES, b"", 0);
+        let caches = greeting(2, CACHES);
         assert!(!news.greeted(&caches), "nothing was sent before");
         assert!(news.greeted(&caches));
         news.missed(StoreId(2));
         assert!(!news.greeted(&caches));
         assert!(news.greeted(&caches));
         assert!(!news.greeted(&Greeting { boot: 8, ..caches }));
-        let more = greeting(2, CACHES | COMMANDS, b"", 0);
+        let more = greeting(2, CACHES | COMMANDS);
         assert!(!news.greeted(&more) && news.is_monitored());
         // A node that can't be reached may have written.
         assert!(!news.confirmed(StoreId(3), Some(true)));

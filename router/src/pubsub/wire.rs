@@ -407,8 +407,6 @@ mod tests {
                 from: rangekv_proto::StoreId(3),
                 boot: 1 << 40,
                 listens: 3,
-                classes: rangekv_model::redis::events::Classes::GENERIC,
-                since_us: 9,
             }),
             Ask::Events(b("x")),
             Ask::Written(b("")),

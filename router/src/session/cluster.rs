@@ -71,6 +71,8 @@ pub enum Errand {
     },
     /// Changes the users, on all nodes.
     Users(Change),
+    /// Changes the settings, on all nodes.
+    Settings(crate::settings::Change),
     /// Moves keys to another server.
     Migrate(Migration),
     /// Answers after a time, in milliseconds.
@@ -170,7 +172,8 @@ impl Session {
         let begun = match command.spec.name {
             "cluster" => self.begin_cluster(args, context, stores),
             "function" => functions::start(args, context.protocol),
-            "acl" | "config" => self.change_users(command, args).map(Start::Errand),
+            "config" => self.begin_config_set(command, args),
+            "acl" => self.change_users(command, args).map(Start::Errand),
             "debug" => debug::start(args, context.protocol),
             "migrate" => {
                 migrate::parse(args, context.db).map(|job| Start::Errand(Errand::Migrate(job)))

@@ -1,148 +1,145 @@
-//! `CONFIG`: the settings of this node's Redis door, and fixed values that clients look up.
+//! `CONFIG`: the cluster's [settings](crate::settings), and fixed values that clients look up.
 //!
-//! A setting applies to this node until its process ends. `notify-keyspace-events` applies to all nodes, as long as one of
-//! them runs. `requirepass` changes the user `default`, for good.
-//! Other settings of the cluster are changed by `rangekv ctl config`. Errors are those of Redis 7.4.
+//! `CONFIG SET` is an errand: it is answered when the change is replicated. `requirepass` changes the user `default`.
+//! Errors are those of Redis.
 
+use super::cluster::{Errand, Start};
 use super::connection::{arity, help, unknown_subcommand};
-use super::{Config, Session};
+use super::start::Starting;
+use super::{Config, Door, Session, ERRAND};
+use crate::settings::{self, Change, Parameter, Values, PARAMETERS};
+use crate::settings::{
+    CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
+};
+use crate::users;
 use bytes::Bytes;
-use rangekv_model::redis::events::Classes;
+use parking_lot::Mutex;
 use rangekv_model::redis::reply::{self, Reply};
-use rangekv_model::redis::{glob, keys, number, BOUNDS};
+use rangekv_model::redis::{glob, keys, subcommands, BOUNDS};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 const HELP: &[&str] = &[
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <pattern> [<pattern> ...]",
     "    Answers the parameters that match, and their values.",
     "SET <parameter> <value> [<parameter> <value> ...]",
-    "    Sets parameters of this node until it ends.",
+    "    Sets parameters on all nodes, for good.",
     "RESETSTAT",
     "    Sets the counters of INFO to 0.",
     "REWRITE",
-    "    Refused: there is no configuration file.",
+    "    Refused: there is no configuration file. CONFIG SET stores each change.",
     "HELP",
     "    Prints this help.",
 ];
 
-/// The parameter that holds for all nodes.
-const EVENTS: &str = "notify-keyspace-events";
-
-/// Whether a parameter holds for all nodes.
-pub(super) fn is_for_all(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(EVENTS.as_bytes())
-}
-
-/// Parameters that `CONFIG SET` changes.
+/// This node's copy of the parameters that `CONFIG SET` changes.
+#[derive(Default)]
 pub struct Settings {
-    values: [AtomicI64; SETTINGS.len()],
+    /// For `CONFIG GET`. Commands read the numbers below, without a lock.
+    values: Mutex<Values>,
+    refusals_max: AtomicI64,
+    latency_ms: AtomicI64,
+    clients_max: AtomicI64,
+    slower_than_us: AtomicI64,
+    slow_max_len: AtomicI64,
+    timeout_s: AtomicI64,
 }
-
-/// A parameter that can be set: its name and bounds.
-struct Setting {
-    name: &'static str,
-    min: i64,
-    max: i64,
-}
-
-const REFUSALS_MAX: usize = 0;
-const LATENCY: usize = 1;
-const MAX_CLIENTS: usize = 2;
-const SLOWER_THAN: usize = 3;
-const SLOW_MAX_LEN: usize = 4;
-const TIMEOUT: usize = 5;
-
-/// Sorted by name. The constants above are positions in it.
-const SETTINGS: [Setting; 6] = [
-    Setting {
-        name: "acllog-max-len",
-        min: 0,
-        max: 100_000,
-    },
-    Setting {
-        name: "latency-monitor-threshold",
-        min: 0,
-        max: i64::MAX,
-    },
-    Setting {
-        name: "maxclients",
-        min: 1,
-        max: u32::MAX as i64,
-    },
-    Setting {
-        name: "slowlog-log-slower-than",
-        min: -1,
-        max: i64::MAX,
-    },
-    Setting {
-        name: "slowlog-max-len",
-        min: 0,
-        // Each entry takes a few kilobytes at most.
-        max: 100_000,
-    },
-    // Seconds after which an idle client is disconnected; 0 = never.
-    Setting {
-        name: "timeout",
-        min: 0,
-        max: i32::MAX as i64,
-    },
-];
 
 impl Settings {
-    /// The values of `config`, and Redis's defaults for the others.
+    /// The defaults.
     pub(super) fn new(config: &Config) -> Self {
-        let clients_max = i64::try_from(config.clients_max).unwrap_or(i64::MAX);
-        Settings {
-            values: [128, 0, clients_max, 10_000, 128, 0].map(AtomicI64::new),
+        let settings = Settings::default();
+        settings.replace(config, Values::default());
+        settings
+    }
+
+    fn replace(&self, config: &Config, values: Values) {
+        let clients_max = if values.has(&CLIENTS_MAX) {
+            // Another node may allow more open files.
+            (values.number(&CLIENTS_MAX) as usize).min(config.clients_possible)
+        } else {
+            config.clients_max
+        };
+        let clients_max = i64::try_from(clients_max).unwrap_or(i64::MAX);
+        self.clients_max.store(clients_max, Relaxed);
+        for (number, parameter) in [
+            (&self.refusals_max, &REFUSALS_MAX),
+            (&self.latency_ms, &LATENCY),
+            (&self.slower_than_us, &SLOWER_THAN),
+            (&self.slow_max_len, &SLOW_MAX_LEN),
+            (&self.timeout_s, &TIMEOUT),
+        ] {
+            number.store(values.number(parameter), Relaxed);
+        }
+        *self.values.lock() = values;
+    }
+
+    /// The value that `CONFIG GET` answers, after the changes in `pending`.
+    fn shown(&self, parameter: &Parameter, pending: &Values) -> String {
+        let stored = self.values.lock();
+        let is_pending = pending.has(parameter);
+        let values = if is_pending { pending } else { &stored };
+        if parameter.name == EVENTS.name {
+            values.events().text()
+        } else if parameter.name == CLIENTS_MAX.name && !is_pending {
+            self.clients_max().to_string()
+        } else {
+            values.text(parameter).to_owned()
         }
     }
 
     /// Most connections at a time.
     pub fn clients_max(&self) -> usize {
-        self.get(MAX_CLIENTS) as usize
+        self.clients_max.load(Relaxed) as usize
     }
 
     /// How long a client may be idle, in milliseconds; `None` = for ever.
     pub(super) fn idle_ms_max(&self) -> Option<u64> {
-        let seconds = self.get(TIMEOUT).max(0) as u64;
+        let seconds = self.timeout_s.load(Relaxed) as u64;
         (seconds > 0).then_some(seconds * 1000)
     }
 
     /// Whether slow commands are recorded for `LATENCY`.
     pub(super) fn watches_latency(&self) -> bool {
-        self.get(LATENCY) > 0
+        self.latency_ms.load(Relaxed) > 0
     }
 
     /// Whether commands are timed at all.
     pub(super) fn logs_slow(&self) -> bool {
-        self.get(SLOWER_THAN) >= 0 || self.get(LATENCY) > 0
+        self.slower_than_us.load(Relaxed) >= 0 || self.watches_latency()
     }
 
     /// Whether a command that took so long is a latency event.
     pub(super) fn is_latency(&self, took_us: u64) -> bool {
-        let least = self.get(LATENCY).max(0) as u64;
+        let least = self.latency_ms.load(Relaxed) as u64;
         least > 0 && took_us / 1000 >= least
     }
 
     /// Whether a command that took so long is to be logged.
     pub(super) fn is_slow(&self, took_us: u64) -> bool {
-        u64::try_from(self.get(SLOWER_THAN)).is_ok_and(|least| took_us >= least)
+        u64::try_from(self.slower_than_us.load(Relaxed)).is_ok_and(|least| took_us >= least)
     }
 
     /// Most entries of `ACL LOG`.
     pub(super) fn refusals_max(&self) -> usize {
-        self.get(REFUSALS_MAX) as usize
+        self.refusals_max.load(Relaxed) as usize
     }
 
     /// Most entries of the slow log.
     pub(super) fn slow_max_len(&self) -> usize {
-        self.get(SLOW_MAX_LEN) as usize
+        self.slow_max_len.load(Relaxed) as usize
     }
+}
 
-    fn get(&self, index: usize) -> i64 {
-        self.values[index].load(Ordering::Relaxed)
+impl Door {
+    /// Replaces the settings. The [classes of events](crate::pubsub::events::News::set_classes) are left to the process,
+    /// which needs them also without a door.
+    pub fn set_settings(&self, values: Values) {
+        let keys_max = values.number(&settings::TRACKED_KEYS_MAX) as usize;
+        self.pubsub.caches.set_keys_max(keys_max);
+        self.settings.replace(&self.config, values);
+        self.slow.trim(self.settings.slow_max_len());
     }
 }
 
@@ -165,11 +162,60 @@ fn why_not(name: &str) -> &'static str {
 }
 
 impl Session {
-    pub(super) fn config_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+    /// Starts a `CONFIG SET`. The error is the reply.
+    pub(super) fn begin_config_set(
+        &mut self,
+        command: &Starting,
+        args: &[Bytes],
+    ) -> Result<Start, Bytes> {
+        let values = self.config_set(&args[2..], &Values::default())?;
+        let password = subcommands::required_password(args)
+            .map(|password| users::Change::require(&self.login.users, password))
+            .transpose()?;
+        if password.is_some() {
+            self.login.changing = Some(command.number);
+        } else if values.is_empty() {
+            return Ok(Start::Reply(reply::ok()));
+        }
+        Ok(Start::Errand(Errand::Settings(Change { values, password })))
+    }
+
+    /// Answers a `CONFIG` of an executed transaction. `pending` collects the transaction's changes. Returns `None` if the
+    /// reply is that of [`store_settings`](Self::store_settings).
+    pub(super) fn queued_config(&self, args: &[Bytes], pending: &mut Values) -> Option<Bytes> {
+        let answer = if args[1].eq_ignore_ascii_case(b"set") {
+            match self.config_set(&args[2..], pending) {
+                Ok(values) if values.is_empty() => Ok(reply::ok()),
+                Ok(values) => {
+                    *pending = values;
+                    return None;
+                }
+                Err(error) => Err(error),
+            }
+        } else {
+            self.config_command(args, pending)
+        };
+        Some(answer.unwrap_or_else(|error| error))
+    }
+
+    /// Stores the changes of transaction `number`. Returns the reply, or `None` if it comes later, for `place`.
+    pub(super) fn store_settings(
+        &self,
+        number: u64,
+        place: usize,
+        values: Values,
+    ) -> Option<Bytes> {
+        let password = None;
+        let errand = Errand::Settings(Change { values, password });
+        let token = Self::token(ERRAND, number, place);
+        self.door.node.run(errand, self.sink.clone(), token)
+    }
+
+    /// Answers any subcommand but `SET`, as if the changes in `pending` were made.
+    pub(super) fn config_command(&self, args: &[Bytes], pending: &Values) -> Result<Bytes, Bytes> {
         let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
         match (sub.as_str(), &args[2..]) {
-            ("get", patterns @ [_, ..]) => Ok(self.config_get(patterns)),
-            ("set", pairs @ [_, _, ..]) if pairs.len().is_multiple_of(2) => self.config_set(pairs),
+            ("get", patterns @ [_, ..]) => Ok(self.config_get(patterns, pending)),
             ("resetstat", []) => {
                 self.door.reset_stats();
                 Ok(reply::ok())
@@ -179,14 +225,12 @@ impl Session {
                 Err(reply::error(text))
             }
             ("help", []) => Ok(help(HELP, self.state.protocol)),
-            // A name without a value.
-            ("set", _) => Err(arity("config|set")),
             _ => Err(unknown_subcommand("CONFIG", &args[1])),
         }
     }
 
     /// All parameters by name, with their values.
-    fn parameters(&self) -> Vec<(&'static str, String)> {
+    fn parameters(&self, pending: &Values) -> Vec<(&'static str, String)> {
         let config = &self.door.config;
         let bulk_max = config.limits.bulk_bytes_max;
         let messages = config.messages_limit;
@@ -227,20 +271,18 @@ impl Session {
             ("save", String::new()),
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
-        all.push((EVENTS, self.door.pubsub.news.classes().text()));
         let settings = &self.door.settings;
-        let set = SETTINGS.iter().enumerate();
-        all.extend(set.map(|(i, setting)| (setting.name, settings.get(i).to_string())));
+        all.extend(PARAMETERS.map(|p| (p.name, settings.shown(p, pending))));
         all.sort_unstable();
         all
     }
 
-    fn config_get(&self, patterns: &[Bytes]) -> Bytes {
+    fn config_get(&self, patterns: &[Bytes], pending: &Values) -> Bytes {
         let asked = |name: &str| {
             let matches = |p: &Bytes| glob::matches(&p.to_ascii_lowercase(), name.as_bytes());
             patterns.iter().any(matches)
         };
-        let mut found = self.parameters();
+        let mut found = self.parameters(pending);
         found.retain(|(name, _)| asked(name));
         let mut reply = Reply::new(self.state.protocol);
         reply.map(found.len());
@@ -250,13 +292,15 @@ impl Session {
         reply.finish()
     }
 
-    /// Sets all parameters, or none.
-    fn config_set(&self, pairs: &[Bytes]) -> Result<Bytes, Bytes> {
-        let facts = self.parameters();
+    /// Checks the arguments of a `CONFIG SET`, and returns `pending` with its changes. The error is the reply.
+    fn config_set(&self, pairs: &[Bytes], pending: &Values) -> Result<Values, Bytes> {
+        if !pairs.len().is_multiple_of(2) {
+            return Err(arity("config|set"));
+        }
+        let facts = self.parameters(pending);
         let possible = self.door.config.clients_possible;
         let mut seen = BTreeSet::new();
-        let mut changes = Vec::new();
-        let mut events = None;
+        let mut values = pending.clone();
         for pair in pairs.chunks_exact(2) {
             let typed = String::from_utf8_lossy(&pair[0]).into_owned();
             let name = typed.to_ascii_lowercase();
@@ -277,13 +321,7 @@ impl Session {
             if name == "requirepass" {
                 continue;
             }
-            if name == EVENTS {
-                events = Some(Classes::parse(&pair[1]).ok_or_else(|| {
-                    failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-                })?);
-                continue;
-            }
-            let Some(index) = SETTINGS.iter().position(|s| s.name == name) else {
+            let Some(parameter) = settings::find(&name) else {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
                     continue;
@@ -291,29 +329,15 @@ impl Session {
                     return Err(failed(why_not(&name)));
                 }
             };
-            let Setting { min, max, .. } = SETTINGS[index];
-            match number::parse_int(&pair[1]) {
-                None => return Err(failed("argument couldn't be parsed into an integer")),
-                Some(value) if !(min..=max).contains(&value) => {
-                    let why = format!("argument must be between {min} and {max} inclusive");
-                    return Err(failed(&why));
-                }
-                Some(value) if index == MAX_CLIENTS && value as usize > possible => {
-                    return Err(failed(&format!(
-                        "The operating system is not able to handle the specified number of clients, try with {possible}"
-                    )))
-                }
-                Some(value) => changes.push((index, value)),
+            values
+                .set(parameter, &pair[1])
+                .map_err(|why| failed(&why))?;
+            if name == CLIENTS_MAX.name && values.number(parameter) as usize > possible {
+                return Err(failed(&format!(
+                    "The operating system is not able to handle the specified number of clients, try with {possible}"
+                )));
             }
         }
-        if let Some(classes) = events {
-            let now_us = self.door.node.unix_micros();
-            self.door.pubsub.news.set_classes(classes, now_us);
-        }
-        for (index, value) in changes {
-            self.door.settings.values[index].store(value, Ordering::Relaxed);
-        }
-        self.door.slow.trim(self.door.settings.slow_max_len());
-        Ok(reply::ok())
+        Ok(values)
     }
 }

@@ -6,6 +6,7 @@ use super::clients::{ClientState, ClientType};
 use super::info::REDIS_VERSION;
 use super::walk::integer;
 use super::Session;
+use crate::settings::Values;
 use bytes::Bytes;
 use rangekv_model::redis::codec::Protocol;
 use rangekv_model::redis::error::CommandError;
@@ -93,7 +94,7 @@ impl Session {
             "client" => self.client_command(args, now_ms),
             "command" => Ok(command_docs::command(args, self.state.protocol)),
             "info" => Ok(self.info(args)),
-            "config" => self.config_command(args),
+            "config" => self.config_command(args, &Values::default()),
             "slowlog" => self.slowlog_command(args),
             "latency" => self.latency_command(args),
             "acl" => self.acl_command(args),

@@ -11,7 +11,6 @@
 //!   ([`super::transaction`]).
 //! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
-use super::config;
 use super::connection::help;
 use super::functions;
 use super::kill::{self, Reached};
@@ -280,7 +279,7 @@ impl Session {
                     Err(reply) => return Ok(reply),
                 }
             }
-            "client" | "config" | "monitor" => {
+            "client" | "monitor" => {
                 let reply = self.connection_command(spec, args, now_ms);
                 if parse::is_error(&reply) {
                     return Ok(reply);
@@ -605,10 +604,6 @@ fn is_greeting(spec: &Spec, args: &[Bytes]) -> bool {
     };
     match spec.name {
         "client" => has(b"tracking"),
-        "config" => {
-            let names = args.iter().skip(2).step_by(2);
-            has(b"set") && names.into_iter().any(|name| config::is_for_all(name))
-        }
         name => name == "monitor",
     }
 }

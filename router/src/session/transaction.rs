@@ -25,6 +25,7 @@ use super::users::changes_users;
 use super::Session;
 use crate::pubsub::Hub;
 use crate::reply as parse;
+use crate::settings::Values;
 use crate::stores::Stores;
 use bytes::Bytes;
 use rangekv_model::intake::make;
@@ -72,6 +73,8 @@ pub(super) struct Executed {
     places: Vec<Bytes>,
     /// Questions to other nodes, by place.
     asking: Vec<(usize, Box<Asking>)>,
+    /// Places of `CONFIG SET`s. Their changes are stored together, so all get the reply of the first.
+    configuring: Vec<usize>,
     /// Places without a reply.
     missing: usize,
 }
@@ -98,6 +101,12 @@ impl Executed {
         let at = self.places.get_mut(place).filter(|at| at.is_empty())?;
         *at = reply;
         self.missing -= 1;
+        if self.configuring.first() == Some(&place) {
+            for &other in &self.configuring[1..] {
+                self.places[other] = self.places[place].clone();
+                self.missing -= 1;
+            }
+        }
         (self.missing == 0).then(|| self.reply())
     }
 
@@ -338,14 +347,15 @@ impl Session {
         Taken::Answered(places.finish())
     }
 
-    /// Awaits the command with this number if it is a `WATCH`, or if it changes the users. Scripts are looked up and
+    /// Awaits the command with this number if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
     /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
     pub(super) fn await_reply(&mut self, spec: &Spec, args: &[Bytes], number: u64) {
         let is_awaited = match spec.name {
             // The last two are here only if they ask other nodes. They change the connection when they run.
             "watch" | "client" | "monitor" => true,
             "script" => !args[1].eq_ignore_ascii_case(b"load"),
-            _ => changes_users(spec),
+            "config" => spec.scope == Scope::Node,
+            _ => changes_users(spec, args),
         };
         if is_awaited {
             self.transaction.awaited = Some(number);
@@ -428,10 +438,12 @@ impl Session {
             protocol: context.protocol,
             places,
             asking: Vec::new(),
+            configuring: Vec::new(),
             missing: 0,
         };
         // The transaction is at the front of the queue.
         let number = self.first;
+        let mut settings = Values::default();
         for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_door(c)) {
             let args = &command.args;
             let reply = match spec::lookup(&args[0]) {
@@ -441,6 +453,13 @@ impl Session {
                 )),
                 // As in Redis, all confirmations stand in the place of one reply.
                 Some(spec) if is_subscription(spec) => Some(self.change_subscriptions(spec, args)),
+                Some(spec) if spec.name == "config" => {
+                    let reply = self.queued_config(args, &mut settings);
+                    executed
+                        .configuring
+                        .extend(reply.is_none().then_some(place));
+                    reply
+                }
                 Some(spec) if asks_others(subcommands::row(spec, args), args) => {
                     match self.ask(number, place, spec, args, now_ms, stores) {
                         Ok(reply) => Some(reply),
@@ -460,6 +479,11 @@ impl Session {
             self.pass_turn(stores);
             executed.missing += usize::from(reply.is_none());
             executed.places[place] = reply.unwrap_or_default();
+        }
+        if let Some(&place) = executed.configuring.first() {
+            if let Some(reply) = self.store_settings(number, place, settings) {
+                executed.answered(place, reply);
+            }
         }
         self.track_executed(&commands);
         // The user or its rights may have changed since `EXEC` was checked.
@@ -496,9 +520,10 @@ fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
         _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
         "wait" | "waitaof" => None,
-        _ if changes_users(spec) => Some(reply::error(
+        _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
+        "config" => None,
         // Their effects are not undone.
         name if spec.scope == Scope::Node => Some(reply::error(&format!(
             "ERR '{name}' can't be part of a transaction"

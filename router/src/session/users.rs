@@ -102,7 +102,7 @@ impl Session {
         Ok(reply.finish())
     }
 
-    /// The errand of a command that [changes the users](changes_users). The error is the reply.
+    /// The errand of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
     pub(super) fn change_users(
         &mut self,
         command: &Starting,
@@ -110,12 +110,7 @@ impl Session {
     ) -> Result<Errand, Bytes> {
         self.login.changing = Some(command.number);
         let users = &self.login.users;
-        let password =
-            subcommands::required_password(args).filter(|_| command.spec.name == "config");
-        let change = if let Some(password) = password {
-            self.config_command(args)?;
-            Change::require(users, password)
-        } else if args[1].eq_ignore_ascii_case(b"deluser") {
+        let change = if args[1].eq_ignore_ascii_case(b"deluser") {
             Change::delete(&args[2..])
         } else {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
@@ -144,8 +139,9 @@ impl Session {
 }
 
 /// Whether a command that is carried out by this [row](subcommands::row) changes the users.
-pub(super) fn changes_users(row: &spec::Spec) -> bool {
-    row.scope == spec::Scope::Node && matches!(row.name, "acl" | "config")
+pub(super) fn changes_users(row: &spec::Spec, args: &[Bytes]) -> bool {
+    let has_password = || subcommands::required_password(args).is_some();
+    row.scope == spec::Scope::Node && (row.name == "acl" || row.name == "config" && has_password())
 }
 
 fn list(reply: &mut Reply, all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) -> &mut Reply {

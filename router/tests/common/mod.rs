@@ -3,7 +3,7 @@
 #![allow(dead_code)] // Each test uses its part.
 
 mod leader;
-mod node;
+pub mod node;
 
 use bytes::Bytes;
 use leader::{Done, Locks, Memory, Outcomes, Touching};

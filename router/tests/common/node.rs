@@ -1,6 +1,7 @@
 //! The rest of a node, as far as sessions ask it.
 
 use super::*;
+use rangekv_router::settings::Values;
 use rangekv_router::users::{Records, Users};
 
 pub struct TestNode;
@@ -13,13 +14,31 @@ static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), f
     pub static ERRANDS: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives the door the users if they have changed.
+/// Gives the door the users and settings if they have changed.
 pub fn tell_users(door: &Door) {
-    USERS.with_borrow_mut(|(records, are_new)| {
-        if std::mem::take(are_new) {
-            door.set_users(Users::new(records, None, true));
-        }
+    if USERS.with_borrow_mut(|(_, are_new)| std::mem::take(are_new)) {
+        replicate(door);
+    }
+}
+
+/// Gives the door the users and settings.
+pub fn replicate(door: &Door) {
+    USERS.with_borrow(|(records, _)| {
+        let values = Values::new(records);
+        door.pubsub.news.set_classes(values.events());
+        door.set_settings(values);
+        door.set_users(Users::new(records, None, true));
     });
+}
+
+/// Changes the records of users and settings, for the errand with this token.
+fn change_records(token: u64, apply: impl FnOnce(&mut Records) -> Result<Bytes, String>) {
+    let reply = USERS.with_borrow_mut(|(records, are_new)| {
+        *are_new = true;
+        apply(records)
+    });
+    let reply = reply.unwrap_or_else(|why| format!("-ERR {why}\r\n").into());
+    ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
 }
 
 /// Evaluates a command over a range that holds everything.
@@ -66,12 +85,11 @@ impl Node for TestNode {
                 return None;
             }
             Errand::Users(change) => {
-                let reply = USERS.with_borrow_mut(|(records, are_new)| {
-                    *are_new = true;
-                    change.apply(records)
-                });
-                let reply = reply.unwrap_or_else(|why| format!("-ERR {why}\r\n").into());
-                ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
+                change_records(token, |records| change.apply(records));
+                return None;
+            }
+            Errand::Settings(change) => {
+                change_records(token, |records| change.apply(records));
                 return None;
             }
             _ => return Some(Bytes::from_static(b"-ERR no cluster\r\n")),

@@ -146,6 +146,30 @@ fn commands_are_counted_by_how_long_they_took() {
 }
 
 #[test]
+fn a_transaction_sees_its_own_settings_and_stores_the_last() {
+    let mut world = world();
+    world.ask("MULTI");
+    for command in [
+        "CONFIG SET timeout 5",
+        "CONFIG GET timeout",
+        "CONFIG SET timeout 6 maxclients 0",
+        "SET k v",
+        "CONFIG SET timeout 7",
+    ] {
+        assert_eq!(world.ask(command), "+QUEUED\r\n");
+    }
+    assert_eq!(
+        world.ask("EXEC").replace("\r\n", " "),
+        "*5 +OK *2 $7 timeout $1 5 -ERR CONFIG SET failed (possibly related to argument 'maxclients') - \
+         argument must be between 1 and 4294967295 inclusive +OK +OK "
+    );
+    // Another node gets what was stored.
+    let mut other = self::world();
+    super::common::node::replicate(&other.door);
+    assert!(other.ask("CONFIG GET timeout").ends_with("\r\n7\r\n"));
+}
+
+#[test]
 fn idle_clients_are_disconnected_if_that_is_set() {
     let mut world = world();
     assert_eq!(world.ask("CONFIG SET timeout 10"), "+OK\r\n");

@@ -116,11 +116,6 @@ impl Classes {
     pub fn bits(self) -> u32 {
         self.0
     }
-
-    /// The reverse of [`bits`](Self::bits). Unknown classes are left out.
-    pub fn of_bits(bits: u32) -> Classes {
-        Classes(bits & (Classes::ALL.0 | Classes::NEW.0 | Classes::MISS.0 | 0b11))
-    }
 }
 
 /// What has happened to a key.
@@ -186,7 +181,6 @@ mod tests {
         ] {
             let classes = Classes::parse(typed.as_bytes()).expect(typed);
             assert_eq!(classes.text(), shown, "{typed}");
-            assert_eq!(Classes::of_bits(classes.bits()), classes, "{typed}");
         }
         assert_eq!(Classes::parse(b"Ky"), None);
         assert_eq!(Classes::parse(b"g").map(Classes::wishes), Some(0));

@@ -1,5 +1,5 @@
 //! Commands of Redis clients that take other stores: `CLUSTER METARAFT`, `MEET`, `FORGET`, `FAILOVER`, `FUNCTION`,
-//! `MIGRATE`, `SHUTDOWN`, `WAIT` and changes of users.
+//! `MIGRATE`, `SHUTDOWN`, `WAIT` and changes of users and settings.
 //! The client's connection waits for the errand, which has a time limit.
 
 mod functions;
@@ -79,6 +79,10 @@ pub async fn run(node: Arc<Running>, errand: Errand) -> Bytes {
             within(functions::run(&node, command, changes)).await
         }
         Errand::Users(change) => {
+            let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
+            Cluster::of(&node).change_credentials(edit).await
+        }
+        Errand::Settings(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
             Cluster::of(&node).change_credentials(edit).await
         }

@@ -1,4 +1,4 @@
-//! Reads a node's certificates, tokens and revocations at its start, and again every second.
+//! Reads a node's certificates, tokens and revocations at its start, and again every second and on SIGHUP.
 //!
 //! At the start, any fault in the files ends the process. Later, a fault is logged and harms nothing else: the node
 //! keeps its certificates until the new ones are whole, and a faulty token does not keep a removed one valid.
@@ -10,6 +10,7 @@ use anyhow::{anyhow, bail, ensure, Context, Error};
 use rangekv_net::tls::{Certificates, Principal, Role, Tls};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::signal::unix::{signal, SignalKind};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// The node warns once an hour if its certificate ends within this time.
@@ -54,6 +55,7 @@ impl Watch {
 
     /// Runs until it is dropped.
     pub async fn run(mut self) -> anyhow::Result<()> {
+        let mut hangup = signal(SignalKind::hangup())?;
         let mut logged = Vec::new();
         for look in 0u64.. {
             if look.is_multiple_of(LOOKS_PER_HOUR) {
@@ -62,9 +64,16 @@ impl Watch {
                     tracing::warn!("this node's certificate has less than 30 days left: renew it with `rangekv cert create-node`");
                 }
             }
-            tokio::time::sleep(EVERY).await;
+            let is_asked = tokio::time::timeout(EVERY, hangup.recv()).await.is_ok();
             let faults;
             (faults, self) = tokio::task::spawn_blocking(move || (self.look(), self)).await?;
+            if is_asked {
+                logged.clear();
+                tracing::info!(
+                    faults = faults.len(),
+                    "SIGHUP: the directory of --secure was read again"
+                );
+            }
             // Causes may name the time, and so differ at each look.
             for fault in faults
                 .iter()

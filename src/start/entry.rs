@@ -1,6 +1,6 @@
 //! `rangekv start`: the process's runtime, logging and signals around [`run`].
 
-use super::log::{log, LogFormat};
+use super::log::{log, LogFiles, LogFormat};
 use super::process::{run, Stop};
 use crate::node::options::NodeOptions;
 use crate::node::snapshots::receive::THREADS as SNAPSHOT_THREADS;
@@ -16,7 +16,8 @@ pub const ENDS_WITH_PARENT: &str = "RANGEKV_ENDS_WITH_PARENT";
 /// Name of the runtime's threads.
 const IO_THREADS: &str = "io";
 
-/// Runs a node until SIGTERM or SIGINT. A second signal skips moving leaders away.
+/// Runs a node until SIGTERM or SIGINT. A second signal skips moving leaders away. SIGHUP reopens the log; with
+/// `--secure`, [`Watch`](crate::secure::watch::Watch) hears it as well.
 pub fn start(options: NodeOptions, log_format: LogFormat) -> ExitCode {
     log(log_format);
     end_with_panics_of_threads();
@@ -68,6 +69,13 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
             signal(SignalKind::terminate())?,
             signal(SignalKind::interrupt())?,
         );
+        let (mut hangup, files) = (signal(SignalKind::hangup())?, LogFiles::find());
+        tokio::spawn(async move {
+            while hangup.recv().await.is_some() {
+                tokio::task::block_in_place(|| files.reopen());
+                tracing::info!("SIGHUP: the log goes on here");
+            }
+        });
         let (stop, stopped) = watch::channel(Stop::No);
         tokio::spawn(async move {
             for wish in [Stop::Gracefully, Stop::AtOnce] {

@@ -24,6 +24,7 @@ use crate::node::running::{Here, Running};
 use crate::node::worker::sweep;
 use crate::node::worker::watchdog::Pulse;
 use crate::secure::access::Access;
+use crate::terminal::output;
 use anyhow::Context;
 use rangekv_net::dial::Dialer;
 use rangekv_net::gate::Gate;
@@ -320,18 +321,19 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         elapsed = ?node.started.elapsed(),
         "started"
     );
-    println!(
+    let me = &node.identity;
+    let mut lines = vec![format!(
         "{} ({} {}) is up",
-        node.identity.name,
-        node.identity.role().name(),
-        node.identity.store
-    );
+        me.name,
+        me.role().name(),
+        me.store
+    )];
     if !redis.is_empty() {
-        println!("  redis  {redis}{tls}");
+        lines.push(format!("  redis  {redis}{tls}"));
     }
-    println!("  grpc   {grpc}{tls}");
+    lines.push(format!("  grpc   {grpc}{tls}"));
     if !http.is_empty() {
-        println!("  status {scheme}://{http}/");
+        lines.push(format!("  status {scheme}://{http}/"));
     }
     if !dynamo.is_empty() {
         let open = if node.has_own_keys {
@@ -339,10 +341,14 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         } else {
             " (signatures are not verified unless there are access keys)"
         };
-        println!("  dynamo {scheme}://{dynamo}{open}");
+        lines.push(format!("  dynamo {scheme}://{dynamo}{open}"));
     }
     if let Some(kv) = kv {
-        println!("  kv     {scheme}://{kv}/kv/");
+        lines.push(format!("  kv     {scheme}://{kv}/kv/"));
+    }
+    // The output may lie on a full disk, which the node must start to empty.
+    if let Err(error) = output::print(lines.join("\n")) {
+        tracing::warn!(error, "the addresses can't be printed");
     }
 }
 

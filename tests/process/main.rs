@@ -3,7 +3,7 @@
 //!
 //! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`long`], [`bank`],
 //! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`full_disk`],
-//! [`clocks`]. By interface:
+//! [`clocks`], [`logging`]. By interface:
 //! [`grpc`], [`dynamo`], [`vault`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
 //! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles. [`acceptance`] types
 //! the guides into containers, and [`release`] installs the package.
@@ -22,6 +22,8 @@ mod starting;
 mod crashing;
 
 mod pausing;
+
+mod logging;
 
 mod quarantine;
 

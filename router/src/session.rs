@@ -77,7 +77,7 @@ mod traced;
 
 pub use clients::{Client, Clients, HangUp};
 pub use cluster::{Errand, Metaraft};
-pub use door::{Config, Door, Node};
+pub use door::{ClusterMode, Config, Door, Node};
 pub use info::{human_bytes, Lookups};
 pub use migrate::Migration;
 pub use rates::SAMPLE_EVERY_MS;

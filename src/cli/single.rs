@@ -1,10 +1,16 @@
-//! `--redis-standalone` and `--redis-ordered-pipelines`, of `start` and `demo`.
+//! `--redis-cluster`, `--redis-standalone` and `--redis-ordered-pipelines`, of `start` and `demo`.
 
 use clap::Args;
+use rangekv_router::session::ClusterMode;
 
-/// In what more a node behaves like a single Redis.
+/// How much a node behaves like a single Redis.
 #[derive(Args, Debug, Clone, Copy, Default)]
 pub struct SingleArgs {
+    /// Say cluster_enabled:1 in INFO. For `redis-cli --cluster`, and the cluster client of redis-py before 5.0.8. Other
+    /// cluster clients work without it.
+    #[arg(long, conflicts_with = "redis_standalone")]
+    pub redis_cluster: bool,
+
     /// Refuse CLUSTER, as a single Redis does. For clients that would otherwise take the node for part of a Redis
     /// Cluster, and refuse commands with keys of several slots.
     #[arg(long)]
@@ -17,12 +23,22 @@ pub struct SingleArgs {
 }
 
 impl SingleArgs {
+    /// What the Redis door shows of the cluster.
+    pub fn cluster_mode(self) -> ClusterMode {
+        match (self.redis_cluster, self.redis_standalone) {
+            (true, _) => ClusterMode::Announced,
+            (_, true) => ClusterMode::Refused,
+            _ => ClusterMode::Answered,
+        }
+    }
+
     /// The flags that were given, for another process.
     pub fn flags(self) -> impl Iterator<Item = &'static str> {
+        let cluster = self.redis_cluster.then_some("--redis-cluster");
         let standalone = self.redis_standalone.then_some("--redis-standalone");
         let ordered = self
             .redis_ordered_pipelines
             .then_some("--redis-ordered-pipelines");
-        standalone.into_iter().chain(ordered)
+        [cluster, standalone, ordered].into_iter().flatten()
     }
 }

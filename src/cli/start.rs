@@ -414,7 +414,7 @@ impl StartArgs {
         if let Some(bytes) = self.log_history {
             options.log_history_bytes = bytes;
         }
-        options.redis_standalone = self.single.redis_standalone;
+        options.redis_cluster_mode = self.single.cluster_mode();
         options.redis_ordered_pipelines = self.single.redis_ordered_pipelines;
         options.redis_threads = self
             .redis_threads

@@ -44,13 +44,15 @@ fn threads_for_redis_are_given_or_follow_the_cores() {
 
 #[test]
 fn a_node_is_more_like_a_single_redis_only_if_asked() {
+    use rangekv_router::session::ClusterMode::{Announced, Answered, Refused};
     let both = |flags| {
         let options = options(flags);
-        (options.redis_standalone, options.redis_ordered_pipelines)
+        (options.redis_cluster_mode, options.redis_ordered_pipelines)
     };
-    assert_eq!(both(""), (false, false));
-    assert_eq!(both("--redis-standalone"), (true, false));
-    assert_eq!(both("--redis-ordered-pipelines"), (false, true));
+    assert_eq!(both(""), (Answered, false));
+    assert_eq!(both("--redis-cluster"), (Announced, false));
+    assert_eq!(both("--redis-standalone"), (Refused, false));
+    assert_eq!(both("--redis-ordered-pipelines"), (Answered, true));
 }
 
 #[test]
@@ -277,6 +279,7 @@ fn contradictions() {
         ("--cache 31MiB", "a size from 32MiB to 1024GiB"),
         ("--cache 1025GiB", "a size from 32MiB to 1024GiB"),
         ("--log-format xml", "xml"),
+        ("--redis-cluster --redis-standalone", "cannot be used with"),
     ] {
         let error = parse(line).unwrap_err();
         assert!(error.contains(named), "{line}: {error}");

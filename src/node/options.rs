@@ -6,6 +6,7 @@ use crate::secure::SecureOptions;
 use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;
 use rangekv_pd::state::StoreRole;
+use rangekv_router::session::ClusterMode;
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -69,8 +70,8 @@ pub struct NodeOptions {
     pub workers_max: Option<usize>,
     /// So many of them get work whatever the load is; at least 1.
     pub workers_min: usize,
-    /// The Redis door refuses `CLUSTER`.
-    pub redis_standalone: bool,
+    /// What the Redis door shows of the cluster.
+    pub redis_cluster_mode: ClusterMode,
     /// Pipelined Redis commands take effect in their order, whatever their ranges.
     pub redis_ordered_pipelines: bool,
     /// Memory of the whole process, bytes; `None` = all that the machine or its control group allows.
@@ -132,7 +133,7 @@ impl Default for NodeOptions {
             redis_threads: None,
             workers_max: None,
             workers_min: 1,
-            redis_standalone: false,
+            redis_cluster_mode: ClusterMode::default(),
             redis_ordered_pipelines: false,
             memory_bytes: None,
             cache_bytes: None,

@@ -142,7 +142,7 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
             request_bytes_max: usual.limits.request_bytes_max.min(replies_bytes / 4),
             ..usual.limits
         },
-        is_standalone: options.redis_standalone,
+        cluster_mode: options.redis_cluster_mode,
         orders_pipelines: options.redis_ordered_pipelines,
         ..usual
     }

@@ -12,7 +12,10 @@ use std::process::{Command, Stdio};
 /// redis-cli and redis-benchmark.
 #[test]
 fn redis_clients_and_tools() {
-    let mut cluster = Cluster::serving(3);
+    let mut cluster = Cluster::new(3);
+    cluster.nodes[2].flags.push("--redis-cluster".into());
+    cluster.start_all();
+    cluster.wait_until_serving();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
     run("client.py", &nodes, &mut cluster);
 }

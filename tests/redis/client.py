@@ -1,5 +1,5 @@
 """redis-py, redis-cli and redis-benchmark against a cluster of three nodes, used as applications use
-them: `client.py HOST:PORT HOST:PORT HOST:PORT`."""
+them: `client.py HOST:PORT HOST:PORT HOST:PORT`. Only the last node has `--redis-cluster`."""
 
 import asyncio
 import re
@@ -52,7 +52,7 @@ def plain():
             assert r.client_setname("me") and r.client_getname() == "me"
             assert any(c["name"] == "me" for c in r.client_list())
             info = r.info("everything")
-            assert info["cluster_enabled"] == 1 and info["redis_mode"] == "standalone"
+            assert info["cluster_enabled"] == ((host, port) == NODES[-1]) and info["redis_mode"] == "standalone"
             assert info["cmdstat_set"]["calls"] > 100 and info["used_memory"] > 1000000
             # A majority of three has each acknowledged write, and the third node soon gets it.
             assert r.execute_command("WAIT", 1, 5000) >= 1
@@ -291,7 +291,7 @@ def command_line():
     assert sorted(cli("--scan").split()) == [f"k{n:03}" for n in range(500)]
     cli("RPUSH", "list", *map(str, range(100)))
     assert "Biggest   list found" in cli("--bigkeys")
-    host, port = NODES[0]
+    host, port = NODES[-1]
     check = subprocess.run(
         ["redis-cli", "--cluster", "check", f"{host}:{port}"],
         capture_output=True,

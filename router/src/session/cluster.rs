@@ -16,7 +16,7 @@ use super::unanswered::{Context, Stage};
 use super::upkeep::unanswered;
 use super::walk::{integer, Walk};
 use super::{blocking, debug, functions};
-use super::{Session, ERRAND};
+use super::{ClusterMode, Session, ERRAND};
 use crate::stores::Stores;
 use crate::users::Change;
 use bytes::Bytes;
@@ -286,9 +286,9 @@ impl Session {
         host.trim_matches(['[', ']']).to_owned()
     }
 
-    /// Refuses a command of Redis Cluster if the door is [standalone](super::Config::is_standalone).
+    /// Refuses a command of Redis Cluster if the door is [standalone](ClusterMode::Refused).
     pub(super) fn as_cluster(&self) -> Result<(), Bytes> {
-        if self.door.config.is_standalone {
+        if self.door.config.cluster_mode == ClusterMode::Refused {
             return Err(reply::error(
                 "ERR This instance has cluster support disabled",
             ));

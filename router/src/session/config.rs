@@ -6,7 +6,7 @@
 use super::cluster::{Errand, Start};
 use super::connection::{arity, help, unknown_subcommand};
 use super::start::Starting;
-use super::{Config, Door, Session, ERRAND};
+use super::{ClusterMode, Config, Door, Session, ERRAND};
 use crate::settings::{self, Change, Parameter, Values, PARAMETERS};
 use crate::settings::{
     CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
@@ -232,6 +232,7 @@ impl Session {
     /// All parameters by name, with their values.
     fn parameters(&self, pending: &Values) -> Vec<(&'static str, String)> {
         let config = &self.door.config;
+        let is_cluster = config.cluster_mode == ClusterMode::Announced;
         let bulk_max = config.limits.bulk_bytes_max;
         let messages = config.messages_limit;
         // There are no replicas among the clients.
@@ -259,7 +260,7 @@ impl Session {
             ("lua-time-limit", "0".to_owned()),
             (
                 "cluster-enabled",
-                if config.is_standalone { "no" } else { "yes" }.to_owned(),
+                if is_cluster { "yes" } else { "no" }.to_owned(),
             ),
             ("databases", keys::DATABASES.to_string()),
             ("maxmemory", "0".to_owned()),

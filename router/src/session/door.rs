@@ -69,10 +69,22 @@ pub struct Config {
     pub limits: Limits,
     /// How requests are retried after an error.
     pub policy: Policy,
-    /// The door refuses `CLUSTER`, as a single Redis does. So no client takes it for a node of a Redis Cluster.
-    pub is_standalone: bool,
+    /// What the door shows of the cluster.
+    pub cluster_mode: ClusterMode,
     /// A pipelined command waits for earlier commands to other ranges. So all take effect in their order.
     pub orders_pipelines: bool,
+}
+
+/// How far a door looks like a node of a Redis Cluster. No mode serves all clients: see docs/REDIS_CLUSTER.md.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClusterMode {
+    /// `CLUSTER` is refused, as by a single Redis.
+    Refused,
+    /// `CLUSTER` is answered, but `INFO` says `cluster_enabled:0`. So libraries that choose by it keep their plain client.
+    #[default]
+    Answered,
+    /// `CLUSTER` is answered, and `INFO` says `cluster_enabled:1`.
+    Announced,
 }
 
 impl Config {
@@ -102,7 +114,7 @@ impl Default for Config {
             login_ms: 10_000,
             limits: Limits::default(),
             policy: Policy::default(),
-            is_standalone: false,
+            cluster_mode: ClusterMode::default(),
             orders_pipelines: false,
         }
     }

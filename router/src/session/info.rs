@@ -200,10 +200,8 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
         }
         // Any node answers as a master does: it takes writes, and reads are linearizable.
         "replication" => lines([("role", "master".into())]),
-        // CLUSTER is answered in full. `redis_mode` is for clients that do not use it: they may use
-        // any node, and all databases.
         "cluster" => {
-            let is_enabled = u8::from(!door.config.is_standalone);
+            let is_enabled = u8::from(door.config.cluster_mode == super::ClusterMode::Announced);
             lines([("cluster_enabled", is_enabled.to_string())])
         }
         _ => Vec::new(),

@@ -3,13 +3,17 @@
 use super::common::{Faults, World};
 use super::text;
 use rangekv_model::redis::keys::slot_start;
-use rangekv_router::session::Config;
+use rangekv_router::session::{ClusterMode, Config};
 
 #[test]
-fn a_standalone_door_shows_no_cluster() {
-    for is_standalone in [false, true] {
+fn a_door_answers_cluster_but_announces_it_only_if_asked() {
+    for (cluster_mode, is_standalone, is_announced) in [
+        (Config::default().cluster_mode, false, false),
+        (ClusterMode::Refused, true, false),
+        (ClusterMode::Announced, false, true),
+    ] {
         let config = Config {
-            is_standalone,
+            cluster_mode,
             ..Config::default()
         };
         let mut world = World::with_config(1, 3, Faults::default(), config);
@@ -18,14 +22,11 @@ fn a_standalone_door_shows_no_cluster() {
                 world.ask(command) == "-ERR This instance has cluster support disabled\r\n";
             assert_eq!(is_refused, is_standalone, "{command}");
         }
-        assert_eq!(
-            world.ask("INFO cluster").contains("cluster_enabled:0"),
-            is_standalone
-        );
-        assert_eq!(
-            world.ask("CONFIG GET cluster-enabled").ends_with("no\r\n"),
-            is_standalone
-        );
+        let line = format!("cluster_enabled:{}", u8::from(is_announced));
+        assert!(world.ask("INFO cluster").contains(&line));
+        assert!(world.ask("INFO").contains(&line));
+        let setting = world.ask("CONFIG GET cluster-enabled");
+        assert_eq!(setting.ends_with("yes\r\n"), is_announced);
     }
 }
 

@@ -128,8 +128,6 @@ SUITES = {
         "redis==8.2.1",
         f"{PYTEST} numpy pybreaker xxhash cachetools",
         f"pytest {TALKING} -m 'not redismod and not onlycluster and not ssl'",
-        # Otherwise the suite waits for six masters, and tests the client for Redis Cluster.
-        {'cluster_enabled = info["cluster_enabled"]': "cluster_enabled = 0"},
     ),
     "rq": Suite("rq==3.1.0", f"{PYTEST} psutil", "pytest tests"),
     "saq": Suite(

@@ -112,7 +112,7 @@ impl Classes {
         self.0 & !published
     }
 
-    /// The classes as a number, for messages between nodes.
+    /// The classes as a number.
     pub fn bits(self) -> u32 {
         self.0
     }

@@ -133,6 +133,8 @@ struct GivenUp;
 
 thread_local! {
     static IS_GIVEN_UP: Cell<bool> = const { Cell::new(false) };
+    /// It is given up because of its [bound](Txn::bounded).
+    static HAS_WRITTEN_TOO_MUCH: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Ends the current evaluation, however deep the call: [`attempt`] returns `None`.
@@ -189,6 +191,9 @@ pub struct Lookups {
     /// Fields of hashes that were removed because they had expired.
     pub expired_fields: u32,
 }
+
+/// The reply to a request that has [waited](Parking::Wait), if a unit was written. It does not say what is there now.
+pub const WOKEN: Bytes = Bytes::from_static(b":2\r\n");
 
 /// What a request waits for. No two waits have the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -249,6 +254,8 @@ pub struct Txn<'a> {
     /// Prefixes of keys that only this evaluation has written. Reads of such keys skip the view.
     new_prefixes: RefCell<BTreeSet<Vec<u8>>>,
     bytes: usize,
+    /// The [size](Txn::size) that is [too much](Txn::bounded) if both of its numbers are exceeded.
+    size_max: (usize, usize),
     watches: Option<&'a dyn Watches>,
     watched: Vec<Bytes>,
     needs_leader: bool,
@@ -278,6 +285,7 @@ impl<'a> Txn<'a> {
             writes: BTreeMap::new(),
             new_prefixes: RefCell::default(),
             bytes: 0,
+            size_max: (usize::MAX, usize::MAX),
             watches: None,
             watched: Vec::new(),
             needs_leader: false,
@@ -305,8 +313,27 @@ impl<'a> Txn<'a> {
             has_room: self.has_room,
             wishes: self.wishes,
             micros: self.micros,
+            size_max: self.size_max,
             ..Txn::new(self)
         }
+    }
+
+    /// Runs `evaluation`, and ends it as soon as this transaction or one of its parts exceeds both numbers of
+    /// `size_max`, which is a [size](Self::size). Returns `None` then, and the caller must [clear](Self::clear) the writes.
+    ///
+    /// A look at the size afterwards would come too late. Each record repeats its key, so a short command can fill gigabytes.
+    pub fn bounded<T>(
+        &mut self,
+        size_max: (usize, usize),
+        evaluation: impl FnOnce(&mut Self) -> T,
+    ) -> Option<T> {
+        let outer = std::mem::replace(&mut self.size_max, size_max);
+        let result = attempt(|| evaluation(self));
+        self.size_max = outer;
+        if HAS_WRITTEN_TOO_MUCH.take() {
+            return None;
+        }
+        result.or_else(|| give_up())
     }
 
     /// Says what others want to know of the evaluation, in bits that the model defines. 0 = nothing.
@@ -614,20 +641,24 @@ impl<'a> Txn<'a> {
 
     /// Sets `key`.
     pub fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
-        self.spend_on(key.len() + value.len());
-        make(key.len() + value.len() + RECORD_BYTES);
-        self.bytes += key.len() + value.len();
-        self.writes.insert(key, Some(value));
+        self.write(key.into(), Some(value.into()));
     }
 
     /// Removes `key`.
     pub fn delete(&mut self, key: impl Into<Bytes>) {
-        let key = key.into();
-        self.spend_on(key.len());
-        make(key.len() + RECORD_BYTES);
-        self.bytes += key.len();
-        self.writes.insert(key, None);
+        self.write(key.into(), None);
+    }
+
+    fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.spend_on(bytes);
+        make(bytes + RECORD_BYTES);
+        self.bytes += bytes;
+        self.writes.insert(key, value);
+        if self.bytes > self.size_max.1 && self.writes.len() > self.size_max.0 {
+            HAS_WRITTEN_TOO_MUCH.set(true);
+            give_up();
+        }
     }
 
     /// Forgets all writes, messages and notes.

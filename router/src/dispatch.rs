@@ -579,10 +579,7 @@ impl Dispatcher {
             if let Some(lane) = self.lanes.get_mut(&asked.range) {
                 range_end = lane.route.range.end.clone();
                 lane.in_flight -= 1;
-                if matches!(
-                    result,
-                    Ok(_) | Err(DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_))
-                ) {
+                if result.as_ref().err().is_none_or(DoorError::may_have_effect) {
                     lane.accepted = lane.accepted.max(call.attempts.token);
                 }
                 if lane.is_empty() {

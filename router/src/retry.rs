@@ -109,6 +109,13 @@ pub enum DoorError {
     Invalid(String),
 }
 
+impl DoorError {
+    /// Whether the request may have taken effect, or may still do so.
+    pub fn may_have_effect(&self) -> bool {
+        matches!(self, Self::OutcomeUnknown(_) | Self::ReplyLost(_))
+    }
+}
+
 impl fmt::Display for DoorError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,7 +1,7 @@
 //! Runs clusters of real `rangekv` processes on this machine. Nodes are killed, paused, lose power
 //! and restart; in the end every acknowledged write is read back.
 //!
-//! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`long`], [`bank`],
+//! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`broken_links`], [`long`], [`bank`],
 //! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`full_disk`],
 //! [`clocks`], [`logging`]. By interface:
 //! [`grpc`], [`dynamo`], [`vault`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
@@ -26,6 +26,8 @@ mod pausing;
 mod logging;
 
 mod quarantine;
+
+mod broken_links;
 
 mod limping;
 

@@ -14,12 +14,19 @@ use super::reply::{self, Reply};
 use super::stream;
 use super::value::Kind;
 use super::{float, zset_pop};
-use crate::eval::{Line, Parking};
+use crate::eval::{Line, Parking, WOKEN};
 use bytes::Bytes;
 
-/// `\0AWAIT name waited-ms record-key …` waits for a write, see [`Parking::Wait`]. Without keys, it ends the wait of
-/// this name.
+/// `\0AWAIT name waited-ms record-key …` waits for a write, see [`Parking::Wait`], unless a key has the type that the
+/// [name](wait_name) asks for. Without keys, it ends the wait of this name.
 pub const AWAIT: &[u8] = b"\0AWAIT";
+
+/// The name of a wait for a value of this type. No other wait has this `id`.
+///
+/// The type is a part of the name, so that leaders of version 0.1 can read the command. They wait for any type.
+pub fn wait_name(kind: Kind, id: &[u8]) -> Bytes {
+    [kind.name().as_bytes(), id].concat().into()
+}
 
 /// The command that [waits](AWAIT) for a write to one of these record keys.
 pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
@@ -123,7 +130,7 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
     Ok(reply::nil_array(call.protocol))
 }
 
-/// [`AWAIT`]: 1 if one of the keys exists. Otherwise the leader answers later.
+/// [`AWAIT`]: 1 if one of the keys has a value of the wanted type. Otherwise the leader answers later.
 pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);
@@ -132,12 +139,16 @@ pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
         call.txn.park(Parking::Leave(name.clone()));
         return Ok(reply::int(0));
     }
+    let is_named = |kind: &Kind| name.starts_with(kind.name().as_bytes());
+    let wanted = [Kind::List, Kind::SortedSet].into_iter().find(is_named);
     for key in keys {
-        if call.read(key).is_some() {
+        let found = call.read(key).map(|value| value.kind);
+        if found.is_some() && (found == wanted || wanted.is_none()) {
             return Ok(reply::int(1));
         }
     }
-    park(call, Line::One(0))
+    // A client that waits for a sorted set must not use up the turn of one that waits for a list.
+    park(call, Line::One((wanted == Some(Kind::SortedSet)).into()))
 }
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
@@ -149,7 +160,7 @@ pub(super) fn park(call: &mut Call<'_, '_>, line: Line) -> Outcome {
     let waited_ms = waited_ms.ok_or(CommandError::Syntax)?;
     if call.txn.size().0 > 0 {
         // An expired record goes first.
-        return Ok(reply::int(1));
+        return Ok(WOKEN);
     }
     call.txn.park(Parking::Wait {
         name: name.clone(),

@@ -164,20 +164,14 @@ pub fn with_author(author: u64, command: &Bytes) -> Bytes {
         .into()
 }
 
-/// The number of the author in front of an encoded command; 0 = there is none.
-pub fn author(command: &[u8]) -> u64 {
-    match command {
-        [AUTHOR, rest @ ..] => rest.first_chunk().map_or(0, |n| u64::from_be_bytes(*n)),
-        _ => 0,
-    }
-}
-
-/// An encoded command without the number of its author.
-pub fn without_author(command: &[u8]) -> &[u8] {
-    match command {
-        [AUTHOR, rest @ ..] => rest.get(size_of::<u64>()..).unwrap_or_default(),
-        _ => command,
-    }
+/// The number of the author in front of an encoded command, and the command without it. 0 = there is no author.
+pub fn split_author(command: &[u8]) -> (u64, &[u8]) {
+    let named = command
+        .strip_prefix(&[AUTHOR])
+        .and_then(<[u8]>::split_first_chunk);
+    named.map_or((0, command), |(author, rest)| {
+        (u64::from_be_bytes(*author), rest)
+    })
 }
 
 /// Decodes what [`encode_command`] wrote; the arguments share the memory of `bytes`.

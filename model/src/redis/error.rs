@@ -206,6 +206,11 @@ impl CommandError {
         reply.starts_with(b"-ERR a key of this command lies outside the range")
     }
 
+    /// Whether a reply is [`WrongType`](Self::WrongType).
+    pub fn is_wrong_type(reply: &[u8]) -> bool {
+        reply.starts_with(b"-WRONGTYPE ")
+    }
+
     /// The reply for this error. It looks the same in both protocol versions.
     pub fn to_reply(&self) -> Bytes {
         reply::error(&self.to_string())

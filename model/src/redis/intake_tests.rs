@@ -1,7 +1,10 @@
 //! Commands that read little and make much ask for their memory first.
 
+use super::error::CommandError;
 use super::harness::Keyspace;
+use super::parcel;
 use crate::intake::{briefly, guarded, Guard, Intake};
+use bytes::Bytes;
 use std::sync::Arc;
 
 const MB: u64 = 1_000_000;
@@ -66,4 +69,36 @@ fn a_command_that_makes_little_is_never_asked() {
         ":4000 ",
         "no guard is left"
     );
+}
+
+/// Each record of a collection repeats its key. These would write 1.2 GB or more.
+#[test]
+fn a_command_that_writes_too_much_ends_at_the_bound() {
+    let mut keyspace = Keyspace::new();
+    let members: String = (0..20_000).map(|n| format!(" {n} m{n}")).collect();
+    keyspace.run(&format!("ZADD z{members}"));
+    let (before, long) = (keyspace.records.clone(), "k".repeat(60_000));
+    let taken = keyspace.run_args(&[parcel::TAKE.into(), "z".into()]);
+    let header = taken.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+    let value = taken.slice(header..taken.len() - 2);
+    let args =
+        |line: &str| -> Vec<Bytes> { line.split(' ').map(|arg| arg.to_owned().into()).collect() };
+    let caught = "pcall(redis.call,'ZRANGESTORE',KEYS[1],'z',0,-1)\treturn\t1";
+    let guard: Guard = Arc::new(|intake: Intake| intake.made_bytes < 400 * MB);
+    for args in [
+        args(&format!("ZRANGESTORE {long} z 0 -1")),
+        args(&format!("ZADD {long}{members}")),
+        args(&format!("EVAL {caught} 1 {long}")),
+        vec![parcel::PUT.into(), long.into(), value, "rename".into()],
+    ] {
+        let reply = guarded(&guard, || keyspace.run_args(&args));
+        assert_eq!(
+            reply,
+            Some(CommandError::TooMuch.to_reply()),
+            "{:?}",
+            args[0]
+        );
+        assert!(keyspace.records == before, "{:?}", args[0]);
+    }
+    assert_eq!(keyspace.run("EVAL return\t1 0"), ":1 ");
 }

@@ -111,7 +111,7 @@ pub struct RedisModel;
 impl Evaluator for RedisModel {
     fn evaluate(&self, context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
         let evaluation = || evaluate(context, encoded, txn);
-        quarantine::evaluating(codec::without_author(encoded), evaluation).unwrap_or_else(|| {
+        quarantine::evaluating(codec::split_author(encoded).1, evaluation).unwrap_or_else(|| {
             txn.refuse();
             quarantined()
         })
@@ -157,15 +157,14 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     // Arguments are parsed, hashed and answered even if they lead to no record.
     txn.spend(command.args.len() as u64 / 8);
     if txn.wishes() & UNITS != 0 {
-        txn.set_author(codec::author(encoded));
+        txn.set_author(codec::split_author(encoded).0);
     }
-    let Ran { reply, .. } = run(context, &command, txn);
-    let (records, bytes) = txn.size();
-    if records > WRITTEN_RECORDS_FREE && bytes > WRITTEN_BYTES_MAX {
+    let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
+    let Some(Ran { reply, .. }) = txn.bounded(size_max, |txn| run(context, &command, txn)) else {
         txn.clear();
         txn.refuse();
         return CommandError::TooMuch.to_reply();
-    }
+    };
     script::messages::wrap(&txn.take_messages(), reply)
 }
 

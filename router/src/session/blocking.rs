@@ -3,6 +3,9 @@
 //! A blocking command is sent like any other. If there is nothing, it waits until one of its keys has been written
 //! ([`Wait`]), and is sent again. So an element is only taken for a client that can still get it, and whoever comes first
 //! gets it. No other command of the connection starts meanwhile.
+//!
+//! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
+//! take as well, as when the destination of a `BLMOVE` is a string.
 
 use super::clients::Interruption;
 use super::follow;
@@ -14,8 +17,10 @@ use crate::txn::redis::Wait;
 use crate::txn::Run;
 use bytes::Bytes;
 use rangekv_model::redis::codec::Protocol;
+use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::spec::{self, Flags, Group, Spec};
 use rangekv_model::redis::stream::follow::Follow;
+use rangekv_model::redis::value::Kind;
 use rangekv_model::redis::{blocking, keys, reply};
 use std::sync::Arc;
 
@@ -25,6 +30,10 @@ const FOR_EVER_MS: u64 = u64::MAX / 4;
 /// The error of `CLIENT UNBLOCK … ERROR`.
 pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
+/// `WRONGTYPE` ends a wait if so many tries in a row have met it, although the leader had just seen something to take. One
+/// is no proof, as the key may have changed in between.
+const WRONG_TYPES_MAX: u8 = 3;
+
 /// The command that waits.
 pub(super) struct Blocked {
     number: u64,
@@ -32,6 +41,8 @@ pub(super) struct Blocked {
     until_ms: u64,
     /// The next try has begun.
     tries: bool,
+    /// The tries in a row, a running one included, that [count](WRONG_TYPES_MAX) if they meet `WRONGTYPE`.
+    wrong_types: u8,
     /// Counts the connection among those that are blocked.
     _is_blocked: Option<Arc<()>>,
 }
@@ -65,8 +76,20 @@ fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
 
 impl Session {
     /// Whether a command has to wait that was answered so.
-    pub(super) fn is_to_wait(&self, spec: &Spec, args: &[Bytes], reply: &[u8]) -> bool {
-        may_block(spec, args) && is_nothing(reply) && self.may_wait()
+    pub(super) fn is_to_wait(&mut self, spec: &Spec, args: &[Bytes], reply: &[u8]) -> bool {
+        if !may_block(spec, args) || !self.may_wait() {
+            return false;
+        }
+        match &mut self.blocked_on {
+            Some(blocked) if CommandError::is_wrong_type(reply) => {
+                blocked.wrong_types < WRONG_TYPES_MAX
+            }
+            Some(blocked) => {
+                blocked.wrong_types = 0;
+                is_nothing(reply)
+            }
+            None => is_nothing(reply),
+        }
     }
 
     fn may_wait(&self) -> bool {
@@ -115,6 +138,7 @@ impl Session {
                 since_ms: now_ms,
                 until_ms: now_ms.saturating_add(timeout_ms),
                 tries: false,
+                wrong_types: 0,
                 _is_blocked: self.door.blocked.clone().into(),
             });
             self.client.waits(true);
@@ -130,7 +154,12 @@ impl Session {
             return self.end_block(number, nothing);
         };
         let keys = sources(spec, context.db, &args);
-        let wait = Wait::new(keys, transactions.next_id(), now_ms - since_ms);
+        let kind = match spec.group {
+            Group::List => Kind::List,
+            Group::SortedSet => Kind::SortedSet,
+            _ => Kind::Stream,
+        };
+        let wait = Wait::new(keys, kind, transactions.next_id(), now_ms - since_ms);
         let wait = follow::for_entries(wait, spec, &args);
         let run = Run::new(transactions, Box::new(wait), until_ms);
         self.walking = Some(number);
@@ -139,12 +168,14 @@ impl Session {
         self.begin_wait(now_ms, stores);
     }
 
-    /// A blocking command has waited: it is sent again, or has waited for long enough.
+    /// A blocking command has waited: it is sent again, or has waited for long enough. `has_seen` says whether a leader has
+    /// seen something to take.
     pub(super) fn waited(
         &mut self,
         number: u64,
         spec: &'static Spec,
         args: Vec<Bytes>,
+        has_seen: bool,
         now_ms: u64,
     ) {
         self.walking = None;
@@ -155,6 +186,7 @@ impl Session {
             None => self.end_block(number, reply::nil_array(protocol)),
             Some(blocked) => {
                 blocked.tries = true;
+                blocked.wrong_types = if has_seen { blocked.wrong_types + 1 } else { 0 };
                 let entry = &mut self.queue[index];
                 entry.stage = Stage::Waiting { spec, args };
                 entry.deadline_ms = now_ms + self.door.config.deadline_ms;

@@ -103,10 +103,7 @@ impl Flush {
                     .extend(matches!(after, AfterPage::Again).then_some(walk));
             }
             Err(error) => {
-                self.may_have_removed |= matches!(
-                    error,
-                    DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_)
-                );
+                self.may_have_removed |= error.may_have_effect();
                 self.failure.get_or_insert(Err(error));
             }
         }

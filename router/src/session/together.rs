@@ -15,6 +15,7 @@ use crate::txn::run::{Ended, Io};
 use crate::txn::work::Work;
 use crate::txn::{Failure, Run, Transactions};
 use bytes::Bytes;
+use rangekv_model::eval::WOKEN;
 use rangekv_model::redis::codec::Command;
 use rangekv_model::redis::error::CommandError;
 use rangekv_model::redis::spec::{self, Group, Scope, Spec};
@@ -199,7 +200,8 @@ impl Session {
         };
         if together.waits {
             let (spec, args) = (together.spec, std::mem::take(&mut together.args));
-            return self.waited(number, spec, args, now_ms);
+            let has_seen = ended.is_ok_and(|reply| reply != WOKEN);
+            return self.waited(number, spec, args, has_seen, now_ms);
         }
         // Commands behind it may start, and so may an earlier one whose range was split meanwhile.
         self.walking = None;

@@ -61,6 +61,66 @@ fn they_wait_until_there_is_something_or_the_time_is_over() {
     }
 }
 
+/// As in Redis 8.8.
+#[test]
+fn a_key_of_another_type_ends_a_wait_only_if_there_is_something_to_take() {
+    let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+    let popped = "*2\r\n$1\r\nq\r\n$1\r\na\r\n";
+    let highest = "*3\r\n$1\r\nq\r\n$1\r\na\r\n$1\r\n1\r\n";
+    let entry = "*1\r\n*2\r\n$1\r\nq\r\n*1\r\n*2\r\n$3\r\n1-1\r\n*2\r\n$1\r\nf\r\n$1\r\nv\r\n";
+    for (asks, writes, expected) in [
+        ("BLPOP q 0", "SET q x,DEL q,RPUSH q a", popped),
+        ("BRPOP r q 0", "ZADD q 1 a,DEL q,RPUSH q a", popped),
+        ("BLPOP q r 0", "SET r x,RPUSH q a", popped),
+        ("BLPOP q r 0", "SET q x,RPUSH r a", wrong),
+        (
+            "BLMOVE q r LEFT LEFT 0",
+            "SET q x,DEL q,RPUSH q a",
+            "$1\r\na\r\n",
+        ),
+        ("BLMOVE q r LEFT LEFT 0", "SET r x,RPUSH q a", wrong),
+        ("BZPOPMAX q 0", "RPUSH q a,DEL q,ZADD q 1 a", highest),
+        (
+            "XREAD BLOCK 0 STREAMS q $",
+            "SET q x,DEL q,XADD q 1-1 f v",
+            entry,
+        ),
+        (
+            "XREAD BLOCK 0 STREAMS r q 0 0",
+            "SET r x,DEL r,XADD q 1-1 f v",
+            entry,
+        ),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS s >", "SET s x", wrong),
+        ("BLPOP q 1", "SET q x", "*-1\r\n"),
+    ] {
+        for splits in [0, 15] {
+            let mut world = World::new(45, 3, Faults::default());
+            world.send("XGROUP CREATE s g $ MKSTREAM");
+            world.settle();
+            assert_eq!(world.replies(), ["+OK\r\n"]);
+            for n in 1..=splits {
+                world.fake.split_at(&slot_start(1_000 * n));
+            }
+            let write = |world: &World, line: &str| {
+                let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+                world.fake.write(&args);
+            };
+            world.send(asks);
+            for line in writes.split(',') {
+                (0..50).for_each(|_| world.step());
+                assert_eq!(
+                    world.replies(),
+                    Vec::<Bytes>::new(),
+                    "{asks}: before {line}"
+                );
+                write(&world, line);
+            }
+            world.settle();
+            assert_eq!(text(&world.replies()[0]), expected, "{asks}: {writes}");
+        }
+    }
+}
+
 /// Behind a `WATCH` nothing is read, not even the end of the stream.
 #[test]
 fn nothing_waits_for_a_client_that_has_gone() {

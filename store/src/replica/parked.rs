@@ -13,7 +13,7 @@
 
 use super::{Lead, Waiter};
 use bytes::Bytes;
-use rangekv_model::eval::Line;
+use rangekv_model::eval::{Line, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A request waits so long, ns.
@@ -118,7 +118,7 @@ impl Parked {
     /// Any unit may be written: wakes everybody.
     pub fn wake_all(&mut self) {
         for sleeper in std::mem::take(self).waiters.into_values() {
-            sleeper.waiter.complete(Ok(Bytes::from_static(b":1\r\n")));
+            sleeper.waiter.complete(Ok(WOKEN));
         }
     }
 
@@ -134,7 +134,7 @@ impl Parked {
             if line != Line::All {
                 self.woken.0.insert(sleeper.name, place);
             }
-            sleeper.waiter.complete(Ok(Bytes::from_static(b":1\r\n")));
+            sleeper.waiter.complete(Ok(WOKEN));
         }
     }
 
@@ -190,14 +190,14 @@ mod tests {
     use rangekv_proto::{Body, EvaluatorId, Mark, RangeId, ReplySink, Request, Response};
     use std::sync::Arc;
 
-    /// The tokens of the requests that were answered, with the answers' last digits.
+    /// The tokens of the requests that were answered, each with 1 if it was woken, else 0.
     #[derive(Default)]
     struct Answers(Mutex<Vec<(u64, u8)>>);
 
     impl ReplySink for Answers {
         fn complete(&self, token: u64, response: Response) {
-            let digit = response.expect("an answer")[1] - b'0';
-            self.0.lock().push((token, digit));
+            let is_woken = response.expect("an answer") == WOKEN;
+            self.0.lock().push((token, is_woken.into()));
         }
     }
 

@@ -145,7 +145,7 @@ pub(crate) fn follow(call: &mut Call<'_, '_>) -> Outcome {
         let value = call.read(&pair[0]);
         let stream = value.as_ref().map(|value| Stream::parse(&pair[0], value));
         let after = match (stream, &name) {
-            (None, None) => continue,
+            (None | Some(None), None) => continue,
             (Some(Some(stream)), None) => Id::parse(&pair[1], 0).ok().map(|after| (stream, after)),
             (Some(Some(stream)), Some(name)) => {
                 let group = stream.group(&*call.txn, name);

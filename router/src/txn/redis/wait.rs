@@ -4,12 +4,13 @@ use super::super::work::{Ask, Next, Vote, Work};
 use crate::cache::Routes;
 use crate::session::gather;
 use bytes::Bytes;
-use rangekv_model::redis::blocking::await_command;
-use rangekv_model::redis::reply;
+use rangekv_model::redis::blocking::{await_command, wait_name};
 use rangekv_model::redis::stream::follow::follow_command;
+use rangekv_model::redis::value::Kind;
 use rangekv_proto::{AttemptId, EvaluatorId};
 
-/// See the module's documentation. The reply says nothing. The run ends with an error when its time is over.
+/// See the module's documentation. The reply is 1 if a leader has found something to take, else
+/// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
 pub struct Wait {
     /// Record keys.
     keys: Vec<Bytes>,
@@ -23,13 +24,14 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// Waits for writes to these record keys. No other wait has this `id`. The client has waited for `waited_ms` before.
-    pub fn new(keys: Vec<Bytes>, id: AttemptId, waited_ms: u64) -> Self {
+    /// Waits for values of a type at these record keys. No other wait has this `id`. The client has waited for `waited_ms`
+    /// before.
+    pub fn new(keys: Vec<Bytes>, kind: Kind, id: AttemptId, waited_ms: u64) -> Self {
         let parts = [id.store.0, id.boot, id.number];
-        let name: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
+        let id: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
         Wait {
             keys,
-            name: name.into(),
+            name: wait_name(kind, &id),
             waited_ms,
             entries: None,
         }
@@ -57,8 +59,8 @@ impl Work for Wait {
     fn begin(&mut self, _: u32) {}
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
-        if !replies.iter().all(is_nothing) {
-            return Next::Reply(reply::int(1));
+        if let Some(reply) = replies.into_iter().find(|reply| !is_nothing(reply)) {
+            return Next::Reply(reply);
         }
         let ask = |of: Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());

@@ -1,0 +1,85 @@
+//! The connections between stores break, and no process stops.
+
+use crate::cluster::{until, Cluster, Node};
+use crate::operator::{ask, leader_of, stop_balancing};
+use crate::resp::Reply;
+use rustix::process::{pidfd_getfd, pidfd_open, Pid, PidfdFlags, PidfdGetfdFlags};
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+/// Shuts down the connections that others have made to the node's port for stores. Returns how many there were.
+fn break_links(node: &mut Node) -> rustix::io::Result<usize> {
+    let pid = node.process().pid();
+    let process = pidfd_open(Pid::from_raw(pid as i32).unwrap(), PidfdFlags::empty())?;
+    let mut broken = 0;
+    for entry in std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap() {
+        let number = entry
+            .unwrap()
+            .file_name()
+            .to_str()
+            .unwrap()
+            .parse()
+            .unwrap();
+        let socket = match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
+            Ok(descriptor) => TcpStream::from(descriptor),
+            // The node has closed it meanwhile.
+            Err(rustix::io::Errno::BADF) => continue,
+            Err(error) => return Err(error),
+        };
+        if socket.local_addr().is_ok_and(|local| local == node.grpc) && socket.peer_addr().is_ok() {
+            broken += usize::from(socket.shutdown(Shutdown::Both).is_ok());
+        }
+    }
+    Ok(broken)
+}
+
+/// A reservation that nobody releases outlasts the deadline of a command that waits for its key.
+#[test]
+fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
+    let mut cluster = Cluster::serving(3);
+    stop_balancing(&cluster);
+    // The ranges of the two keys stay apart.
+    until("the setting", || {
+        ask(&cluster, &["config", "set", "range-gather", "off"])
+    });
+    let leader = leader_of(&cluster, "a");
+    if let Err(error) = break_links(&mut cluster.nodes[leader]) {
+        rangekv_testing::skip!("needs the right to trace a process: {error}");
+    }
+    let script = b"redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    let (is_over, transfers) = (AtomicBool::new(false), AtomicU64::new(0));
+    let mut door = cluster.nodes[(leader + 1) % 3].door();
+    let mut failures = Vec::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                // A transfer may fail. The sum shows whether it was whole.
+                let reply = door.call(&[b"EVAL", script, b"2", b"a", b"b"]);
+                transfers.fetch_add(matches!(reply, Ok(Reply::Integer(_))).into(), Relaxed);
+            }
+        });
+        let rounds = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            for _ in 0..15 {
+                let before = transfers.load(Relaxed);
+                until("more transfers", || {
+                    (transfers.load(Relaxed) > before + 2)
+                        .then_some(())
+                        .ok_or_else(String::new)
+                });
+                assert!(break_links(&mut cluster.nodes[leader]).unwrap() > 0);
+                let began = std::time::Instant::now();
+                let reply = cluster.nodes[leader].door().call(&[b"INCRBY", b"a", b"0"]);
+                println!("the key was free after {:?}", began.elapsed());
+                failures.extend((!matches!(reply, Ok(Reply::Integer(_)))).then_some(reply));
+            }
+        }));
+        is_over.store(true, Relaxed);
+        rounds.unwrap();
+    });
+    assert!(failures.is_empty(), "{failures:?}");
+    let sum = b"return redis.call('GET', KEYS[1]) + redis.call('GET', KEYS[2])";
+    let sum = cluster.nodes[leader]
+        .door()
+        .call(&[b"EVAL", sum, b"2", b"a", b"b"]);
+    assert_eq!(sum.unwrap(), Reply::Integer(0));
+}

@@ -2,7 +2,8 @@
 //!
 //! [Steps](crate::eval::Txn::with_steps) bound most work, and do so alike in each run. They miss work whose cost nobody
 //! has counted, such as Lua's own functions, or reads that wait for the disk. So a process also sets a clock. The clock
-//! only decides *where* an evaluation runs, never its result. The simulation sets none.
+//! only decides *where* an evaluation runs, not its result. The one exception is the timeout for loading a library of
+//! functions, which nobody can kill. The simulation sets no clock.
 
 use crate::eval::give_up;
 use std::cell::Cell;
@@ -20,6 +21,11 @@ static CLOCK: OnceLock<fn() -> u64> = OnceLock::new();
 /// Sets the monotonic clock of this process, in ns. Only the first call counts.
 pub fn set_clock(clock: fn() -> u64) {
     CLOCK.get_or_init(|| clock);
+}
+
+/// The time of the process's clock in ns, or 0 if it has none.
+pub(crate) fn now_ns() -> u64 {
+    CLOCK.get().map_or(0, |clock| clock())
 }
 
 /// The time of one evaluation. It begins at the first look, so a short evaluation reads no clock.

@@ -492,6 +492,23 @@ mod tests {
         }
     }
 
+    /// Few steps may take hours, as with `s + 0` for a long string. Here each look at the clock finds a second gone.
+    #[test]
+    fn a_library_whose_steps_are_slow_is_refused() {
+        use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+        static NOW_NS: AtomicU64 = AtomicU64::new(0);
+        rangekv_testing::in_own_process(|| {
+            let mut keyspace = Keyspace::new();
+            keyspace.end = Bytes::new();
+            let code =
+                "#!lua name=b\nfor i=1,1e4 do end redis.register_function('f',function() end)";
+            let mut load = || function(&mut keyspace, &["LOAD", "REPLACE", code]);
+            assert!(!load().starts_with('-'));
+            crate::patience::set_clock(|| NOW_NS.fetch_add(1_000_000_000, Relaxed));
+            assert!(load().contains("FUNCTION LOAD timeout"));
+        });
+    }
+
     const LIBRARY: &str = "#!lua name=lib
 local function add(k,a) return {#k, #a} end
 redis.register_function('add',add)

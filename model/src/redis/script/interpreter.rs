@@ -15,7 +15,7 @@ use super::suspended::SPARES_MAX;
 use super::Source;
 use crate::eval::{give_up, is_given_up, BYTES_PER_STEP};
 use crate::intake::make;
-use crate::patience::Stopwatch;
+use crate::patience::{self, Stopwatch};
 use bytes::Bytes;
 use mlua::{
     Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table,
@@ -67,6 +67,8 @@ const LIBRARY: &str = "@user_function";
 
 /// Steps that a library may take while it is loaded: half a second.
 const LOADING_STEPS: u64 = 1_000_000;
+/// The time that it may take, ns. Steps miss the cost of an instruction that goes through a long string.
+const LOADING_NS: u64 = 5_000_000_000;
 
 const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
@@ -114,8 +116,8 @@ struct Now {
     ending: Cell<Option<Ending>>,
     /// Runs while others wait for the thread. One instruction can take long.
     stopwatch: Cell<Stopwatch>,
-    /// Steps that are left to load a library.
-    loading: Cell<Option<u64>>,
+    /// Steps that are left to load a library, and the [time](patience::now_ns) at which it is too late.
+    loading: Cell<Option<(u64, u64)>>,
     /// See [`Start::long`].
     long: Cell<Option<Since>>,
     resp3: Cell<bool>,
@@ -338,10 +340,10 @@ impl Now {
         if self.long.get().is_some_and(Since::is_killed) {
             self.end(Ending::Killed);
         }
-        if let Some(left) = self.loading.get() {
+        if let Some((left, until_ns)) = self.loading.get() {
             let left = left.checked_sub(steps);
-            self.loading.set(left);
-            if left.is_none() {
+            self.loading.set(left.map(|left| (left, until_ns)));
+            if left.is_none() || patience::now_ns() > until_ns {
                 self.end(Ending::Late);
             }
         }
@@ -464,7 +466,8 @@ impl Interpreter {
             Ok(library) => library,
             Err(reply) => return Ok(Err(reply)),
         };
-        self.now.loading.set(Some(LOADING_STEPS));
+        let until_ns = patience::now_ns() + LOADING_NS;
+        self.now.loading.set(Some((LOADING_STEPS, until_ns)));
         let (ok, value) = self.load.call::<(bool, Value)>(library)?;
         self.now.loading.set(None);
         let Some(found) = value.as_table().filter(|_| ok) else {

@@ -564,6 +564,12 @@ impl Run {
                 }
                 answer => {
                     self.parts[part].state = PartState::Refused;
+                    if answer.is_err() && self.parts[part].steps > 0 {
+                        // The leader may never have seen the request, and then still has the reservations of the steps.
+                        let (id, place) = (self.id(), self.parts[part].place);
+                        let finisher = &self.shared.finisher;
+                        finisher.release(id, vec![place], io.now_ms, io.stores);
+                    }
                     self.not_taken(asked, answer, io)
                 }
             },

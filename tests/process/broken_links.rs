@@ -66,7 +66,11 @@ fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
                         .then_some(())
                         .ok_or_else(String::new)
                 });
-                assert!(break_links(&mut cluster.nodes[leader]).unwrap() > 0);
+                // If the lead has moved, transfers go on before the links are back.
+                until("a link to break", || {
+                    let broken = break_links(&mut cluster.nodes[leader]).unwrap();
+                    (broken > 0).then_some(()).ok_or_else(String::new)
+                });
                 let began = std::time::Instant::now();
                 let reply = cluster.nodes[leader].door().call(&[b"INCRBY", b"a", b"0"]);
                 println!("the key was free after {:?}", began.elapsed());

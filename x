@@ -6,8 +6,9 @@
 #   ./x test --quick      only those that start no store and no container
 #   ./x test --long       the tests that are too slow for every change: hours
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
-#   ./x test -p PART      only one part: proto, model, store, pd, net, router, bench, sim, protocol, tidy,
-#                         rangekv (unit tests of the binary), fuzz or process (clusters, containers, the package)
+#   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, store, pd, net, router, router-redis,
+#                         router-dynamo, bench, sim, protocol, tidy, rangekv (unit tests of the binary), fuzz
+#                         or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
 #   ./x check [--quick]   format, clippy, ./x test, docs. Changes no file
@@ -215,8 +216,10 @@ part_flags() {
     case $1 in
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
-        proto | net | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
-        model | store | pd | router | sim) echo --package rangekv --package "rangekv-$1" --lib --test integration ;;
+        proto | model | model-dynamo | net | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        model-redis | store | pd | router | router-redis | router-dynamo | sim)
+            echo --package rangekv --package "rangekv-$1" --lib --test integration
+            ;;
         protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;
         *) die "there is no part '$1'; ./x lists them" ;;
     esac
@@ -249,7 +252,7 @@ run_tests() {
                 [ $tier = usual ] || die "--$tier and $1 are two tiers; choose one"
                 tier=${1#--}
                 ;;
-            -p) part=${2:?"-p needs a part, such as model"}; part=${part#rangekv-}; shift ;;
+            -p) part=${2:?"-p needs a part, such as store"}; part=${part#rangekv-}; shift ;;
             -h | --help) usage; exit ;;
             --) rest+=("$@"); break ;;
             *) rest+=("$1") ;;

@@ -679,7 +679,7 @@ mod tests {
         let empty = serve(|_| Some(b"$-1\r\n"));
         let owners = Owners::halves(full, empty);
         let key = |n| format!("key:{n:012}");
-        let slot_of = |n| rangekv_model::redis::keys::slot(key(n).as_bytes());
+        let slot_of = |n| rangekv_model::slots::slot(key(n).as_bytes());
         let absent = (0..10).filter(|n| owners.of(slot_of(*n)) == 1).count();
         assert!((1..10).contains(&absent));
         for (pipeline, rate) in [(1, None), (4, None), (4, Some(5e3))] {

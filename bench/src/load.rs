@@ -10,7 +10,7 @@ use super::keys::{Distribution, KeyChooser};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use rangekv_model::redis;
+use rangekv_model::slots;
 use std::io::Write;
 
 /// Number of digits in a key after its prefix, and in an element's name.
@@ -319,7 +319,7 @@ impl Requests {
         let digits = digits(op.words().iter().find_map(of).unwrap_or(n));
         self.key.truncate(self.key_prefix.len());
         self.key.extend_from_slice(&digits);
-        redis::keys::slot(&self.key)
+        slots::slot(&self.key)
     }
 
     /// Appends a request to `out`, encoded in RESP.
@@ -466,7 +466,7 @@ mod tests {
             resp.encode_resp(drawn, &mut out);
             let (etcd_op, key, value) = etcd.next();
             assert_eq!(drawn.op, etcd_op);
-            assert_eq!(resp.slot(drawn), redis::keys::slot(&key));
+            assert_eq!(resp.slot(drawn), slots::slot(&key));
             let op = drawn.op;
             let text = String::from_utf8(out).unwrap();
             assert!(text.contains(std::str::from_utf8(&key).unwrap()));

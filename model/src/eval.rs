@@ -14,7 +14,6 @@
 use crate::footprint::Footprint;
 use crate::intake::{make, RECORD_BYTES};
 use crate::patience;
-use crate::redis::script::messages::Message;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
@@ -147,7 +146,7 @@ pub fn give_up() -> ! {
 }
 
 /// Whether the current evaluation was [given up](give_up), and something has stopped the unwinding.
-pub(crate) fn is_given_up() -> bool {
+pub fn is_given_up() -> bool {
     IS_GIVEN_UP.get()
 }
 
@@ -163,6 +162,9 @@ pub fn attempt<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
         Err(payload) => std::panic::resume_unwind(payload),
     }
 }
+
+/// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
+pub const REPLY_BYTES_MAX: usize = 200 << 20;
 
 /// A value costs one [step](Txn::with_steps) for each so many bytes.
 pub const BYTES_PER_STEP: usize = 1 << 12;
@@ -239,7 +241,7 @@ pub struct Done {
     writes: BTreeMap<Bytes, Option<Bytes>>,
     new_prefixes: BTreeSet<Vec<u8>>,
     refused: bool,
-    messages: Vec<Message>,
+    messages: Vec<Bytes>,
     notes: Vec<u8>,
 }
 
@@ -263,7 +265,7 @@ pub struct Txn<'a> {
     seeds: u32,
     lookups: Cell<Lookups>,
     footprint: Footprint,
-    messages: Vec<Message>,
+    messages: Vec<Bytes>,
     parking: Option<Parking>,
     has_room: bool,
     wishes: u32,
@@ -462,8 +464,8 @@ impl<'a> Txn<'a> {
         self.whole.unwrap_or(&self.steps).get()
     }
 
-    /// Messages that are passed on if the evaluation takes effect.
-    pub fn publish(&mut self, mut messages: Vec<Message>) {
+    /// Adds messages, in the model's encoding. They are passed on if the evaluation takes effect.
+    pub fn publish(&mut self, mut messages: Vec<Bytes>) {
         // Only the leader's worker knows whether it does.
         self.needs_leader |= !messages.is_empty();
         self.messages.append(&mut messages);
@@ -481,7 +483,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Takes the messages so far.
-    pub fn take_messages(&mut self) -> Vec<Message> {
+    pub fn take_messages(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.messages)
     }
 

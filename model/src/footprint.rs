@@ -75,8 +75,13 @@ fn head(key: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::keys::{record_key, slot, slot_start, SLOTS};
+    use crate::slots::{slot, slot_start, SLOTS};
     use proptest::prelude::*;
+
+    /// As the Redis model lays it out, for a user key without zero bytes.
+    fn record_key(db: u8, user_key: &[u8]) -> Vec<u8> {
+        [&slot_start(slot(user_key))[..], &[db], user_key, &[0, 1]].concat()
+    }
 
     fn of(user_keys: &[&str]) -> Footprint {
         let mut footprint = Footprint::default();

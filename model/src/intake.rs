@@ -17,7 +17,7 @@ const ASK_EVERY_BYTES: usize = 1 << 20;
 /// Bytes that an evaluation may make without a guard.
 const BRIEF_BYTES: usize = 16 << 20;
 /// Memory of a record in a collection of results or writes, besides its key and value.
-pub(crate) const RECORD_BYTES: usize = 64;
+pub const RECORD_BYTES: usize = 64;
 
 /// The bytes that an evaluation has taken so far. It may have freed any of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

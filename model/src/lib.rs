@@ -1,10 +1,11 @@
-//! Data models: pure functions over an ordered key-value view.
+//! The contract between the engine and its data models, which are pure functions over an ordered key-value view.
+//!
+//! [`eval`] is the contract. The models are crates of their own: `model/redis`, `model/dynamo`, and the state in `pd`.
 
-pub mod dynamo;
 pub mod eval;
 pub mod footprint;
 pub mod intake;
 pub mod keyspace;
 pub mod patience;
 pub mod quarantine;
-pub mod redis;
+pub mod slots;

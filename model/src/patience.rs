@@ -24,13 +24,13 @@ pub fn set_clock(clock: fn() -> u64) {
 }
 
 /// The time of the process's clock in ns, or 0 if it has none.
-pub(crate) fn now_ns() -> u64 {
+pub fn now_ns() -> u64 {
     CLOCK.get().map_or(0, |clock| clock())
 }
 
 /// The time of one evaluation. It begins at the first look, so a short evaluation reads no clock.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Stopwatch {
+pub struct Stopwatch {
     looked_ns: Option<u64>,
     used_ns: u64,
 }
@@ -77,7 +77,7 @@ pub(crate) fn look() {
 
 /// Says that the evaluation goes through so many bytes in memory, which takes no steps.
 #[inline]
-pub(crate) fn go_through(bytes: usize) {
+pub fn go_through(bytes: usize) {
     let unseen = UNSEEN_BYTES.get() + bytes;
     UNSEEN_BYTES.set(unseen % LOOK_EVERY_BYTES);
     if unseen >= LOOK_EVERY_BYTES {

@@ -18,7 +18,7 @@
 use crate::config::ReplicationFactor;
 use crate::keys;
 use bytes::Bytes;
-use rangekv_model::redis::keys as redis;
+use rangekv_model::slots;
 use rangekv_proto::internal as pb;
 use rangekv_proto::{
     ClusterVersion, Epoch, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, StoreId,
@@ -31,7 +31,7 @@ use std::fmt;
 pub const FIRST_ALLOCATED_ID: u64 = 100_000;
 
 /// Maximum number of data ranges at bootstrap: one per Redis slot.
-pub const DATA_RANGES_MAX: usize = redis::SLOTS as usize;
+pub const DATA_RANGES_MAX: usize = slots::SLOTS as usize;
 
 /// Maximum number of members at bootstrap. More stores can join later.
 pub const MEMBERS_MAX: usize = 1_000;
@@ -229,7 +229,7 @@ impl Bootstrap {
 fn data_end(i: usize, data_ranges: usize) -> Bytes {
     match i + 1 {
         last if last == data_ranges => Bytes::new(),
-        cut => redis::slot_start((cut * DATA_RANGES_MAX / data_ranges) as u16),
+        cut => slots::slot_start((cut * DATA_RANGES_MAX / data_ranges) as u16),
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::keyspace::Keyspace;
-use rangekv_model::redis::keys::{slot_at, slot_start, SLOTS};
+use rangekv_model::slots::{slot_at, slot_start, SLOTS};
 use rangekv_pd::bootstrap::{Bootstrap, Member};
 use rangekv_pd::config::{Config, ReplicationFactor};
 use rangekv_pd::leader::Leader;

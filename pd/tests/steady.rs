@@ -4,7 +4,7 @@
 use crate::loaded::{Cluster, Demand, Machine};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use rangekv_model::redis::keys::slot_start;
+use rangekv_model::slots::slot_start;
 use rangekv_pd::operator::{ManualOperator, Step};
 use rangekv_proto::StoreId;
 

@@ -25,7 +25,8 @@ mod doubts;
 mod lane;
 
 pub use call::{Call, CallId, Outcome};
-pub(crate) use lane::{IdHasher, PROBE_TERM};
+pub use lane::IdHasher;
+pub(crate) use lane::PROBE_TERM;
 
 use crate::cache::{Routes, SentTo, SharedCache, Snapshot};
 use crate::doubt::Names;

@@ -1,6 +1,6 @@
 //! The locks and atomics of state that threads share without a channel.
 //!
-//! `tests/threads` compiles the files that import this module with the types of `loom` in their place.
+//! `tests/cache.rs` compiles the files that import this module with the types of `loom` in their place.
 
-pub use parking_lot::{Mutex, RwLock};
-pub use std::sync::atomic::{AtomicBool, AtomicU64};
+pub use parking_lot::RwLock;
+pub use std::sync::atomic::AtomicU64;

@@ -1,35 +1,7 @@
-//! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
+//! State that the router's threads share, in every order of their steps. See `store/tests/threads`.
 
-mod clients;
-mod differential;
-mod dynamo;
-mod events;
-mod kill;
-mod long_values;
-mod pubsub;
-mod receiving;
-mod server;
-mod sessions;
-mod threads;
-mod together;
-mod tracing;
-mod transactions;
+#![allow(dead_code, reason = "the included files have more than the tests use")]
 
-// Shared by the tests.
-mod common;
-
-/// Random commands and a real Redis, from the model's differential test.
-#[path = "../../model/tests/differential"]
-#[allow(dead_code, reason = "used in part")]
-#[allow(clippy::disallowed_methods, reason = "waits for a real server")]
-mod reference {
-    pub mod compare;
-    pub mod grammar;
-    pub mod reply;
-    pub mod server;
-    pub mod streams;
-}
-
-// `threads` includes files of `src/`, which look for these modules in `crate`.
-use rangekv_router::session;
-use threads::{poll, sync};
+mod cache;
+#[path = "../../store/tests/threads/sync.rs"]
+mod sync;

@@ -1,7 +1,7 @@
 //! `--redis-cluster`, `--redis-standalone` and `--redis-ordered-pipelines`, of `start` and `demo`.
 
 use clap::Args;
-use rangekv_router::session::ClusterMode;
+use rangekv_router_redis::session::ClusterMode;
 
 /// How much a node behaves like a single Redis.
 #[derive(Args, Debug, Clone, Copy, Default)]

@@ -44,7 +44,7 @@ fn threads_for_redis_are_given_or_follow_the_cores() {
 
 #[test]
 fn a_node_is_more_like_a_single_redis_only_if_asked() {
-    use rangekv_router::session::ClusterMode::{Announced, Answered, Refused};
+    use rangekv_router_redis::session::ClusterMode::{Announced, Answered, Refused};
     let both = |flags| {
         let options = options(flags);
         (options.redis_cluster_mode, options.redis_ordered_pipelines)

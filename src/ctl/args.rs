@@ -8,7 +8,7 @@ use crate::operator::wire::CtlCommand;
 use crate::terminal::Invalid;
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use rangekv_proto::PLACEMENT_RANGE;
 use std::time::Duration;
 

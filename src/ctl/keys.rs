@@ -3,7 +3,7 @@
 use crate::operator::access_keys::new_id;
 use crate::operator::wire::CtlCommand;
 use clap::{Args, Subcommand};
-use rangekv_router::dynamo::access::Grant;
+use rangekv_router_dynamo::access::Grant;
 
 /// See [`CtlSubcommand::Key`](super::args::CtlSubcommand::Key).
 #[derive(Subcommand, Debug)]

@@ -7,7 +7,7 @@ use crate::operator::wire::{
     SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
 };
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use rangekv_store::clocks::OFF_MS;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;

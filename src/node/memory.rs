@@ -19,7 +19,7 @@ use crate::clock;
 use crate::procfs;
 use prost::Message;
 use rangekv_model::intake::{Guard, Intake};
-use rangekv_model::redis::reply;
+use rangekv_model_redis::reply;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::{Body, EvaluatorId, ReplySink, Request, RequestError};

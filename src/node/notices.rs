@@ -5,9 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
-use rangekv_router::pubsub::events::{Herald, Notice};
-use rangekv_router::pubsub::Hub;
 use rangekv_router::stores::Stores;
+use rangekv_router_redis::pubsub::events::{Herald, Notice};
+use rangekv_router_redis::pubsub::Hub;
 use rangekv_store::notices::{Notices, NOTES, TAKEN_OVER, WRITTEN};
 use rangekv_store::shared::StoreShared;
 use std::io;

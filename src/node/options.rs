@@ -6,7 +6,7 @@ use crate::secure::SecureOptions;
 use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;
 use rangekv_pd::state::StoreRole;
-use rangekv_router::session::ClusterMode;
+use rangekv_router_redis::session::ClusterMode;
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

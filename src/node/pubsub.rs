@@ -9,7 +9,7 @@ use super::quarantine;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, RequestError, StoreId};
-use rangekv_router::pubsub::Hub;
+use rangekv_router_redis::pubsub::Hub;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -115,7 +115,7 @@ fn hand_out(hub: &Hub, credentials: &Credentials, received: &Receiver<Message>) 
 mod tests {
     use super::*;
     use rangekv_proto::Response;
-    use rangekv_router::pubsub::{Answer, Ask};
+    use rangekv_router_redis::pubsub::{Answer, Ask};
     use std::sync::mpsc;
 
     struct Answers(mpsc::Sender<(u64, Response)>);

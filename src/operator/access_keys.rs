@@ -10,7 +10,7 @@ use super::{Cluster, CALL_TIME_MAX};
 use crate::clock;
 use bytes::Bytes;
 use rand::distr::{Alphanumeric, SampleString};
-use rangekv_router::dynamo::access::Grant;
+use rangekv_router_dynamo::access::Grant;
 use std::collections::BTreeMap;
 
 type Records = BTreeMap<String, Bytes>;

@@ -4,7 +4,7 @@ use super::failure::Failure;
 use super::{Cluster, CALL_TIME_MAX, LOOK};
 use bytes::Bytes;
 use rangekv_proto::internal::CredentialSet;
-use rangekv_router::users;
+use rangekv_router_redis::users;
 use std::collections::BTreeMap;
 use std::time::Instant;
 

@@ -20,8 +20,7 @@ use crate::hex::hex;
 use crate::node::calls::Target;
 use crate::node::running::Running;
 use bytes::Bytes;
-use rangekv_model::dynamo;
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use rangekv_pd::leader::{Leader, STOPPED_BY_HAND};
 use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
 use rangekv_proto::internal::PlacementState;
@@ -35,7 +34,7 @@ const MERGE_TIME_MAX: Duration = Duration::from_secs(8);
 /// Where a cut is made if it is asked for at `key`: the records of one user key stay together, and
 /// an item with what is known of transactions that begin with it.
 pub fn cut_at(key: &[u8]) -> Vec<u8> {
-    let whole = keys::user_key_prefix(key).or_else(|| dynamo::keys::beside(key));
+    let whole = keys::user_key_prefix(key).or_else(|| rangekv_model_dynamo::keys::beside(key));
     whole.unwrap_or(key).to_vec()
 }
 

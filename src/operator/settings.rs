@@ -6,7 +6,7 @@ use super::{placement_state, Cluster, CALL_TIME_MAX};
 use rangekv_pd::config;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
 use rangekv_proto::internal::{CredentialSet, PlacementState};
-use rangekv_router::settings::{self as redis, Parameter, Values};
+use rangekv_router_redis::settings::{self as redis, Parameter, Values};
 
 impl Cluster<'_> {
     /// All settings, by name.

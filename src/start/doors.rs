@@ -10,10 +10,10 @@ use crate::pages::Pages;
 use crate::trace::RedisTracer;
 use anyhow::Context;
 use rangekv_net::gate::Gate;
-use rangekv_router::server::{self, Workplace};
-use rangekv_router::session::{self, Door};
-use rangekv_router::settings::Values;
-use rangekv_router::users::{PasswordHash, Users};
+use rangekv_router_redis::server::{self, Workplace};
+use rangekv_router_redis::session::{self, Door};
+use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::users::{PasswordHash, Users};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +138,7 @@ pub fn redis_config(options: &NodeOptions, replies_bytes: usize) -> session::Con
         // These bounds follow the store's memory, as `replies_bytes` does. From 4 GiB on they are the usual ones.
         window_bytes: usual.window_bytes.min(replies_bytes / 32),
         keys_reply_bytes_max: usual.keys_reply_bytes_max.min(replies_bytes),
-        limits: rangekv_router::resp::Limits {
+        limits: rangekv_router_redis::resp::Limits {
             request_bytes_max: usual.limits.request_bytes_max.min(replies_bytes / 4),
             ..usual.limits
         },

@@ -5,7 +5,7 @@ use super::process::{run, Stop};
 use crate::node::options::NodeOptions;
 use crate::node::snapshots::receive::THREADS as SNAPSHOT_THREADS;
 use crate::terminal::with_causes;
-use rangekv_router::server::THREADS as REDIS_THREADS;
+use rangekv_router_redis::server::THREADS as REDIS_THREADS;
 use std::process::ExitCode;
 use tokio::signal::unix::{signal, SignalKind};
 use tokio::sync::watch;

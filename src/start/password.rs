@@ -2,7 +2,7 @@
 
 use crate::node::options::NodeOptions;
 use anyhow::{ensure, Context};
-use rangekv_router::users::PasswordHash;
+use rangekv_router_redis::users::PasswordHash;
 use std::os::unix::ffi::OsStringExt;
 
 pub(super) const VARIABLE: &str = "RANGEKV_REQUIREPASS";

@@ -166,8 +166,8 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rangekv_model::redis::keys::record_key;
-    use rangekv_model::redis::RedisModel;
+    use rangekv_model_redis::layout::keys::record_key;
+    use rangekv_model_redis::RedisModel;
     use rangekv_proto::RangeId;
 
     /// The rates after two seconds of so many SETs, and of so many scripts of 30 steps on the keys `of_job`.

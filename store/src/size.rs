@@ -13,12 +13,12 @@ use std::ops::ControlFlow;
 /// Bytes of a key that the bisection uses, after the common prefix of the bounds.
 const LOOKED_AT: usize = 16;
 
-/// A key that cuts `range` into halves, if the range holds more than about `bytes_max` and `model`
-/// has a boundary strictly inside it. `None` for the placement driver's range.
+/// A key that cuts `range` into halves, if the range holds more than about `bytes_max` and one of the `models`
+/// has a boundary strictly inside it. The first such model decides. `None` for the placement driver's range.
 pub fn split_key(
     engine: &dyn StateEngine,
     range: &RangeDescriptor,
-    model: &dyn Evaluator,
+    models: &[&dyn Evaluator],
     bytes_max: u64,
 ) -> Option<Bytes> {
     let (start, end) = meta::spans(range).data;
@@ -28,7 +28,8 @@ pub fn split_key(
     let first = first_key(engine, &start, &end)?;
     let last = last_key(engine, &start, &end)?;
     let near = first_key(engine, &middle(engine, &first, &last), &end)?;
-    let key = model.split_key(&range.start, &range.end, &near)?;
+    let cut = |model: &&dyn Evaluator| model.split_key(&range.start, &range.end, &near);
+    let key = models.iter().find_map(cut)?;
     (range.contains(&key) && key != range.start).then_some(key)
 }
 
@@ -138,7 +139,7 @@ mod tests {
     #[test]
     fn cuts_in_the_middle_of_the_bytes() {
         let even = engine((0..1000).map(|i| (format!("key:{i:04}"), 100)));
-        let key = split_key(&even, &range(b"", b""), &Anywhere, 1000).expect("too large");
+        let key = split_key(&even, &range(b"", b""), &[&Anywhere], 1000).expect("too large");
         assert!(
             (b"key:0490".as_slice()..b"key:0510").contains(&&key[..]),
             "{key:?}"
@@ -146,7 +147,7 @@ mod tests {
         // Nine tenths of the bytes lie in the last tenth of the keys.
         let skewed =
             engine((0..1000).map(|i| (format!("key:{i:04}"), if i < 900 { 1 } else { 1000 })));
-        let key = split_key(&skewed, &range(b"", b""), &Anywhere, 1000).expect("too large");
+        let key = split_key(&skewed, &range(b"", b""), &[&Anywhere], 1000).expect("too large");
         assert!(&key[..] > b"key:0900".as_slice(), "{key:?}");
     }
 
@@ -164,15 +165,15 @@ mod tests {
     fn leaves_alone_what_is_small_or_has_one_key() {
         let small = engine((0..10).map(|i| (format!("key:{i}"), 10)));
         assert_eq!(
-            split_key(&small, &range(b"", b""), &Anywhere, 1 << 20),
+            split_key(&small, &range(b"", b""), &[&Anywhere], 1 << 20),
             None
         );
         let single = engine(std::iter::once(("key".to_string(), 10_000)));
         assert_eq!(
-            split_key(&single, &range(b"key", b""), &Anywhere, 100),
+            split_key(&single, &range(b"key", b""), &[&Anywhere], 100),
             None
         );
         let empty = engine(std::iter::empty());
-        assert_eq!(split_key(&empty, &range(b"", b""), &Anywhere, 0), None);
+        assert_eq!(split_key(&empty, &range(b"", b""), &[&Anywhere], 0), None);
     }
 }

@@ -4,10 +4,10 @@
 
 use super::alone::{self, RANGE};
 use bytes::Bytes;
-use rangekv_model::dynamo::DynamoModel;
 use rangekv_model::eval::Evaluator;
-use rangekv_model::redis::codec::{encode_command, Protocol};
-use rangekv_model::redis::{exec, RedisModel};
+use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::{exec, RedisModel};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::StateEngine;

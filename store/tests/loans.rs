@@ -4,8 +4,8 @@ use crate::alone;
 
 use bytes::Bytes;
 use rangekv_model::eval::Evaluator;
-use rangekv_model::redis::codec::{encode_command, Protocol};
-use rangekv_model::redis::RedisModel;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;

@@ -1,4 +1,4 @@
-"""What the scripts about indexes and streams share. tests/process/indexes.rs runs them, each on a new cluster."""
+"""What the scripts about indexes and streams share. tests/process/interfaces/indexes.rs runs them, each on a new cluster."""
 
 import time
 

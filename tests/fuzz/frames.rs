@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use rangekv_net::reader::Reader;
 use rangekv_proto::frame::{get_call, get_response, put_call, put_response};
-use rangekv_router::pubsub::{Answer, Ask};
+use rangekv_router_redis::pubsub::{Answer, Ask};
 use rangekv_store::wire;
 
 /// The first byte says which part the rest is. A fuzzer would hardly find lengths that fit around each part.
@@ -40,7 +40,7 @@ pub fn check(input: &[u8]) -> bool {
             .inspect(|ask| assert!(Ask::decode(&ask.encode()).is_some()))
             .is_some(),
         5 => Answer::decode(&bytes).is_some(),
-        _ => rangekv_model::redis::codec::decode_command(&bytes).is_ok(),
+        _ => rangekv_model_redis::codec::decode_command(&bytes).is_ok(),
     }
 }
 

@@ -52,6 +52,6 @@ fn look_at(head: &Parts, sent: Vec<u8>) {
         assert!(claim.verify(&secret, &signature::sha256(&sent)).is_err());
     }
     if let Ok(json) = body::decode(head, sent, None) {
-        assert!(json.len() <= rangekv_router::dynamo::REQUEST_BYTES_MAX);
+        assert!(json.len() <= rangekv_router_dynamo::REQUEST_BYTES_MAX);
     }
 }

@@ -35,11 +35,11 @@ mod hex;
 mod pages;
 
 // Clusters in memory.
-#[path = "../../router/tests/dynamo/cluster.rs"]
+#[path = "../../router/dynamo/tests/cluster.rs"]
 mod cluster;
-#[path = "../../router/tests/common/mod.rs"]
+#[path = "../../router/redis/tests/common/mod.rs"]
 mod common;
-#[path = "../../router/tests/dynamo/leaders.rs"]
+#[path = "../../router/dynamo/tests/leaders.rs"]
 mod leaders;
 
 #[test]

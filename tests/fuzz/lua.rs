@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model::intake::briefly;
-use rangekv_model::redis::codec::{encode_command, Protocol};
-use rangekv_model::redis::{script, RedisModel};
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::{script, RedisModel};
 use rangekv_proto::ClusterVersion;
 use std::collections::BTreeMap;
 

@@ -2,10 +2,10 @@
 
 use crate::common::{session, Faults, World};
 use bytes::{Bytes, BytesMut};
-use rangekv_model::redis::acl::Rights;
-use rangekv_model::redis::spec;
-use rangekv_router::resp::{Limits, Parser};
-use rangekv_router::users::{PasswordHash, Records, Users};
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::table::spec;
+use rangekv_router_redis::resp::{Limits, Parser};
+use rangekv_router_redis::users::{PasswordHash, Records, Users};
 
 /// See the module's documentation.
 pub fn check(input: &[u8]) -> bool {

@@ -3,7 +3,7 @@
 //! A drill is one cluster and its rows, which build on each other. So each drill is one test.
 
 use crate::cluster::take_turn;
-use crate::grpc::python;
+use crate::interfaces::grpc::python;
 use rangekv_testing::record_skip;
 use std::process::Command;
 

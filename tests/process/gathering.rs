@@ -1,9 +1,9 @@
 //! Ranges and transactions: plain SETs split a keyspace, a queue gets it merged again, and then keeps it whole.
 
 use crate::cluster::{until, Cluster, PATIENCE};
+use crate::interfaces::status::gauge;
 use crate::operator::ask;
 use crate::resp::{Door, Reply};
-use crate::status::gauge;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,11 +1,11 @@
 //! Runs clusters of real `rangekv` processes on this machine. Nodes are killed, paused, lose power
 //! and restart; in the end every acknowledged write is read back.
 //!
-//! The tests, by what happens to the nodes: [`starting`], [`crashing`], [`pausing`], [`broken_links`], [`long`], [`bank`],
-//! [`limping`], [`drill`], [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`], [`memory`], [`full_disk`],
-//! [`clocks`], [`logging`]. By interface:
-//! [`grpc`], [`dynamo`], [`vault`], [`pubsub`], [`redis`], [`functions`], [`users`], [`events`], [`sdk`], [`kv`], [`web_pages`]. [`status`] tests
-//! status over HTTP, [`traces`] the spans that a [`collector`] receives, and [`security`] TLS and roles. [`acceptance`] types
+//! The tests, by what happens to the nodes: [`starting`], [`crashing`](faults::crashing), [`pausing`](faults::pausing), [`broken_links`](faults::broken_links), [`long`](faults::long), [`bank`](faults::bank),
+//! [`limping`](faults::limping), [`drill`](faults::drill), [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`](faults::power), [`memory`](faults::memory), [`full_disk`](faults::full_disk),
+//! [`clocks`](faults::clocks), [`logging`]. By interface:
+//! [`grpc`](interfaces::grpc), [`dynamo`](interfaces::dynamo), [`vault`](interfaces::vault), [`pubsub`](interfaces::pubsub), [`redis`](interfaces::redis), [`functions`](interfaces::functions), [`users`](interfaces::users), [`events`](interfaces::events), [`sdk`](interfaces::sdk), [`kv`](interfaces::kv), [`web_pages`](interfaces::web_pages). [`status`](interfaces::status) tests
+//! status over HTTP, [`traces`](interfaces::traces) the spans that a [`collector`] receives, and [`security`](interfaces::security) TLS and roles. [`acceptance`] types
 //! the guides into containers, and [`release`] installs the package.
 //!
 //! Shared code: [`process`] and [`cluster`] run nodes, [`operator`] runs `rangekv ctl`, [`disk`]
@@ -17,25 +17,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "real processes take real time")]
 
+mod faults;
+mod interfaces;
 mod starting;
 
-mod crashing;
-
-mod pausing;
-
 mod logging;
-
-mod quarantine;
-
-mod broken_links;
-
-mod limping;
-
-mod drill;
-
-mod long;
-
-mod bank;
 
 mod reshaping;
 
@@ -47,50 +33,12 @@ mod steering;
 
 mod recovering;
 
-mod grpc;
-
-mod dynamo;
-
-mod vault;
-
-mod pubsub;
-
-mod indexes;
-mod kv;
-
-mod web_pages;
-
-mod security;
-
-mod redis;
-
-mod functions;
-
-mod users;
-
-mod events;
-
-mod sdk;
-
-mod power;
-
-mod memory;
-
-mod full_disk;
-
-mod clocks;
-
-mod status;
-
-mod traces;
-
 mod acceptance;
 
 mod release;
 
 mod diagnostics;
 
-mod access_keys;
 mod browser;
 mod cluster;
 mod collector;

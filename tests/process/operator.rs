@@ -1,7 +1,7 @@
 //! Runs `rangekv ctl --json` against a cluster.
 
 use crate::cluster::{rangekv, until, Cluster};
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use serde_json::Value;
 use std::process::Command;
 

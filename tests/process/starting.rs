@@ -1,9 +1,9 @@
 //! Nodes start, wait for their cluster, stop, and restart.
 
 use crate::cluster::{rangekv, until, Cluster, Node, PATIENCE};
+use crate::interfaces::status::metric;
 use crate::process::{children, Process};
 use crate::resp::{describe, Door, Reply};
-use crate::status::metric;
 use crate::writers::Writers;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

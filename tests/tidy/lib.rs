@@ -11,15 +11,25 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of this workspace that each crate may depend on: `proto` ← `model` ← `store`, `pd`,
-/// `router`, and `proto` ← `net` ← `router`.
+/// The crates of this workspace that each crate may depend on. Only the doors and the binary know Redis or DynamoDB, so a
+/// change to a command rebuilds neither the engine nor the other model.
 const EDGES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("model", &["proto"]),
+    ("model/redis", &["proto", "model"]),
+    ("model/dynamo", &["proto", "model"]),
     ("store", &["proto", "model"]),
     ("pd", &["proto", "model"]),
     ("net", &["proto"]),
     ("router", &["proto", "model", "net"]),
+    (
+        "router/redis",
+        &["proto", "model", "model/redis", "net", "router"],
+    ),
+    (
+        "router/dynamo",
+        &["proto", "model", "model/dynamo", "router"],
+    ),
     ("bench", &["proto", "model"]),
     ("tests/tidy", &[]),
     ("tests/protocol", &[]),
@@ -85,9 +95,13 @@ const MODULES: &[(&str, &[&str])] = &[
 /// Crates whose sources are pure, and the files in them that are not.
 const PURE: &[(&str, &[&str])] = &[
     ("model/src", &[]),
+    ("model/redis/src", &[]),
+    ("model/dynamo/src", &[]),
     ("pd/src", &[]),
     ("store/src", &["engine/rocks", "log/disk"]),
-    ("router/src", &["server"]),
+    ("router/src", &[]),
+    ("router/redis/src", &["server"]),
+    ("router/dynamo/src", &[]),
 ];
 
 /// Names that pure modules may not use. clippy.toml does the same for clocks and randomness.
@@ -215,6 +229,25 @@ fn modules_know_only_what_lies_below_them() {
                     shown(path)
                 ));
             }
+        }
+    }
+    assert_none(wrong);
+}
+
+/// The table of commands imports the handlers. An import in the other direction would close a circle.
+#[test]
+fn redis_types_and_layout_do_not_know_the_table() {
+    let mut wrong = Vec::new();
+    for folder in ["model/redis/src/types", "model/redis/src/layout"] {
+        for path in files(&root().join(folder)) {
+            if !is_rust(&path) || is_test(&shown(&path)) {
+                continue;
+            }
+            let named = modules_named(&read(&path)).into_iter();
+            let tables = named.filter(|(_, module)| module == "table");
+            wrong.extend(
+                tables.map(|(line, _)| format!("{}:{line} imports the table", shown(&path))),
+            );
         }
     }
     assert_none(wrong);
@@ -424,9 +457,9 @@ fn our_dependencies(manifest: &str) -> Vec<String> {
         } else if let Some(rest) = line.strip_prefix("rangekv-") {
             if section == "[dependencies]" {
                 let end = rest
-                    .find(|c: char| !c.is_alphanumeric())
+                    .find(|c: char| !c.is_alphanumeric() && c != '-')
                     .unwrap_or(rest.len());
-                found.push(rest[..end].to_owned());
+                found.push(rest[..end].replace('-', "/"));
             }
         }
     }

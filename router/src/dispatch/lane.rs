@@ -28,7 +28,7 @@ pub(super) struct Lane {
 
 /// Hashes a range id by one multiplication.
 #[derive(Default)]
-pub(crate) struct IdHasher(u64);
+pub struct IdHasher(u64);
 
 impl Hasher for IdHasher {
     fn finish(&self) -> u64 {

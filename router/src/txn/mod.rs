@@ -1,7 +1,7 @@
 //! Transactions across ranges: the door's part of `docs/design/transactions.md`.
 //!
 //! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`finisher`] makes its
-//! outcome known to all ranges afterwards, also when the connection is gone. [`redis`] is the work of Redis commands.
+//! outcome known to all ranges afterwards, also when the connection is gone. [`redis`](rangekv_router_redis::cross_range) is the work of Redis commands.
 //! Both doors of a process share one [`Transactions`].
 //!
 //! Invariants:
@@ -15,7 +15,6 @@
 
 pub mod conflicts;
 pub mod finisher;
-pub mod redis;
 pub mod run;
 pub mod wire;
 pub mod work;
@@ -36,7 +35,7 @@ use std::sync::Arc;
 /// What all transactions of a process share.
 pub struct Transactions {
     /// This process's store, and a random number that no other process has.
-    pub(crate) process: (StoreId, u64),
+    pub process: (StoreId, u64),
     /// Names for the writes of single commands.
     pub names: Arc<WriteNames>,
     started: AtomicU64,
@@ -101,7 +100,7 @@ impl Transactions {
     }
 
     /// An id that was never used.
-    pub(crate) fn next_id(&self) -> AttemptId {
+    pub fn next_id(&self) -> AttemptId {
         let (store, boot) = self.process;
         AttemptId {
             store,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rangekv_proto::EvaluatorId;
 
 /// How often what is read may turn out not to be of one moment, before it is locked.
-pub(crate) const LOOKS_MAX: u32 = 2;
+pub const LOOKS_MAX: u32 = 2;
 
 /// A command for the leader of one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ pub enum Next {
     Again,
     /// The next step takes long. Another thread asks for it, without replies.
     Aside,
-    /// Put this [question](crate::pubsub::Ask) to all other nodes. The replies are the answers that come in time.
+    /// Put this [question](rangekv_router_redis::pubsub::Ask) to all other nodes. The replies are the answers that come in time.
     /// Without a question, only let the thread's other connections have a turn.
     Inquire(Option<Bytes>),
 }

@@ -1,9 +1,9 @@
 //! The DynamoDB door's entries in the audit log: refusals, and changes of tables. Reads and writes of items are left out.
 
 use rangekv_net::audit::{self, Entry, Outcome};
-use rangekv_router::dynamo::access::{table_of, Access};
-use rangekv_router::dynamo::error::{DynamoError, Exception};
-use rangekv_router::dynamo::request::Parameters;
+use rangekv_router_dynamo::access::{table_of, Access};
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::request::Parameters;
 use std::net::SocketAddr;
 
 const CHANGES: [&str; 6] = [

@@ -9,7 +9,7 @@ use crate::node::calls::Calls;
 use parking_lot::Mutex;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
-use rangekv_router::dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::error::{DynamoError, Exception};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -6,12 +6,12 @@
 
 use super::ranges::Ranges;
 use parking_lot::Mutex;
-use rangekv_model::dynamo::command::{Command, Expressions, Page, Reply};
-use rangekv_model::dynamo::keys;
+use rangekv_model_dynamo::command::{Command, Expressions, Page, Reply};
+use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
-use rangekv_router::dynamo::backend::{not_understood, Backend, Destination};
-use rangekv_router::dynamo::error::DynamoError;
-use rangekv_router::dynamo::table;
+use rangekv_router_dynamo::backend::{not_understood, Backend, Destination};
+use rangekv_router_dynamo::error::DynamoError;
+use rangekv_router_dynamo::table;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 

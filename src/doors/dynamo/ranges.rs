@@ -10,15 +10,15 @@ use crate::node::running::Running;
 use crate::node::transactions;
 use bytes::Bytes;
 use rand::Rng;
-use rangekv_model::dynamo::command::{Ended, Reply};
+use rangekv_model_dynamo::command::{Ended, Reply};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
-use rangekv_router::dynamo::backend::{self, Backend, Destination};
-use rangekv_router::dynamo::error::DynamoError;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
+use rangekv_router_dynamo::backend::{self, Backend, Destination};
+use rangekv_router_dynamo::error::DynamoError;
 use std::sync::Arc;
 use std::time::Duration;
 

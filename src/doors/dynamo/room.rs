@@ -5,10 +5,10 @@
 
 use super::ranges::REQUEST_TIME_MAX;
 use crate::node::memory::request::{self, tree_bytes, FREE_BYTES, OBJECT_BYTES, VALUE_BYTES};
-use rangekv_model::dynamo::command::{Ended, Reply};
-use rangekv_model::dynamo::stream::Change;
-use rangekv_model::dynamo::value::{item_values, Item};
-use rangekv_router::dynamo::error::{DynamoError, Exception};
+use rangekv_model_dynamo::command::{Ended, Reply};
+use rangekv_model_dynamo::stream::Change;
+use rangekv_model_dynamo::value::{item_values, Item};
+use rangekv_router_dynamo::error::{DynamoError, Exception};
 use std::future::Future;
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -1,4 +1,4 @@
-//! HTTP of the DynamoDB door: headers, sizes, checksums. `router/src/dynamo/` understands the requests.
+//! HTTP of the DynamoDB door: headers, sizes, checksums. `router/dynamo/src/` understands the requests.
 //!
 //! SDKs in web pages may use this door if [`Pages`] allows their site. Browsers ask with a preflight request first,
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
@@ -18,9 +18,9 @@ use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::audit::Outcome;
 use rangekv_net::gate::{Gate, Visitor};
-use rangekv_router::dynamo::error::{DynamoError, Exception};
-use rangekv_router::dynamo::{answer, Caller, OPERATIONS};
-use rangekv_router::metrics::DoorMetrics;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
+use rangekv_router_redis::metrics::DoorMetrics;
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;

@@ -8,7 +8,7 @@
 use crate::hex::{hex, unhex};
 use axum::http::request::Parts;
 use percent_encoding::{utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
-use rangekv_router::dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::error::{DynamoError, Exception};
 use ring::{digest, hmac};
 use time::{Date, OffsetDateTime};
 

@@ -17,7 +17,7 @@ use hyper_util::server::conn::auto::Builder;
 use rangekv_model::intake::is_safe;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
-use rangekv_router::metrics::DoorMetrics;
+use rangekv_router_redis::metrics::DoorMetrics;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;

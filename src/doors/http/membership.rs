@@ -9,7 +9,7 @@ use super::query::Query;
 use super::snapshot::{hint, range, Snapshot};
 use crate::hex::{hex, unhex};
 use crate::operator::wire::{RangeInfo, StoreInfo};
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use rangekv_proto::PLACEMENT_RANGE;
 use serde_json::{json, Value};
 

@@ -23,7 +23,7 @@ use axum::response::Response;
 use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
-use rangekv_router::session::Door;
+use rangekv_router_redis::session::Door;
 use serde_json::json;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -7,7 +7,7 @@ use crate::procfs;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{ClusterVersion, ReplySink};
-use rangekv_router::session::{human_bytes, ClusterView, Errand, Lookups, Node, StoreView};
+use rangekv_router_redis::session::{human_bytes, ClusterView, Errand, Lookups, Node, StoreView};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 

@@ -3,11 +3,11 @@
 
 use crate::node::identity::seat::Seat;
 use bytes::BytesMut;
-use rangekv_model::redis::reply;
+use rangekv_model_redis::reply;
 use rangekv_net::gate::Gate;
 use rangekv_net::stream::Stream;
-use rangekv_router::resp::{Limits, Parser};
-use rangekv_router::server::admit;
+use rangekv_router_redis::resp::{Limits, Parser};
+use rangekv_router_redis::server::admit;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;

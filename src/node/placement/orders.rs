@@ -9,7 +9,8 @@ use crate::node::once::once;
 use crate::node::stores::NodeStores;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_model::redis::RedisModel;
+use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_redis::RedisModel;
 use rangekv_pd::operator::{Order, Step};
 use rangekv_proto::internal::placement_command::{AllocateIds, BumpCatalog, Kind};
 use rangekv_proto::internal::HeartbeatReply;
@@ -68,7 +69,7 @@ impl Hands {
     /// A key that divides the range's bytes; found by reading, so not on this thread.
     async fn middle(&self, range: &RangeDescriptor) -> Result<Bytes, String> {
         let (engine, range) = (self.engine.clone(), range.clone());
-        let find = move || split_key(&*engine, &range, &RedisModel, 0);
+        let find = move || split_key(&*engine, &range, &[&RedisModel, &DynamoModel], 0);
         let found = tokio::task::spawn_blocking(find).await;
         let key = found.map_err(|e| e.to_string())?;
         key.ok_or_else(|| "no key divides the range".into())

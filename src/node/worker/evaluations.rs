@@ -8,7 +8,7 @@ use crate::node::memory::MemoryWatch;
 use crossbeam::channel::{
     bounded, unbounded, Receiver, RecvTimeoutError, SendTimeoutError, Sender,
 };
-use rangekv_model::redis::script;
+use rangekv_model_redis::script;
 use rangekv_store::engine::rocks::threads::lower_priority;
 use std::io;
 use std::sync::Arc;

@@ -14,8 +14,8 @@ use crate::node::once::once;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model::eval::UNITS;
-use rangekv_model::redis::events::Classes;
-use rangekv_model::redis::sweep::{command, Page};
+use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{
     Body, EvaluatorId, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
 };

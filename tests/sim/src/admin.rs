@@ -14,7 +14,7 @@ use prost::Message as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::Rng;
-use rangekv_model::redis::keys::slot_start;
+use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_proto::internal::admin_command::{
     Change, ChangeKind, ChangeReplicas, Kind, Merge, Split, TransferLeader,
 };

@@ -9,7 +9,7 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
 }
 
-/// Bugs that only runs with items ([`crate::items`]) can find.
+/// Bugs that only runs with items ([`crate::workloads::items`]) can find.
 #[cfg(feature = "planted-bugs")]
 pub const OF_ITEMS: [&str; 2] = ["condition_below_overlay", "token_forgotten"];
 
@@ -50,7 +50,7 @@ pub fn names() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Names of the bugs in this build that only runs with keys which lie apart ([`crate::apart`]) can find.
+/// Names of the bugs in this build that only runs with keys which lie apart ([`crate::workloads::apart`]) can find.
 pub fn of_transactions() -> Vec<&'static str> {
     #[cfg(feature = "planted-bugs")]
     {
@@ -63,7 +63,7 @@ pub fn of_transactions() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Names of the bugs in this build that only runs with queues ([`crate::queues`], [`crate::groups`]) can find.
+/// Names of the bugs in this build that only runs with queues ([`crate::workloads::queues`], [`crate::workloads::groups`]) can find.
 pub fn of_queues() -> Vec<&'static str> {
     #[cfg(feature = "planted-bugs")]
     return rangekv_router::bugs::Bug::OF_QUEUES

@@ -11,9 +11,9 @@
 //! - A range that is frozen for a merge has no lease.
 //! - At any true time, at most one store may answer reads of a key without asking others.
 
-use crate::clock::Clock;
-use crate::log::{EntryHash, Mirror};
-use crate::schedule::Time;
+use crate::world::clock::Clock;
+use crate::world::log::{EntryHash, Mirror};
+use crate::world::schedule::Time;
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
 use rangekv_proto::{RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};

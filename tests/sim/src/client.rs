@@ -7,13 +7,13 @@
 //! they are sent. An operation counts as not executed only if every attempt was refused.
 
 use crate::history::{Op, OpId, Reply};
-use crate::items::{ItemOp, Once};
-use crate::schedule::{Time, MS};
+use crate::workloads::items::{ItemOp, Once};
+use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::Rng;
-use rangekv_model::redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_proto::{
     Body, EvaluatorId, Mark, Request, RequestError, Response, StoreId, WriteId, INITIAL_TERM,
 };

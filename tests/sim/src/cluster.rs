@@ -8,31 +8,31 @@
 //! hash.
 
 use crate::admin::{Admin, Led};
-use crate::apart::Apart;
 use crate::checks::{Changed, Checks};
 use crate::client::Client;
-use crate::clock::Clock;
 use crate::connection::Connection;
 use crate::door::DoorCall;
 use crate::faults::{Class, Faults};
-use crate::groups::Groups;
 use crate::history::History;
-use crate::net::Net;
 use crate::node::{Node, Tuning};
 use crate::placement::NO_CONNECTION;
-use crate::queues::Queues;
-use crate::random::{stream, stream_of, Fnv};
-use crate::schedule::{Schedule, Time, MS};
 use crate::snapshots::Transfers;
-use crate::streams::Streams;
-use crate::workload::Workload;
+use crate::workloads::apart::Apart;
+use crate::workloads::groups::Groups;
+use crate::workloads::queues::Queues;
+use crate::workloads::workload::Workload;
+use crate::world::clock::Clock;
+use crate::world::net::Net;
+use crate::world::random::{stream, stream_of, Fnv};
+use crate::world::schedule::{Schedule, Time, MS};
+use crate::world::streams::Streams;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_pd::bootstrap::{Bootstrap, Member, FIRST_ALLOCATED_ID};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_proto::{Request, Response, Route, StoreId};
-use rangekv_router::session::Config as DoorConfig;
+use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -359,7 +359,7 @@ impl Cluster {
         };
         let mut cluster = Cluster {
             seed,
-            transacts: crate::transactions::used(seed),
+            transacts: crate::workloads::transactions::used(seed),
             walk_names: walk_names.collect(),
             kept: 0,
             kept_at: BTreeMap::new(),

@@ -10,24 +10,24 @@
 //! - In one seed of three, even short values travel like long ones: ahead of their command, and in parts.
 //! - When a connection ends, the outcome of its unanswered commands is unknown. The client then connects again.
 
-use crate::apart::Asked;
 use crate::cluster::{trace, Cluster, Event};
 use crate::history::{Op, OpId, Outcome, Reply};
-use crate::random::exponential;
-use crate::schedule::{Time, MS, SEC};
-use crate::transactions::{Swap, Transaction};
-use crate::walks::{Walk, Walking};
-use crate::workload::Kind;
-use crate::{groups, queues};
+use crate::workloads::apart::Asked;
+use crate::workloads::transactions::{Swap, Transaction};
+use crate::workloads::walks::{Walk, Walking};
+use crate::workloads::workload::Kind;
+use crate::workloads::{groups, queues};
+use crate::world::random::exponential;
+use crate::world::schedule::{Time, MS, SEC};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_model::redis::blocking;
-use rangekv_model::redis::spec::{self, Flags};
-use rangekv_router::reply;
-use rangekv_router::resp::Parser;
-use rangekv_router::session::Session;
+use rangekv_model_redis::blocking;
+use rangekv_model_redis::table::spec::{self, Flags};
+use rangekv_router_redis::reply;
+use rangekv_router_redis::resp::Parser;
+use rangekv_router_redis::session::Session;
 use std::collections::VecDeque;
 
 /// A command that waits for its reply.
@@ -565,7 +565,7 @@ impl Cluster {
         };
         self.connections[c].heard.extend_from_slice(&heard[count..]);
         for reply in complete {
-            let mut hash = crate::random::Fnv::default();
+            let mut hash = crate::world::random::Fnv::default();
             hash.write(&reply);
             self.note(10, c, hash.value());
             self.settle(c, &reply)?;
@@ -720,7 +720,7 @@ impl Cluster {
                 continue;
             }
             let c = self.connections.len();
-            let rng = crate::random::stream_of(self.seed, "last reader", node as u64);
+            let rng = crate::world::random::stream_of(self.seed, "last reader", node as u64);
             let last = Connection::new(1_000 + node as u32, rng);
             self.connections.push(last);
             if !self.connect_to(c, node) {

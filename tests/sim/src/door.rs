@@ -1,29 +1,29 @@
 //! A store's front door: the product's own sessions, and the path of their requests.
 //!
-//! A session is driven as in `router/src/server.rs`: inputs, one pump, then its requests and replies are taken.
+//! A session is driven as in `router/redis/src/server.rs`: inputs, one pump, then its requests and replies are taken.
 //! Requests to the local store go into its mailbox. Those to another store go onto the stream between the two
-//! ([`crate::streams`]).
+//! ([`crate::world::streams`]).
 
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::finisher::{answered, asked};
-use crate::once::{Doing, NO_SESSION};
 use crate::placement::NO_CONNECTION;
-use crate::schedule::{Time, MS};
+use crate::workloads::once::{Doing, NO_SESSION};
+use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
-use rangekv_model::redis::codec::decode_command;
-use rangekv_model::redis::{download, upload};
+use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::internal::{download, upload};
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
 };
 use rangekv_router::cache::SharedCache;
 use rangekv_router::doubt::WriteNames;
-use rangekv_router::session::{Config, Door, HangUp, Node, Session};
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::finisher::Finisher;
 use rangekv_router::txn::run::Io;
 use rangekv_router::txn::{is_finishers, Transactions};
+use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use rangekv_store::event::Now;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;

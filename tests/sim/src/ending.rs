@@ -6,7 +6,7 @@ use crate::checker;
 use crate::cluster::{Cluster, Event};
 use crate::history::Outcome;
 use crate::nemesis::Trouble;
-use crate::schedule::{Time, MS, SEC};
+use crate::world::schedule::{Time, MS, SEC};
 use rangekv_model::eval::View;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_store::worker::GroupView;

@@ -3,8 +3,8 @@
 //!
 //! All values are drawn even if their class is off, so switching a class off changes nothing else.
 
-use crate::random::{log_uniform, stream};
-use crate::schedule::{Time, MS, SEC};
+use crate::world::random::{log_uniform, stream};
+use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
 use std::fmt;
 use std::str::FromStr;

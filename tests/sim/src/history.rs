@@ -9,11 +9,11 @@
 //! - The operations of one client on one key take effect in the order in which they began, even if they were
 //!   pipelined.
 
-use crate::clock::WallBounds;
-use crate::items::ItemOp;
-use crate::schedule::Time;
+use crate::workloads::items::ItemOp;
+use crate::world::clock::WallBounds;
+use crate::world::schedule::Time;
 use bytes::Bytes;
-use rangekv_router::reply;
+use rangekv_router_redis::reply;
 use std::collections::BTreeMap;
 
 /// One operation on one key.

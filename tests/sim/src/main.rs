@@ -13,11 +13,11 @@
 
 use clap::Parser;
 use rangekv_sim::bugs::plant;
-use rangekv_sim::failover::failover;
 use rangekv_sim::faults::Class;
-use rangekv_sim::reshape::{reshape, Change};
+use rangekv_sim::measures::failover::failover;
+use rangekv_sim::measures::reshape::{reshape, Change};
 use rangekv_sim::run::{reduce, run, Report, Run};
-use rangekv_sim::schedule::MS;
+use rangekv_sim::world::schedule::MS;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Mutex;

@@ -2,8 +2,8 @@
 
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::faults::{Class, Wrong};
-use crate::random::exponential;
-use crate::schedule::{Time, MS, SEC};
+use crate::world::random::exponential;
+use crate::world::schedule::{Time, MS, SEC};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::Rng;
 use rangekv_proto::Response;

@@ -4,21 +4,21 @@
 //! the product's shell (mailbox, syncs, connections) and works in virtual time. While a sync is in progress, arriving
 //! events wait.
 
-use crate::clock::Clock;
 use crate::door::Front;
-use crate::items::Items;
-use crate::log::{DiskFailure, Mirror, ObservedLog, SharedMirror};
 use crate::placement::Placement;
-use crate::random::{stream_of, Fnv};
-use crate::schedule::Time;
+use crate::workloads::items::Items;
+use crate::world::clock::Clock;
+use crate::world::log::{DiskFailure, Mirror, ObservedLog, SharedMirror};
+use crate::world::random::{stream_of, Fnv};
+use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_model::eval::View;
-use rangekv_model::redis::RedisModel;
+use rangekv_model_redis::RedisModel;
 use rangekv_pd::pace::Pacer;
 use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, ReplySink, Response, StoreId};
-use rangekv_router::session::Config as DoorConfig;
+use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::config::Config;
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::front::{Bounds, Fronted};

@@ -13,12 +13,13 @@ use crate::bugs;
 use crate::cluster::{trace, Caller, Cluster};
 use crate::door::DoorCall;
 use crate::faults::Class;
-use crate::random::exponential;
-use crate::schedule::{Time, MS, SEC};
+use crate::world::random::exponential;
+use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use prost::Message as _;
 use rand::Rng;
-use rangekv_model::redis::RedisModel;
+use rangekv_model_dynamo::DynamoModel;
+use rangekv_model_redis::RedisModel;
 use rangekv_pd::client::{HeartbeatState, Vitals};
 use rangekv_pd::leader::Leader;
 use rangekv_pd::operator::{Order, Step};
@@ -498,7 +499,7 @@ impl Cluster {
         };
         if let Step::Split(key) = &mut order.step {
             if key.is_empty() {
-                match split_key(&*engine, &route.range, &RedisModel, 0) {
+                match split_key(&*engine, &route.range, &[&RedisModel, &DynamoModel], 0) {
                     Some(found) => *key = found,
                     None => return refuse(&mut process.placement, "no key divides the range"),
                 }

@@ -3,8 +3,8 @@
 use crate::client::{Ended, Step};
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::history::{Op, Outcome, Reply};
-use crate::random::{exponential, Fnv};
-use crate::schedule::{Time, MS};
+use crate::world::random::{exponential, Fnv};
+use crate::world::schedule::{Time, MS};
 use rand::Rng;
 use rangekv_proto::{PeerCall, Request, RequestError, Response, Route, StoreId};
 
@@ -347,7 +347,7 @@ impl Cluster {
                     let record = self.history.record(&id);
                     let is_item = matches!(record.op, Op::Item(_));
                     self.counts.repeated += u64::from(is_item && *reply == Reply::Any);
-                    if let Some(count) = crate::items::shown(&record.op, reply) {
+                    if let Some(count) = crate::workloads::items::shown(&record.op, reply) {
                         let name = id.key().clone();
                         self.workload.saw(record.client, name, count);
                     }

@@ -2,8 +2,8 @@
 
 use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
-use crate::schedule::{Time, SEC};
-use crate::workload::Workload;
+use crate::workloads::workload::Workload;
+use crate::world::schedule::{Time, SEC};
 use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{catch_unwind, AssertUnwindSafe};

@@ -2,7 +2,7 @@
 //! snapshot is delivered completely, or lost with its connection.
 
 use crate::cluster::{trace, Cluster, Event};
-use crate::schedule::{Time, MS};
+use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_store::engine::StateEngine;

@@ -3,10 +3,10 @@
 use crate::checks::check_departure;
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::nemesis::Trouble;
-use crate::net::Fate;
 use crate::node::{Process, Ran};
-use crate::random::exponential;
-use crate::schedule::MS;
+use crate::world::net::Fate;
+use crate::world::random::exponential;
+use crate::world::schedule::MS;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{RequestError, StoreId};

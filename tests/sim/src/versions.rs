@@ -10,7 +10,7 @@ use crate::admin::Led;
 use crate::cluster::{trace, Cluster};
 use crate::faults::Class;
 use crate::node::Node;
-use crate::random::stream_of;
+use crate::world::random::stream_of;
 use rand::Rng;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::ClusterVersion;

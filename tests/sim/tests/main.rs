@@ -2,12 +2,12 @@
 //!
 //! A failing seed prints the command that repeats it.
 
-use rangekv_sim::failover::failover;
-use rangekv_sim::gather::{settle, Steady};
-use rangekv_sim::limp::{all_limp, limp, Limp};
-use rangekv_sim::narrow::drain_slowly;
+use rangekv_sim::measures::failover::failover;
+use rangekv_sim::measures::gather::{settle, Steady};
+use rangekv_sim::measures::limp::{all_limp, limp, Limp};
+use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::run::{run, Report, Run};
-use rangekv_sim::schedule::MS;
+use rangekv_sim::world::schedule::MS;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
 

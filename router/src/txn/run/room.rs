@@ -4,8 +4,8 @@
 
 use super::{DoorError, Failure, Run};
 use crate::stores::{Claim, Stores};
+use rangekv_model::eval::REPLY_BYTES_MAX;
 use rangekv_model::intake::Guard;
-use rangekv_model::redis::reply::BYTES_MAX;
 
 /// Replies need no claim while they have fewer bytes than this together.
 const FREE_BYTES: usize = 1 << 20;
@@ -48,7 +48,7 @@ impl Room {
         if self.received_bytes > FREE_BYTES && !self.is_exceeded {
             self.claim = None;
             // A script may read any amount, but it keeps little of it.
-            self.claim = stores.claim_memory(COPIES * self.received_bytes.min(BYTES_MAX));
+            self.claim = stores.claim_memory(COPIES * self.received_bytes.min(REPLY_BYTES_MAX));
             self.is_exceeded = self.claim.is_none();
         }
     }

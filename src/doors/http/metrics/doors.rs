@@ -3,7 +3,7 @@
 use super::{Family, Kind, Unit, Value};
 use crate::doors::http::door::DoorCounters;
 use crate::doors::http::site::Site;
-use rangekv_router::metrics::{DoorFigures, LATENCY_BOUNDS_US};
+use rangekv_router_redis::metrics::{DoorFigures, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 
 /// The counters of one door at one moment.

@@ -1,7 +1,7 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
 use super::{Family, Kind, Unit, Value};
-use rangekv_router::pubsub::HubFigures;
+use rangekv_router_redis::pubsub::HubFigures;
 
 /// The metrics made from this node's `figures`.
 pub(super) fn of(figures: &HubFigures) -> Vec<Family> {

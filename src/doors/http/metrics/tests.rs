@@ -1,7 +1,7 @@
 //! Tests of the metrics as text, and of the page that lists them.
 
 use super::*;
-use rangekv_router::metrics::{DoorMetrics, RESP_ERRORS};
+use rangekv_router_redis::metrics::{DoorMetrics, RESP_ERRORS};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;

@@ -7,11 +7,11 @@ use crate::node::calls::Target;
 use crate::node::running::Running;
 use crate::operator::failure::Failure;
 use bytes::Bytes;
-use rangekv_model::redis::keys;
+use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, PeerCall};
-use rangekv_router::functions::FRESH_MS;
-use rangekv_router::pubsub::Ask;
 use rangekv_router::stores::Stores;
+use rangekv_router_redis::functions::FRESH_MS;
+use rangekv_router_redis::pubsub::Ask;
 use std::time::Duration;
 use tokio::task::JoinSet;
 

@@ -8,7 +8,7 @@ use crate::node::identity::join;
 use crate::node::running::Running;
 use crate::operator::failure::Failure;
 use bytes::Bytes;
-use rangekv_model::redis::reply;
+use rangekv_model_redis::reply;
 use rangekv_net::dial::Dialer;
 use rangekv_proto::internal::{Identity, JoinRequest};
 use std::time::Duration;

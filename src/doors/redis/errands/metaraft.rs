@@ -8,10 +8,10 @@ use crate::operator::members::{Pursuit, Wish};
 use crate::operator::stores::{role_name, store_name};
 use crate::operator::Cluster;
 use bytes::Bytes;
-use rangekv_model::redis::codec::Protocol;
-use rangekv_model::redis::reply::{self, Reply};
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::reply::{self, Reply};
 use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
-use rangekv_router::session::Metaraft;
+use rangekv_router_redis::session::Metaraft;
 use std::time::Duration;
 
 /// The group's leader has this long to say how it is.

@@ -12,8 +12,8 @@
 //! unique.
 
 use super::jit::Model;
-use crate::clock::WallBounds;
 use crate::history::{Op, Outcome, Record, Reply};
+use crate::world::clock::WallBounds;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -359,7 +359,7 @@ impl Model for ExpiryModel {
 mod tests {
     use super::super::{check_key, Verdict, BUDGET};
     use super::*;
-    use crate::schedule::MS;
+    use crate::world::schedule::MS;
 
     /// An operation from `from` to `to`, in ms. Its positions are ten times these numbers.
     fn op(from: u64, to: u64, op: Op, reply: Reply) -> Record {

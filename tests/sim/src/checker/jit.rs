@@ -18,7 +18,7 @@
 //! - The operations of one client are linearized in their order, even if they overlap.
 //! - A write whose value nobody saw can be treated as overwritten at once ([`Model::unseen`]).
 
-use crate::random::Hashed;
+use crate::world::random::Hashed;
 use std::fmt::Debug;
 use std::hash::Hash;
 

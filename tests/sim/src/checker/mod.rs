@@ -16,8 +16,8 @@ pub mod queue;
 
 pub use jit::Verdict;
 
-use crate::clock::WallBounds;
 use crate::history::{History, Outcome, Record};
+use crate::world::clock::WallBounds;
 use bytes::Bytes;
 use expiry::ExpiryModel;
 use jit::{linearize, Interval};

@@ -6,8 +6,8 @@
 
 use super::jit::Model;
 use crate::history::{Op, Reply};
-use crate::items::ItemOp;
-use crate::random::Hashed;
+use crate::workloads::items::ItemOp;
+use crate::world::random::Hashed;
 use std::collections::BTreeSet;
 
 const PRIME: u64 = (1 << 61) - 1;

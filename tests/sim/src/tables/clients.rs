@@ -11,13 +11,13 @@
 
 use super::consumer::Consumer;
 use super::door::Door;
-use crate::schedule::{MS, SEC};
+use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
 use rangekv_proto::internal::IndexRecord;
-use rangekv_router::dynamo::backend::Backend;
-use rangekv_router::dynamo::error::{DynamoError, Exception};
-use rangekv_router::dynamo::{streams, table, upkeep};
+use rangekv_router_dynamo::backend::Backend;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::{streams, table, upkeep};
 use serde_json::{json, Value as Json};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;

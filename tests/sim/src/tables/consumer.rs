@@ -5,7 +5,7 @@
 
 use super::clients::{insist, integer, key_of, Notes, TABLE};
 use super::door::Door;
-use crate::schedule::{MS, SEC};
+use crate::world::schedule::{MS, SEC};
 use serde_json::{json, Value as Json};
 use std::collections::{BTreeMap, BTreeSet};
 

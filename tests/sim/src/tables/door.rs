@@ -4,26 +4,26 @@
 //! may stand still for seconds before any call, and a stale door never reads the catalog again.
 
 use crate::admin::Led;
-use crate::random::stream;
-use crate::schedule::{Time, MS, SEC};
+use crate::world::random::stream;
+use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use futures::channel::oneshot::{channel, Sender};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_model::dynamo::command::{Command, Reply};
 use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
 use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
-use rangekv_router::dynamo::backend::{Backend, Destination};
-use rangekv_router::dynamo::error::DynamoError;
-use rangekv_router::dynamo::{answer, target_of, Caller};
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
+use rangekv_router_dynamo::backend::{Backend, Destination};
+use rangekv_router_dynamo::error::DynamoError;
+use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Door {
             world: Arc::new(Mutex::new(world)),
             stale: None,
         };
-        // The first id is that of the table in `crate::items`.
+        // The first id is that of the table in `crate::workloads::items`.
         door.place(Kind::AllocateIds(AllocateIds {
             count: 1,
             ..AllocateIds::default()

@@ -21,12 +21,14 @@ use crate::node::calls::Target;
 use crate::node::running::Running;
 use bytes::Bytes;
 use futures::future::join_all;
-use rangekv_model::redis::codec::{encode_command, Protocol};
-use rangekv_model::redis::{dump, exec, keys, reply};
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::types::generic::dump;
+use rangekv_model_redis::{exec, reply};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::reply as parse;
 use rangekv_router::retry::DoorError;
-use rangekv_router::session::Migration;
+use rangekv_router_redis::reply as parse;
+use rangekv_router_redis::session::Migration;
 use server::{command, Server};
 use std::time::{Duration, Instant};
 

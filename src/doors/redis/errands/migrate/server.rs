@@ -5,10 +5,10 @@
 
 use super::Refusal;
 use bytes::Bytes;
-use rangekv_model::redis::codec::Protocol;
-use rangekv_model::redis::number::parse_int;
-use rangekv_model::redis::reply::{self, Reply};
-use rangekv_router::session::Migration;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::number::parse_int;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_router_redis::session::Migration;
 use std::future::Future;
 use std::io;
 use std::time::Duration;

@@ -1,0 +1,686 @@
+//! Evaluates commands on one range.
+//!
+//! Invariants:
+//! - An operation whose condition fails, or that can't be carried out, writes nothing.
+//! - Either all operations of a [`Command::All`] write, or none.
+//! - [`Command::Once`] and [`Command::Claim`] write their items and the record that identifies a repetition together, or
+//!   neither of them.
+//! - A page never leaves its range. It says where it stopped, or how far the range reaches.
+
+use super::apart;
+use super::codec::{decode_item, encode_item};
+use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
+use super::effects::{self, Effect, Effects};
+use super::encoded::measure;
+use super::expr::ast::{Condition, Update};
+use super::expr::path::{project, Path};
+use super::expr::{condition, parse_condition, parse_projection, parse_update, update};
+use super::expr::{Kind, Placeholders};
+use super::keys;
+use super::plain;
+use super::plan;
+use super::stream::{self, Shard};
+use super::token::{self, Token};
+use super::value::{item_size, Item, DEPTH_MAX, ITEM_BYTES_MAX};
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::quarantine;
+use std::ops::{ControlFlow, Range};
+
+/// How long after its expiry an item can still expire. An attribute that is further in the past
+/// does not count as a time ("Time to Live", Amazon DynamoDB Developer Guide: five years).
+pub const EXPIRY_AGE_MAX_SECONDS: i64 = 5 * 365 * 24 * 3600;
+
+/// The error for lists and maps that are nested deeper than [`DEPTH_MAX`].
+pub const NESTED_TOO_DEEP: &str =
+    "Nesting Levels have exceeded supported limits: Attributes can be nested up to 32 levels deep";
+
+/// Evaluates DynamoDB commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DynamoModel;
+
+impl Evaluator for DynamoModel {
+    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let reply = quarantine::evaluating(command, || {
+            let reply = plain::evaluate(context, command, txn);
+            reply.unwrap_or_else(|| evaluate_generally(context, command, txn))
+        });
+        let reply = reply.unwrap_or_else(|| Err(Stop::Failed(quarantine::REFUSAL.into())));
+        reply.unwrap_or_else(|stop| {
+            txn.clear();
+            txn.refuse();
+            let reply = match stop {
+                Stop::OutsideRange => Reply::OutsideRange,
+                Stop::Spreads => Reply::Spreads,
+                Stop::Failed(why) => Reply::Failed(why),
+            };
+            reply.encode()
+        })
+    }
+
+    /// An item with the records of tokens beside it, the changes of an item in one millisecond, or any other record.
+    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        match record.first() {
+            Some(&stream::TAG) => stream::unit(record),
+            _ => keys::beside(record).unwrap_or(record),
+        }
+    }
+
+    /// Between any two items. The records of tokens stay with their item.
+    fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
+        let near = match *near.first()? {
+            keys::TAG => keys::cut_at(near),
+            stream::TAG => stream::cut_at(near),
+            _ => return None,
+        };
+        let inside = near > start && (end.is_empty() || near < end);
+        inside.then(|| Bytes::copy_from_slice(near))
+    }
+
+    fn before_split(
+        &self,
+        context: &Context<'_>,
+        cut: &[u8],
+        txn: &mut Txn<'_>,
+    ) -> Result<(), String> {
+        stream::before_split(context, cut, txn)?;
+        plan::before_split(context, cut, txn)
+    }
+
+    /// An item is written by its table's plan, and a change above its shard's seal.
+    fn guard(&self, start: &[u8], unit: &[u8]) -> Option<Bytes> {
+        let plan = keys::table_of(unit).map(|table| keys::plan(table, start));
+        plan.or(Shard::of(unit).map(Shard::seal))
+    }
+
+    fn named(&self, command: &Bytes) -> Vec<Bytes> {
+        let mut token = None;
+        let operations = match Command::decode(command).map(Command::bare) {
+            Some(Command::One(operation)) => vec![operation],
+            Some(Command::Each(all) | Command::All(all) | Command::Once(all, _)) => all,
+            Some(Command::Claim(all, claimed)) => {
+                token = Some(keys::token(&claimed.text));
+                all
+            }
+            Some(Command::Look(all)) => all,
+            Some(Command::AreUnchanged(items)) => {
+                return items.into_iter().map(|(key, _)| key).collect();
+            }
+            Some(Command::Apply(effects)) => {
+                let units = effects.iter().map(Effect::unit);
+                return units
+                    .filter_map(|(unit, writes)| writes.then_some(unit))
+                    .collect();
+            }
+            Some(Command::Seal { shard, .. }) => return vec![shard.seal()],
+            _ => Vec::new(),
+        };
+        let key = |operation: &Operation| key_of(&operation.table, &operation.item);
+        operations.iter().filter_map(key).chain(token).collect()
+    }
+
+    /// The record of a transaction's token does not count: it is small, and gone after ten minutes.
+    fn may_grow(&self, command: &Bytes) -> bool {
+        match Command::decode(command).map(Command::bare) {
+            Some(Command::One(operation)) => operation.may_grow(),
+            Some(
+                Command::Each(all)
+                | Command::All(all)
+                | Command::Once(all, _)
+                | Command::Claim(all, _),
+            ) => all.iter().any(Operation::may_grow),
+            Some(Command::Apply(effects)) => effects.iter().any(Effect::may_grow),
+            _ => false,
+        }
+    }
+}
+
+impl Command {
+    /// The command, without a [`Command::Spread`] around it.
+    fn bare(self) -> Command {
+        match self {
+            Command::Spread(command) => *command,
+            command => command,
+        }
+    }
+}
+
+impl Operation {
+    /// An update that only removes attributes, or elements of sets, does not make an item larger.
+    fn may_grow(&self) -> bool {
+        match self.verb {
+            Verb::Get | Verb::Delete | Verb::Check | Verb::Expire => false,
+            Verb::Put | Verb::Fill => true,
+            Verb::Update => {
+                let e = &self.expressions;
+                let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
+                let update = e.update.as_deref();
+                let update = update.map(|text| parse_update(text, &placeholders));
+                !matches!(update, Some(Ok(update)) if update.set.is_empty() && update.add.is_empty())
+            }
+        }
+    }
+}
+
+/// Why a command as a whole has no result.
+pub(super) enum Stop {
+    OutsideRange,
+    Spreads,
+    Failed(String),
+}
+
+/// Evaluates any command, and returns the reply.
+pub(super) fn evaluate_generally(
+    context: &Context<'_>,
+    command: &[u8],
+    txn: &mut Txn<'_>,
+) -> Result<Bytes, Stop> {
+    match Command::decode(command) {
+        Some(command) => Ok(run(context, command, txn)?.encode()),
+        None => Err(Stop::Failed("a DynamoDB command of another version".into())),
+    }
+}
+
+fn run(context: &Context<'_>, command: Command, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
+    let may_spread = matches!(command, Command::Spread(_));
+    let mut effects = Effects::default();
+    let reply = carry_out(context, command, &mut effects, txn)?;
+    let elsewhere = effects.end(context, txn)?;
+    match reply {
+        Reply::Ended(ended) if may_spread => Ok(Reply::Spread(ended, elsewhere)),
+        reply if elsewhere.is_empty() => Ok(reply),
+        // effects-with-the-item
+        _ => Err(Stop::Spreads),
+    }
+}
+
+fn carry_out(
+    context: &Context<'_>,
+    command: Command,
+    effects: &mut Effects,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    match command {
+        Command::One(operation) => Ok(Reply::Ended(vec![operate(
+            context, &operation, effects, txn,
+        )?])),
+        Command::Each(each) => {
+            let ended = each.iter().map(|one| operate(context, one, effects, txn));
+            Ok(Reply::Ended(ended.collect::<Result<_, _>>()?))
+        }
+        Command::All(all) => together(context, &all, effects, txn),
+        Command::Once(all, token) => {
+            let first = all.first().and_then(|one| key_of(&one.table, &one.item));
+            let first = first.ok_or_else(misfit)?;
+            let at = keys::token_beside(&first, &token.text);
+            once(context, &all, &token, at, effects, txn)
+        }
+        Command::Claim(all, token) => once(
+            context,
+            &all,
+            &token,
+            keys::token(&token.text),
+            effects,
+            txn,
+        ),
+        Command::Look(all) => apart::look(context, &all, txn),
+        Command::AreUnchanged(items) => apart::are_unchanged(context, &items, txn),
+        Command::Page(page) => walk(context, &page, txn),
+        Command::Drop { table, max } => drop_records(
+            context,
+            keys::table_start(table)..keys::table_end(table),
+            max,
+            txn,
+        ),
+        Command::Sweep { table, start, max } => sweep(context, table, &start, max, txn),
+        Command::Spread(command) => carry_out(context, *command, effects, txn),
+        Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
+        Command::Publish(table, plan) => plan::publish(context, table, &plan, txn),
+        Command::Seal { shard, closes } => stream::seal(context, shard, closes, txn),
+        Command::Changes {
+            span,
+            max,
+            bytes_max,
+        } => stream::read(context, &span, max, bytes_max, txn),
+        Command::Trim { generation, max } => {
+            drop_records(context, stream::span(generation), max, txn)
+        }
+    }
+}
+
+pub(super) fn together(
+    context: &Context<'_>,
+    all: &[Operation],
+    effects: &mut Effects,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    for key in all.iter().filter_map(|one| key_of(&one.table, &one.item)) {
+        txn.uses(&key);
+    }
+    // Each operation sees the items as they were, because no two are about the same item.
+    let ended = all.iter().map(|one| operate(context, one, effects, txn));
+    let ended = ended.collect::<Result<Vec<_>, _>>()?;
+    if ended.iter().all(|one| matches!(one, Ended::Done(_))) {
+        return Ok(Reply::Ended(ended));
+    }
+    txn.clear();
+    txn.refuse();
+    Ok(Reply::Cancelled(ended))
+}
+
+/// Carries out the operations, unless the record of their token is at `at`.
+fn once(
+    context: &Context<'_>,
+    all: &[Operation],
+    token: &Token,
+    at: Bytes,
+    effects: &mut Effects,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    if !is_inside(context, &at) {
+        return Err(Stop::OutsideRange);
+    }
+    txn.uses(&at);
+    // The token comes before the items, because some of the items may lie in another range by now.
+    if let Some(record) = txn.get(&at) {
+        let (at_ms, seen) = token::read(&record).ok_or_else(|| unreadable(&at))?;
+        if seen.text == token.text && !token::is_over(at_ms, context.now_ms) {
+            txn.refuse();
+            return Ok(if seen.digest == token.digest {
+                Reply::Repeated
+            } else {
+                Reply::OtherContent
+            });
+        }
+    }
+    let reply = together(context, all, effects, txn)?;
+    if matches!(reply, Reply::Ended(_)) {
+        txn.put(at, token.record(context.now_ms));
+    }
+    Ok(reply)
+}
+
+pub(super) fn misfit() -> Stop {
+    Stop::Failed("a key that does not fit its table".into())
+}
+
+pub(super) fn unreadable(key: &[u8]) -> Stop {
+    Stop::Failed(format!("the record at {key:02x?} is unreadable"))
+}
+
+pub(super) fn is_inside(context: &Context<'_>, key: &[u8]) -> bool {
+    key >= context.start && (context.end.is_empty() || key < context.end)
+}
+
+fn operate(
+    context: &Context<'_>,
+    one: &Operation,
+    effects: &mut Effects,
+    txn: &mut Txn<'_>,
+) -> Result<Ended, Stop> {
+    let key = key_of(&one.table, &one.item).ok_or_else(misfit)?;
+    if !is_inside(context, &key) {
+        return Err(Stop::OutsideRange);
+    }
+    let record = txn.get(&key);
+    let writes = !matches!(one.verb, Verb::Get | Verb::Check);
+    if writes {
+        effects.begin(context, one.table.id, txn)?;
+        if !effects.are_none() {
+            txn.uses(&key);
+        }
+    }
+    let e = &one.expressions;
+    let is_blind = e.condition.is_none() && !(one.want_old || one.want_new) && effects.are_none();
+    if is_blind && one.verb == Verb::Put {
+        return replace(key, record.as_deref(), &one.item, txn);
+    }
+    let old = match &record {
+        Some(record) => Some(read(record, &key)?),
+        None => None,
+    };
+    let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
+    let changes = e
+        .update
+        .as_deref()
+        .map(|text| parse_update(text, &placeholders));
+    let changes = changes.transpose().map_err(Stop::Failed)?;
+    // As in DynamoDB, these faults of the request come before the condition.
+    let checked = effects.check(|index| match (one.verb, &changes) {
+        (Verb::Put, _) => index.check(&one.item),
+        (_, Some(changes)) => index.check_assignments(changes),
+        _ => Ok(()),
+    });
+    if let Err(why) = checked {
+        return Ok(Ended::Invalid(why));
+    }
+    if let Some(text) = &e.condition {
+        let wanted = parse_condition(Kind::Condition, text, &placeholders).map_err(Stop::Failed)?;
+        let empty = Item::new();
+        if !condition::holds(&wanted, old.as_ref().unwrap_or(&empty)) {
+            return Ok(Ended::ConditionFailed(old.filter(|_| one.want_failed)));
+        }
+    }
+    let mut new = None;
+    match one.verb {
+        Verb::Get => {
+            let paths = match &e.projection {
+                Some(text) => Some(parse_projection(text, &placeholders).map_err(Stop::Failed)?),
+                None => None,
+            };
+            let old_bytes = old.as_ref().map_or(0, item_size) as u32;
+            let shown = |item: Item| match &paths {
+                Some(paths) => project(&item, paths),
+                None => item,
+            };
+            return Ok(Ended::Done(Done {
+                old: old.map(shown),
+                old_bytes,
+                ..Done::default()
+            }));
+        }
+        Verb::Check | Verb::Fill => {}
+        Verb::Delete | Verb::Expire => {
+            if record.is_some() {
+                txn.delete(key.clone());
+            }
+        }
+        Verb::Put => new = Some(one.item.clone()),
+        Verb::Update => match updated(one, changes.as_ref(), old.as_ref(), effects) {
+            Ok(updated) => new = updated,
+            Err(why) => return Ok(Ended::Invalid(why)),
+        },
+    }
+    let new_bytes = new.as_ref().map_or(0, item_size);
+    if new_bytes > ITEM_BYTES_MAX {
+        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
+    }
+    if let Some(new) = &new {
+        txn.put(key.clone(), encode_item(new));
+    }
+    let mut entries = Vec::new();
+    if writes {
+        entries = effects.note_entries(one, old.as_ref(), new.as_ref());
+        effects.note_change(one, &key, context.now_ms, old.as_ref(), new.as_ref());
+    }
+    Ok(Ended::Done(Done {
+        entries,
+        old_bytes: old.as_ref().map_or(0, item_size) as u32,
+        new_bytes: new_bytes as u32,
+        old: old.filter(|_| one.want_old),
+        new: new.filter(|_| one.want_new),
+    }))
+}
+
+/// The item that an update leaves in place of `old`; `None` = there is still none. The error is for the client.
+fn updated(
+    one: &Operation,
+    changes: Option<&Update>,
+    old: Option<&Item>,
+    effects: &Effects,
+) -> Result<Option<Item>, String> {
+    let before = old.unwrap_or(&one.item);
+    let after = match changes {
+        Some(changes) => update::apply(changes, before).map_err(|why| why.to_string())?,
+        None => before.clone(),
+    };
+    // Each value is within the limit, but values nested in one another may exceed it.
+    if after.values().any(|value| value.deeper_than(DEPTH_MAX)) {
+        return Err(NESTED_TOO_DEEP.into());
+    }
+    // An update that only removes creates no item.
+    if old.is_none() && changes.is_some_and(|changes| !changes.gives()) {
+        return Ok(None);
+    }
+    effects.check(|index| index.check_updated(&after, old))?;
+    Ok(Some(after))
+}
+
+/// Writes an item where only the size of the one before matters.
+fn replace(key: Bytes, old: Option<&[u8]>, new: &Item, txn: &mut Txn<'_>) -> Result<Ended, Stop> {
+    let (old_bytes, _) = old
+        .map_or(Some((0, 0)), measure)
+        .ok_or_else(|| unreadable(&key))?;
+    let new_bytes = item_size(new);
+    if new_bytes > ITEM_BYTES_MAX {
+        return Ok(Ended::Invalid(update::UpdateError::TooLarge.to_string()));
+    }
+    txn.put(key, encode_item(new));
+    Ok(Ended::Done(Done {
+        old_bytes: old_bytes as u32,
+        new_bytes: new_bytes as u32,
+        ..Done::default()
+    }))
+}
+
+/// The key of an item; `None` if a key attribute is absent or of another type.
+pub fn key_of(table: &Table, item: &Item) -> Option<Bytes> {
+    let value = |attribute: &super::schema::KeyAttribute| {
+        item.get(&attribute.name)
+            .filter(|value| attribute.kind.fits(value))
+    };
+    let partition = value(&table.schema.partition)?;
+    let sort = match &table.schema.sort {
+        Some(sort) => Some(value(sort)?),
+        None => None,
+    };
+    Some(keys::item(table.id, partition, sort))
+}
+
+fn read(record: &[u8], key: &[u8]) -> Result<Item, Stop> {
+    decode_item(record).ok_or_else(|| unreadable(key))
+}
+
+/// After so many records of tokens in a row, a scan seeks beyond the others instead of stepping over each.
+const PASSED_BY: u32 = 16;
+
+/// Visits the items of `[start, end)`, but not the records of tokens and plans beside them.
+fn scan_items(txn: &Txn<'_>, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
+    let (mut start, mut end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+    while end.is_empty() || start < end {
+        let (mut passed, mut beyond) = (0, None);
+        let mut step = |key: &[u8], record: &[u8]| {
+            if plan::is_plan(record) {
+                return ControlFlow::Continue(());
+            }
+            if !token::is_token(record) {
+                passed = 0;
+                return visit(key, record);
+            }
+            passed += 1;
+            if passed < PASSED_BY {
+                return ControlFlow::Continue(());
+            }
+            beyond = keys::beside(key).map(keys::tokens);
+            match beyond {
+                Some(_) => ControlFlow::Break(()),
+                None => ControlFlow::Continue(()),
+            }
+        };
+        if reverse {
+            txn.scan_reverse(&start, &end, &mut step)
+        } else {
+            txn.scan(&start, &end, &mut step)
+        }
+        match beyond {
+            Some(tokens) if reverse => end = tokens.start,
+            Some(tokens) => start = tokens.end,
+            None => return,
+        }
+    }
+}
+
+/// The part of `[start, end)` that lies within the range.
+pub(super) fn clip<'a>(
+    context: &Context<'a>,
+    start: &'a [u8],
+    end: &'a [u8],
+) -> (&'a [u8], &'a [u8]) {
+    let end = match (context.end.is_empty(), end.is_empty()) {
+        (true, _) => end,
+        (_, true) => context.end,
+        _ => end.min(context.end),
+    };
+    (start.max(context.start), end)
+}
+
+fn walk(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop> {
+    // A walk that began in another range would leave out the items in between.
+    let begins_here = if page.reverse {
+        context.end.is_empty() || (&page.end[..] <= context.end && !page.end.is_empty())
+    } else {
+        &page.start[..] >= context.start
+    };
+    if !begins_here {
+        return Err(Stop::OutsideRange);
+    }
+    let (start, end) = clip(context, &page.start, &page.end);
+    let e = &page.expressions;
+    let placeholders = Placeholders::new(e.names.clone(), e.values.clone());
+    let filter: Option<Condition> = match &e.condition {
+        Some(text) => {
+            Some(parse_condition(Kind::Filter, text, &placeholders).map_err(Stop::Failed)?)
+        }
+        None => None,
+    };
+    let paths: Option<Vec<Path>> = match &e.projection {
+        Some(text) => Some(parse_projection(text, &placeholders).map_err(Stop::Failed)?),
+        None => None,
+    };
+    let mut found = PageFound {
+        covered_to: Bytes::copy_from_slice(if page.reverse { start } else { end }),
+        ..PageFound::default()
+    };
+    let mut stop = None;
+    // Takes the item of a record in, and returns its size.
+    let take = |found: &mut PageFound, record: &[u8]| {
+        if filter.is_none() && paths.is_none() {
+            found.count += 1;
+            if page.count_only {
+                return measure(record).map(|(size, _)| size);
+            }
+            return found.items.push_record(record);
+        }
+        let item = decode_item(record)?;
+        if filter.as_ref().is_none_or(|f| condition::holds(f, &item)) {
+            found.count += 1;
+            if !page.count_only {
+                let shown = paths.as_ref().map(|p| project(&item, p));
+                found.items.push(shown.as_ref().unwrap_or(&item));
+            }
+        }
+        Some(item_size(&item))
+    };
+    let mut visit = |key: &[u8], record: &[u8]| {
+        let Some(size) = take(&mut found, record) else {
+            stop = Some(unreadable(key));
+            return ControlFlow::Break(());
+        };
+        found.scanned += 1;
+        found.bytes += size as u32;
+        if found.scanned >= page.items_max || found.bytes >= page.bytes_max {
+            found.stopped_at = Some(Bytes::copy_from_slice(key));
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    };
+    scan_items(txn, start, end, page.reverse, &mut visit);
+    stop.map_or(Ok(Reply::Page(found)), Err)
+}
+
+fn drop_records(
+    context: &Context<'_>,
+    span: Range<Bytes>,
+    max: u32,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let (start, end) = clip(context, &span.start, &span.end);
+    if let Some(reply) = clear(start, end, txn) {
+        return Ok(reply);
+    }
+    let mut doomed = Vec::new();
+    let mut next = Bytes::copy_from_slice(end);
+    if start < end {
+        txn.scan(start, end, &mut |key, _| {
+            let key = Bytes::copy_from_slice(key);
+            if doomed.len() == max as usize {
+                next = key;
+                return ControlFlow::Break(());
+            }
+            doomed.push(key);
+            ControlFlow::Continue(())
+        });
+    }
+    Ok(removed(doomed, next, txn))
+}
+
+/// Removes `[start, end)` at once, up to the first item that others hold. `None` if little lies there, or if that is not
+/// possible now.
+fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
+    let least = txn.clears_from()?;
+    let (mut first, mut seen) = (None, 0);
+    if start < end {
+        txn.scan(start, end, &mut |key, _| {
+            first.get_or_insert_with(|| Bytes::copy_from_slice(DynamoModel.unit(key)));
+            seen += 1;
+            if seen < least {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+    }
+    let first = first.filter(|_| seen >= least)?;
+    let stopped = txn.clear_span(first.clone(), Bytes::copy_from_slice(end));
+    (stopped > first).then(|| Reply::Removed(seen as u32, stopped))
+}
+
+fn sweep(
+    context: &Context<'_>,
+    table: u32,
+    from: &[u8],
+    max: u32,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let (first, to) = (keys::table_start(table), keys::table_end(table));
+    let (start, end) = clip(context, from.max(&first), &to);
+    let (mut seen, mut doomed) = (0, Vec::new());
+    let mut next = Bytes::copy_from_slice(end);
+    let mut stop = None;
+    if start < end {
+        txn.scan(start, end, &mut |key, record| {
+            if seen == max {
+                next = Bytes::copy_from_slice(key);
+                return ControlFlow::Break(());
+            }
+            seen += 1;
+            if token::is_token(record) {
+                match token::read(record) {
+                    Some((at_ms, _)) if token::is_over(at_ms, context.now_ms) => {
+                        doomed.push(Bytes::copy_from_slice(key));
+                    }
+                    Some(_) => {}
+                    None => {
+                        stop = Some(unreadable(key));
+                        return ControlFlow::Break(());
+                    }
+                }
+            }
+            ControlFlow::Continue(())
+        });
+    }
+    match stop {
+        Some(why) => Err(why),
+        None => Ok(removed(doomed, next, txn)),
+    }
+}
+
+fn removed(doomed: Vec<Bytes>, next: Bytes, txn: &mut Txn<'_>) -> Reply {
+    let count = doomed.len() as u32;
+    doomed.into_iter().for_each(|key| txn.delete(key));
+    Reply::Removed(count, next)
+}
+
+#[cfg(test)]
+#[path = "evaluate_tests.rs"]
+mod tests;

@@ -1,0 +1,658 @@
+use super::*;
+use crate::command::Expressions;
+use crate::number::Number;
+use crate::schema::{KeyAttribute, KeySchema, KeyType};
+use crate::value::Value;
+use std::collections::BTreeMap;
+
+type Records = BTreeMap<Bytes, Bytes>;
+
+fn table() -> Table {
+    let attribute = |name: &str, kind| KeyAttribute {
+        name: name.into(),
+        kind,
+    };
+    Table {
+        id: 9,
+        schema: KeySchema {
+            partition: attribute("pk", KeyType::S),
+            sort: Some(attribute("sk", KeyType::N)),
+        },
+    }
+}
+
+fn n(n: i64) -> Value {
+    Value::N(Number::parse(&n.to_string()).unwrap())
+}
+
+fn item(pk: &str, sk: i64, more: &[(&str, Value)]) -> Item {
+    let mut item = Item::from([("pk".into(), Value::S(pk.into())), ("sk".into(), n(sk))]);
+    item.extend(more.iter().map(|(k, v)| (k.to_string(), v.clone())));
+    item
+}
+
+fn operation(verb: Verb, item: Item) -> Operation {
+    Operation::plain(verb, table(), item)
+}
+
+const NOW_MS: u64 = 1_700_000_000_000;
+
+fn within(records: &mut Records, command: &Command, start: &[u8], end: &[u8]) -> Reply {
+    within_at(records, command, start, end, NOW_MS)
+}
+
+fn within_at(
+    records: &mut Records,
+    command: &Command,
+    start: &[u8],
+    end: &[u8],
+    now_ms: u64,
+) -> Reply {
+    let context = Context {
+        now_ms,
+        latest_ms: now_ms,
+        seed: 0,
+        start,
+        end,
+        cluster: rangekv_proto::ClusterVersion::CURRENT,
+    };
+    let view: &dyn View = &records.clone();
+    let mut txn = Txn::new(view);
+    let reply = DynamoModel.evaluate(&context, &command.encode(), &mut txn);
+    for (key, value) in txn.into_writes() {
+        match value {
+            Some(value) => records.insert(key, value),
+            None => records.remove(&key),
+        };
+    }
+    Reply::decode(&reply).expect("a reply")
+}
+
+fn run(records: &mut Records, command: &Command) -> Reply {
+    within(records, command, b"", b"")
+}
+
+fn page(start: Bytes, end: Bytes) -> Page {
+    Page {
+        table: table(),
+        start,
+        end,
+        reverse: false,
+        items_max: 100,
+        bytes_max: 1 << 20,
+        expressions: Expressions::default(),
+        count_only: false,
+    }
+}
+
+#[test]
+fn a_put_is_read_back_and_a_condition_that_fails_writes_nothing() {
+    let mut records = Records::new();
+    let put = Command::One(operation(Verb::Put, item("a", 1, &[("x", n(1))])));
+    let done = |old: u32, new: u32| {
+        Reply::Ended(vec![Ended::Done(Done {
+            old_bytes: old,
+            new_bytes: new,
+            ..Done::default()
+        })])
+    };
+    assert_eq!(run(&mut records, &put), done(0, 10));
+    let before = records.clone();
+    let mut again = operation(Verb::Put, item("a", 1, &[]));
+    again.expressions.condition = Some("attribute_not_exists(pk)".into());
+    again.want_failed = true;
+    let failed = Ended::ConditionFailed(Some(item("a", 1, &[("x", n(1))])));
+    assert_eq!(
+        run(&mut records, &Command::One(again)),
+        Reply::Ended(vec![failed])
+    );
+    assert_eq!(records, before);
+    let mut get = operation(Verb::Get, item("a", 1, &[]));
+    get.expressions.projection = Some("x".into());
+    let found = Done {
+        old: Some(Item::from([("x".into(), n(1))])),
+        old_bytes: 10,
+        ..Done::default()
+    };
+    assert_eq!(
+        run(&mut records, &Command::One(get)),
+        Reply::Ended(vec![Ended::Done(found)])
+    );
+    let delete = Command::One(operation(Verb::Delete, item("a", 1, &[])));
+    assert_eq!(run(&mut records, &delete), done(10, 0));
+    assert!(records.is_empty());
+}
+
+#[test]
+fn a_transaction_is_all_or_nothing() {
+    let mut records = Records::new();
+    let put = operation(Verb::Put, item("a", 1, &[]));
+    let mut check = operation(Verb::Check, item("b", 1, &[]));
+    check.expressions.condition = Some("attribute_exists(pk)".into());
+    let both = Command::All(vec![put, check]);
+    assert!(matches!(run(&mut records, &both), Reply::Cancelled(ended)
+        if matches!(ended[..], [Ended::Done(_), Ended::ConditionFailed(None)])));
+    assert!(records.is_empty());
+    run(
+        &mut records,
+        &Command::One(operation(Verb::Put, item("b", 1, &[]))),
+    );
+    assert!(matches!(run(&mut records, &both), Reply::Ended(_)));
+    assert_eq!(records.len(), 2);
+}
+
+#[test]
+fn an_update_creates_counts_and_keeps_to_the_size_limit() {
+    let mut records = Records::new();
+    let mut add = operation(Verb::Update, item("a", 1, &[]));
+    add.expressions.update = Some("ADD c :one".into());
+    add.expressions.values = Item::from([(":one".into(), n(1))]);
+    add.want_new = true;
+    for count in 1..4 {
+        let reply = run(&mut records, &Command::One(add.clone()));
+        let Reply::Ended(ended) = reply else {
+            panic!("{reply:?}")
+        };
+        let Ended::Done(done) = &ended[0] else {
+            panic!("{ended:?}")
+        };
+        assert_eq!(done.new, Some(item("a", 1, &[("c", n(count))])));
+    }
+    add.expressions.update = Some("SET c = :one".into());
+    add.expressions.values = Item::from([(":one".into(), Value::S("x".repeat(ITEM_BYTES_MAX)))]);
+    let why = "Item size to update has exceeded the maximum allowed size".to_string();
+    assert_eq!(
+        run(&mut records, &Command::One(add)),
+        Reply::Ended(vec![Ended::Invalid(why)])
+    );
+}
+
+#[test]
+fn an_update_that_only_takes_away_creates_nothing() {
+    let mut records = Records::new();
+    let mut update = operation(Verb::Update, item("a", 1, &[]));
+    (update.want_old, update.want_new) = (true, true);
+    let names = Value::Ss(["x".to_string()].into());
+    let cases = [
+        ("REMOVE b", false),
+        ("DELETE b :names", false),
+        ("REMOVE b DELETE c :names", false),
+        ("REMOVE b ADD c :names", true),
+        ("SET b = if_not_exists(c, :names) REMOVE c", true),
+    ];
+    for (text, creates) in cases {
+        update.expressions.update = Some(text.into());
+        update.expressions.values = Item::from([(":names".into(), names.clone())]);
+        for command in [
+            Command::One(update.clone()),
+            Command::All(vec![update.clone()]),
+        ] {
+            let reply = run(&mut records, &command);
+            let Reply::Ended(ended) = &reply else {
+                panic!("{text}: {reply:?}")
+            };
+            let [Ended::Done(done)] = &ended[..] else {
+                panic!("{text}: {ended:?}")
+            };
+            assert_eq!(done.old, None, "{text}");
+            assert_eq!(done.new.is_some(), creates, "{text}");
+            assert_eq!(done.new_bytes > 0, creates, "{text}");
+            assert_eq!(records.len(), usize::from(creates), "{text}");
+            records.clear();
+        }
+    }
+    // An item does not disappear with its last attribute.
+    run(
+        &mut records,
+        &Command::One(operation(Verb::Put, item("a", 1, &[("b", n(1))]))),
+    );
+    update.expressions.update = Some("REMOVE b".into());
+    update.expressions.values.clear();
+    run(&mut records, &Command::One(update.clone()));
+    assert_eq!(records.len(), 1);
+    // An update without changes creates the item.
+    records.clear();
+    update.expressions.update = None;
+    run(&mut records, &Command::One(update));
+    assert_eq!(records.len(), 1);
+}
+
+#[test]
+fn pages_keep_order_limits_and_their_range() {
+    let mut records = Records::new();
+    for sk in [5, -3, 40, 0, 7] {
+        run(
+            &mut records,
+            &Command::One(operation(Verb::Put, item("a", sk, &[]))),
+        );
+    }
+    run(
+        &mut records,
+        &Command::One(operation(Verb::Put, item("b", 1, &[]))),
+    );
+    let prefix = keys::partition(9, &Value::S("a".into()));
+    let all = page(prefix.clone().into(), keys::after_prefix(&prefix));
+    let sorts = |reply: &Reply| match reply {
+        Reply::Page(found) => found
+            .items
+            .decode()
+            .unwrap()
+            .iter()
+            .map(|i| i["sk"].clone())
+            .collect::<Vec<_>>(),
+        other => panic!("{other:?}"),
+    };
+    let reply = run(&mut records, &Command::Page(all.clone()));
+    assert_eq!(sorts(&reply), [-3, 0, 5, 7, 40].map(n));
+    let backwards = Page {
+        reverse: true,
+        items_max: 2,
+        ..all.clone()
+    };
+    let reply = run(&mut records, &Command::Page(backwards));
+    assert_eq!(sorts(&reply), [40, 7].map(n));
+    let key = |sk| keys::item(9, &Value::S("a".into()), Some(&n(sk)));
+    let Reply::Page(found) = &reply else {
+        unreachable!()
+    };
+    assert_eq!(found.stopped_at, Some(key(7)));
+    // A range that ends within the partition.
+    let reply = within(&mut records, &Command::Page(all.clone()), b"", &key(5));
+    assert_eq!(sorts(&reply), [-3, 0].map(n));
+    let Reply::Page(found) = &reply else {
+        unreachable!()
+    };
+    assert_eq!(
+        (found.covered_to.clone(), found.stopped_at.clone()),
+        (key(5), None)
+    );
+    let mut filtered = Page {
+        count_only: true,
+        ..all
+    };
+    filtered.expressions.condition = Some("sk > :five".into());
+    filtered.expressions.values = Item::from([(":five".into(), n(5))]);
+    let reply = run(&mut records, &Command::Page(filtered));
+    let Reply::Page(found) = &reply else {
+        unreachable!()
+    };
+    assert_eq!((found.count, found.scanned, found.items.len()), (2, 5, 0));
+}
+
+#[test]
+fn a_dropped_table_goes_with_all_its_items() {
+    let mut records = Records::new();
+    for sk in 1..=3 {
+        run(
+            &mut records,
+            &Command::One(operation(Verb::Put, item("a", sk, &[]))),
+        );
+    }
+    assert_eq!(records.len(), 3);
+    let Reply::Removed(2, next) = run(&mut records, &Command::Drop { table: 9, max: 2 }) else {
+        panic!()
+    };
+    assert!(next < keys::table_end(9));
+    assert_eq!(
+        run(&mut records, &Command::Drop { table: 9, max: 2 }),
+        Reply::Removed(1, keys::table_end(9))
+    );
+    assert!(records.is_empty());
+}
+
+#[test]
+fn keys_of_other_ranges_and_versions_are_refused() {
+    let mut records = Records::new();
+    let put = Command::One(operation(Verb::Put, item("a", 1, &[])));
+    assert_eq!(
+        within(&mut records, &put, b"", &[keys::TAG]),
+        Reply::OutsideRange
+    );
+    let wrong = Command::One(operation(Verb::Put, Item::new()));
+    assert!(matches!(run(&mut records, &wrong), Reply::Failed(_)));
+    assert!(records.is_empty());
+}
+
+/// Adds one to the counters of these items, once per token.
+fn count_once(sorts: &[i64], text: &str) -> Command {
+    let add = |sk: &i64| {
+        let mut add = operation(Verb::Update, item("a", *sk, &[]));
+        add.expressions.update = Some("ADD c :one".into());
+        add.expressions.values = Item::from([(":one".into(), n(1))]);
+        add
+    };
+    let all: Vec<Operation> = sorts.iter().map(add).collect();
+    let token = Token::of(text, &all);
+    Command::Once(all, token)
+}
+
+fn counters(records: &mut Records) -> Vec<(Value, Value)> {
+    let all = page(keys::table_start(9), keys::table_end(9));
+    let Reply::Page(found) = run(records, &Command::Page(all)) else {
+        panic!("no page")
+    };
+    let counted = |item: &Item| (item["sk"].clone(), item["c"].clone());
+    found.items.decode().unwrap().iter().map(counted).collect()
+}
+
+#[test]
+fn a_transaction_with_a_token_is_done_once_for_ten_minutes() {
+    let mut records = Records::new();
+    let transaction = count_once(&[1, 2], "t");
+    assert!(matches!(run(&mut records, &transaction), Reply::Ended(ended) if ended.len() == 2));
+    assert_eq!(records.len(), 3);
+    let after = records.clone();
+    let later = |records: &mut Records, command: &Command, ms: u64| {
+        within_at(records, command, b"", b"", NOW_MS + ms)
+    };
+    for ms in [0, 1, token::WINDOW_MS - 1] {
+        assert_eq!(later(&mut records, &transaction, ms), Reply::Repeated);
+    }
+    let other = count_once(&[1, 3], "t");
+    assert_eq!(later(&mut records, &other, 5), Reply::OtherContent);
+    assert_eq!(records, after);
+    // Another token, or the same one later, stands for another transaction.
+    let another = count_once(&[1, 2], "u");
+    assert!(matches!(later(&mut records, &another, 5), Reply::Ended(_)));
+    let over = later(&mut records, &transaction, token::WINDOW_MS);
+    assert!(matches!(over, Reply::Ended(_)));
+    assert_eq!(counters(&mut records), [1, 2].map(|sk| (n(sk), n(3))));
+    // The token counts from its last execution on.
+    let again = later(&mut records, &transaction, 2 * token::WINDOW_MS - 1);
+    assert_eq!(again, Reply::Repeated);
+}
+
+/// The same transaction, with its token at a place that follows from the token alone.
+fn claiming(transaction: Command) -> Command {
+    match transaction {
+        Command::Once(all, token) => Command::Claim(all, token),
+        other => other,
+    }
+}
+
+#[test]
+fn a_claimed_token_is_known_whatever_the_items_are() {
+    let mut records = Records::new();
+    let transaction = claiming(count_once(&[1, 2], "t"));
+    assert!(matches!(run(&mut records, &transaction), Reply::Ended(ended) if ended.len() == 2));
+    assert!(records.contains_key(&keys::token("t")));
+    let after = records.clone();
+    let later = |records: &mut Records, command: &Command, ms: u64| {
+        within_at(records, command, b"", b"", NOW_MS + ms)
+    };
+    for ms in [0, token::WINDOW_MS - 1] {
+        assert_eq!(later(&mut records, &transaction, ms), Reply::Repeated);
+        for other in [&[3][..], &[2, 1], &[1], &[1, 2, 3]] {
+            let other = claiming(count_once(other, "t"));
+            assert_eq!(later(&mut records, &other, ms), Reply::OtherContent);
+        }
+    }
+    assert_eq!(records, after);
+    let other = claiming(count_once(&[3], "t"));
+    let over = later(&mut records, &other, token::WINDOW_MS);
+    assert!(matches!(over, Reply::Ended(_)));
+    let counted = [(n(1), n(1)), (n(2), n(1)), (n(3), n(1))];
+    assert_eq!(counters(&mut records), counted);
+}
+
+/// In a transaction across ranges, the range of the token's record has this part.
+#[test]
+fn a_token_is_claimed_without_items() {
+    let mut records = Records::new();
+    let Command::Once(_, token) = count_once(&[1], "t") else {
+        unreachable!()
+    };
+    let claim = Command::Claim(Vec::new(), token);
+    let (start, end) = (keys::table_start(keys::TOKENS), keys::table_start(1));
+    let outside = within(&mut records, &claim, &end, b"");
+    assert_eq!(outside, Reply::OutsideRange);
+    let claimed = within(&mut records, &claim, &start, &end);
+    assert_eq!(claimed, Reply::Ended(Vec::new()));
+    assert_eq!(within(&mut records, &claim, &start, &end), Reply::Repeated);
+    // It is the transaction of the whole command as well.
+    let transaction = claiming(count_once(&[1], "t"));
+    assert_eq!(run(&mut records, &transaction), Reply::Repeated);
+    assert_eq!(DynamoModel.named(&claim.encode()), [keys::token("t")]);
+    assert!(!DynamoModel.may_grow(&claim.encode()));
+}
+
+#[test]
+fn a_transaction_that_fails_is_not_remembered() {
+    let mut records = Records::new();
+    let Command::Once(mut all, _) = count_once(&[1, 2], "t") else {
+        unreachable!()
+    };
+    all[1].expressions.condition = Some("attribute_exists(c)".into());
+    let token = Token::of("t", &all);
+    let transaction = Command::Once(all, token);
+    for _ in 0..2 {
+        assert!(matches!(
+            run(&mut records, &transaction),
+            Reply::Cancelled(_)
+        ));
+        assert!(records.is_empty());
+    }
+    let put = operation(Verb::Put, item("a", 2, &[("c", n(5))]));
+    run(&mut records, &Command::One(put));
+    assert!(matches!(run(&mut records, &transaction), Reply::Ended(_)));
+    assert_eq!(run(&mut records, &transaction), Reply::Repeated);
+}
+
+#[test]
+fn a_repeated_transaction_is_known_wherever_its_range_was_cut() {
+    let mut records = Records::new();
+    let transaction = count_once(&[2, 1, 3], "t");
+    run(&mut records, &transaction);
+    let first = keys::item(9, &Value::S("a".into()), Some(&n(2)));
+    let remembered = keys::token_beside(&first, "t");
+    assert!(records.contains_key(&remembered));
+    // Wherever a cut is requested, it does not separate the item from its token's record.
+    let cut = |near: &[u8]| DynamoModel.split_key(b"", b"", near);
+    let all: Vec<Bytes> = records.keys().cloned().collect();
+    for near in &all {
+        let cut = cut(near).expect("inside");
+        assert_eq!(cut <= first, cut <= remembered, "{near:02x?}");
+        let (start, end): (&[u8], &[u8]) = if cut <= first {
+            (&cut, b"")
+        } else {
+            (b"", &cut)
+        };
+        let reply = within(&mut records, &transaction, start, end);
+        assert_eq!(reply, Reply::Repeated, "{near:02x?}");
+    }
+    assert_eq!(cut(&remembered).as_deref(), Some(&first[..]));
+    assert_eq!(DynamoModel.split_key(&first, b"", &remembered), None);
+    assert_eq!(DynamoModel.unit(&remembered), &first[..]);
+    // Even a cut in that place causes no second execution.
+    let before = records.clone();
+    let left = within(&mut records, &transaction, b"", &remembered);
+    assert_eq!((left, &records), (Reply::OutsideRange, &before));
+}
+
+#[test]
+fn walks_pass_by_what_is_remembered() {
+    let mut records = Records::new();
+    for i in 0..100 {
+        run(&mut records, &count_once(&[1, 2], &format!("t{i}")));
+    }
+    run(&mut records, &count_once(&[2], "t"));
+    run(&mut records, &count_once(&[3, 1], "t"));
+    assert_eq!(records.len(), 105);
+    let all = page(keys::table_start(9), keys::table_end(9));
+    for (reverse, items_max) in [(false, 100), (true, 100), (false, 3), (true, 3), (false, 1)] {
+        let page = Page {
+            reverse,
+            items_max,
+            ..all.clone()
+        };
+        let Reply::Page(found) = run(&mut records, &Command::Page(page)) else {
+            panic!("no page")
+        };
+        let mut sorts: Vec<Value> = found
+            .items
+            .decode()
+            .unwrap()
+            .iter()
+            .map(|i| i["sk"].clone())
+            .collect();
+        if reverse {
+            sorts.reverse();
+        }
+        let expected = [1, 2, 3].map(n);
+        assert_eq!(sorts[..], expected[..sorts.len()], "{reverse} {items_max}");
+        assert_eq!(found.scanned, items_max.min(3));
+    }
+}
+
+#[test]
+fn what_is_remembered_is_swept_when_it_is_over() {
+    let mut records = Records::new();
+    run(&mut records, &count_once(&[1, 2], "old"));
+    let half = NOW_MS + token::WINDOW_MS / 2;
+    within_at(&mut records, &count_once(&[2], "new"), b"", b"", half);
+    let sweep = |records: &mut Records, now_ms: u64, max: u32| {
+        let (mut start, mut swept) = (keys::table_start(9), 0);
+        while start < keys::table_end(9) {
+            let command = Command::Sweep {
+                table: 9,
+                start,
+                max,
+            };
+            let reply = within_at(records, &command, b"", b"", now_ms);
+            let Reply::Removed(removed, next) = reply else {
+                panic!("{reply:?}")
+            };
+            (start, swept) = (next, swept + removed);
+        }
+        swept
+    };
+    let over = NOW_MS + token::WINDOW_MS;
+    assert_eq!(sweep(&mut records, over - 1, 100), 0);
+    assert_eq!(sweep(&mut records, over, 1), 1);
+    assert_eq!(sweep(&mut records, over, 2), 0);
+    let later = over + token::WINDOW_MS / 2;
+    assert_eq!(sweep(&mut records, later, 100), 1);
+    assert_eq!(records.len(), 2);
+    assert_eq!(counters(&mut records), [(n(1), n(1)), (n(2), n(2))]);
+    // Those at places of their own are swept like a table.
+    run(&mut records, &claiming(count_once(&[1], "t")));
+    let sweep = |records: &mut Records, now_ms: u64| {
+        let command = Command::Sweep {
+            table: keys::TOKENS,
+            start: Bytes::new(),
+            max: 10,
+        };
+        within_at(records, &command, b"", b"", now_ms)
+    };
+    let end = keys::table_end(keys::TOKENS);
+    assert_eq!(
+        sweep(&mut records, over - 1),
+        Reply::Removed(0, end.clone())
+    );
+    assert_eq!(sweep(&mut records, over), Reply::Removed(1, end));
+    assert_eq!(records.len(), 2);
+}
+
+#[test]
+fn an_update_can_not_nest_deeper_than_a_put() {
+    let mut records = Records::new();
+    let mut deep = n(1);
+    for _ in 0..20 {
+        deep = Value::L(vec![deep]);
+    }
+    let mut update = operation(Verb::Update, item("a", 1, &[]));
+    update.expressions.update = Some("SET d = list_append(if_not_exists(d, :none), :deep)".into());
+    let none = Value::L(Vec::new());
+    update.expressions.values =
+        Item::from([(":deep".into(), deep.clone()), (":none".into(), none)]);
+    let reply = run(&mut records, &Command::One(update.clone()));
+    assert!(matches!(reply, Reply::Ended(ended) if matches!(ended[..], [Ended::Done(_)])));
+    let path = format!("d{}", "[0]".repeat(18));
+    update.expressions.update = Some(format!("SET {path} = :deep"));
+    update.expressions.values = Item::from([(":deep".into(), deep)]);
+    let before = records.clone();
+    let reply = run(&mut records, &Command::One(update));
+    let refused = Reply::Ended(vec![Ended::Invalid(NESTED_TOO_DEEP.into())]);
+    assert_eq!((reply, &records), (refused, &before));
+}
+
+/// On a full disk, only commands that make room are carried out.
+#[test]
+fn what_makes_room_is_told_from_what_may_grow() {
+    let one = |verb| operation(verb, item("a", 1, &[]));
+    let update = |text: &str| {
+        let mut update = one(Verb::Update);
+        update.expressions.update = Some(text.into());
+        update.expressions.values = Item::from([(":v".into(), n(1))]);
+        update
+    };
+    for (command, expected) in [
+        (Command::One(one(Verb::Put)), true),
+        (Command::One(one(Verb::Delete)), false),
+        (Command::One(update("REMOVE x, y")), false),
+        (Command::One(update("REMOVE x SET y = :v")), true),
+        (Command::One(update("ADD y :v")), true),
+        (Command::One(one(Verb::Update)), true),
+        (
+            Command::Each(vec![one(Verb::Delete), one(Verb::Delete)]),
+            false,
+        ),
+        (Command::All(vec![one(Verb::Delete), one(Verb::Put)]), true),
+        (
+            Command::All(vec![one(Verb::Delete), one(Verb::Check)]),
+            false,
+        ),
+        (Command::Drop { table: 1, max: 10 }, false),
+    ] {
+        assert_eq!(
+            DynamoModel.may_grow(&command.encode()),
+            expected,
+            "{command:?}"
+        );
+    }
+}
+
+#[test]
+fn transactions_and_effects_use_several_keys_and_batches_do_not() {
+    let uses_several = |records: &Records, command: &Command| {
+        let context = Context {
+            now_ms: NOW_MS,
+            latest_ms: NOW_MS,
+            seed: 0,
+            start: b"",
+            end: b"",
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
+        };
+        let mut txn = Txn::new(records);
+        DynamoModel.evaluate(&context, &command.encode(), &mut txn);
+        txn.footprint().has_several_keys()
+    };
+    let put = |pk| operation(Verb::Put, item(pk, 1, &[]));
+    let mut records = Records::new();
+    assert!(!uses_several(&records, &Command::One(put("a"))));
+    assert!(!uses_several(
+        &records,
+        &Command::Each(vec![put("a"), put("b")])
+    ));
+    assert!(uses_several(
+        &records,
+        &Command::All(vec![put("a"), put("b")])
+    ));
+    let stream = stream::Stream {
+        generation: 10,
+        shards: 1,
+        has_old: false,
+        has_new: false,
+    };
+    let plan = plan::Plan {
+        version: 1,
+        indexes: Vec::new(),
+        stream: Some(stream),
+    };
+    run(&mut records, &Command::Publish(table().id, plan));
+    assert!(uses_several(&records, &Command::One(put("a"))));
+    assert!(!uses_several(
+        &records,
+        &Command::One(operation(Verb::Get, item("a", 1, &[])))
+    ));
+}

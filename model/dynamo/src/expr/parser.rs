@@ -1,0 +1,861 @@
+//! Recursive descent over the tokens of an expression.
+//!
+//! A syntax error ends the parse. Every other error is noted, and one of them is reported at the end,
+//! in DynamoDB's order: first reserved words, then errors in the order of the text, last paths that
+//! clash. An error of a function comes after those of its operands.
+
+use super::ast::{Comparator, Condition, Operand, SetOperand, Update};
+use super::lexer::{tokens, Token, TokenKind};
+use super::path::{Clash, Path, PathStep};
+use super::reserved::is_reserved;
+use super::{Kind, Placeholders, BYTES_MAX, OPERATORS_MAX};
+use crate::number::Number;
+use crate::value::{Value, DEPTH_MAX};
+use std::cmp::Ordering;
+
+/// How deep parentheses and functions may be nested in an operand. There is a bound because the parser recurses.
+const NESTING_MAX: usize = 100;
+/// How deep parentheses may be nested around conditions. Libraries put a pair around every operator.
+const GROUPS_MAX: usize = OPERATORS_MAX + 1;
+/// The most values in the list of an `IN`.
+const IN_MAX: usize = 100;
+
+/// The kind of an error, in the order in which errors are reported.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Grade {
+    Reserved,
+    Meaning,
+    Clash,
+}
+
+/// Functions of conditions.
+const CONDITION_FUNCTIONS: [&str; 6] = [
+    "attribute_exists",
+    "attribute_not_exists",
+    "attribute_type",
+    "begins_with",
+    "contains",
+    "size",
+];
+/// Functions of updates.
+const UPDATE_FUNCTIONS: [&str; 2] = ["if_not_exists", "list_append"];
+
+/// A part of a condition, before its use is known.
+enum Term<'a> {
+    Operand(Operand),
+    /// A function and its name.
+    Call(&'a str, Called),
+}
+
+/// The operators within one pair of parentheses that wait for their right side.
+#[derive(Default)]
+struct Group {
+    before_or: Option<Box<Condition>>,
+    before_and: Option<Box<Condition>>,
+    nots: usize,
+}
+
+/// The result of a function.
+enum Called {
+    Truth(Condition),
+    Value(Operand),
+}
+
+/// Why an expression can't be parsed. A syntax error has its whole text here.
+pub struct Failed(String);
+
+type Parsed<T> = Result<T, Failed>;
+
+/// See the module's documentation.
+pub struct Parser<'a> {
+    text: &'a str,
+    tokens: Vec<Token>,
+    next: usize,
+    placeholders: &'a Placeholders,
+    nesting: usize,
+    problem: Option<(Grade, String)>,
+}
+
+/// Parses all of `text` by `rule`.
+pub fn parse<'a, T>(
+    kind: Kind,
+    text: &'a str,
+    placeholders: &'a Placeholders,
+    rule: impl Fn(&mut Parser<'a>) -> Parsed<T>,
+) -> Result<T, String> {
+    let invalid = |why: String| format!("Invalid {}: {why}", kind.name());
+    if text.is_empty() {
+        return Err(invalid("The expression can not be empty;".into()));
+    }
+    if text.len() > BYTES_MAX {
+        return Err(too_long(kind, text));
+    }
+    let mut parser = Parser {
+        text,
+        tokens: tokens(text),
+        next: 0,
+        placeholders,
+        nesting: 0,
+        problem: None,
+    };
+    let parsed = rule(&mut parser).and_then(|parsed| match parser.peek().kind {
+        TokenKind::End => Ok(parsed),
+        _ => Err(parser.syntax()),
+    });
+    match (parsed, parser.problem) {
+        (Ok(parsed), None) => Ok(parsed),
+        (Err(Failed(why)), _) | (_, Some((_, why))) => Err(invalid(why)),
+    }
+}
+
+/// The error of an expression that is too long.
+pub fn too_long(kind: Kind, text: &str) -> String {
+    format!(
+        "Invalid {}: Expression size has exceeded the maximum allowed size; expression size: {}",
+        kind.name(),
+        text.len()
+    )
+}
+
+impl<'a> Parser<'a> {
+    fn peek(&self) -> &Token {
+        &self.tokens[self.next]
+    }
+
+    fn text_of(&self, token: usize) -> &'a str {
+        &self.text[self.tokens[token].at.clone()]
+    }
+
+    fn word(&self) -> &'a str {
+        self.text_of(self.next)
+    }
+
+    fn is_symbol(&self, symbol: &str) -> bool {
+        self.peek().kind == TokenKind::Symbol && self.word() == symbol
+    }
+
+    fn is_keyword(&self, keyword: &str) -> bool {
+        self.peek().kind == TokenKind::Word && self.word().eq_ignore_ascii_case(keyword)
+    }
+
+    fn take(&mut self) -> &'a str {
+        let word = self.word();
+        self.next = (self.next + 1).min(self.tokens.len() - 1);
+        word
+    }
+
+    fn symbol(&mut self, symbol: &str) -> Parsed<()> {
+        if self.accept(symbol) {
+            Ok(())
+        } else {
+            Err(self.syntax())
+        }
+    }
+
+    fn accept(&mut self, symbol: &str) -> bool {
+        let found = self.is_symbol(symbol);
+        if found {
+            self.take();
+        }
+        found
+    }
+
+    fn keyword(&mut self, keyword: &str) -> bool {
+        let found = self.is_keyword(keyword);
+        if found {
+            self.take();
+        }
+        found
+    }
+
+    /// The error at the next token, with its neighbours.
+    fn syntax(&self) -> Failed {
+        let token = match self.peek().kind {
+            TokenKind::End => "<EOF>",
+            _ => self.word(),
+        };
+        let from = self.tokens[self.next.saturating_sub(1)].at.start;
+        let to = self.tokens[(self.next + 1).min(self.tokens.len() - 1)]
+            .at
+            .end;
+        let near = &self.text[from..to];
+        Failed(format!(
+            "Syntax error; token: \"{token}\", near: \"{near}\""
+        ))
+    }
+
+    fn note(&mut self, grade: Grade, why: String) {
+        if self
+            .problem
+            .as_ref()
+            .is_none_or(|(worst, _)| grade < *worst)
+        {
+            self.problem = Some((grade, why));
+        }
+    }
+
+    fn nested<T>(&mut self, rule: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+        if self.nesting == NESTING_MAX {
+            return Err(too_deep(NESTING_MAX));
+        }
+        self.nesting += 1;
+        let parsed = rule(self);
+        self.nesting -= 1;
+        parsed
+    }
+
+    // ---- Conditions
+
+    /// `a OR b`, `a AND b`, `NOT a`, and everything that binds more tightly. Open parentheses are kept in a list:
+    /// hundreds of them would not fit on the stack.
+    pub fn condition(&mut self) -> Parsed<Condition> {
+        let mut outer = Vec::new();
+        let mut group = Group::default();
+        loop {
+            while self.keyword("NOT") {
+                group.nots += 1;
+            }
+            if self.is_symbol("(") && !self.is_operand_in_parentheses() {
+                if outer.len() == GROUPS_MAX {
+                    return Err(too_deep(GROUPS_MAX));
+                }
+                outer.push((self.next, std::mem::take(&mut group)));
+                self.take();
+                continue;
+            }
+            let mut right = self.predicate()?;
+            while let Some(whole) = self.extend(&mut group, right) {
+                let Some((open, around)) = outer.pop() else {
+                    return Ok(whole);
+                };
+                self.close(open)?;
+                (group, right) = (around, whole);
+            }
+        }
+    }
+
+    /// Gives the operators of `group` their right side. Returns the whole group, unless another operator follows.
+    fn extend(&mut self, group: &mut Group, mut right: Condition) -> Option<Condition> {
+        for _ in 0..std::mem::take(&mut group.nots) {
+            right = Condition::Not(right.into());
+        }
+        if let Some(left) = group.before_and.take() {
+            right = Condition::And(left, right.into());
+        }
+        if self.keyword("AND") {
+            group.before_and = Some(right.into());
+            return None;
+        }
+        if let Some(left) = group.before_or.take() {
+            right = Condition::Or(left, right.into());
+        }
+        if self.keyword("OR") {
+            group.before_or = Some(right.into());
+            return None;
+        }
+        Some(right)
+    }
+
+    fn parentheses<T>(&mut self, rule: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+        let open = self.next;
+        self.symbol("(")?;
+        let inner = self.nested(rule)?;
+        self.close(open)?;
+        Ok(inner)
+    }
+
+    /// Closes the parenthesis at token `open`, and refuses `(( … ))`.
+    fn close(&mut self, open: usize) -> Parsed<()> {
+        let close = self.next;
+        self.symbol(")")?;
+        let doubled = self.text_of(open + 1) == "(" && self.text_of(close - 1) == ")";
+        if doubled && self.closes(open + 1) == close - 1 {
+            Err(Failed("The expression has redundant parentheses;".into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the parentheses that open here are an operand of a comparison.
+    fn is_operand_in_parentheses(&self) -> bool {
+        let behind = self.closes(self.next) + 1;
+        let Some(token) = self.tokens.get(behind) else {
+            return false;
+        };
+        let text = self.text_of(behind);
+        match token.kind {
+            TokenKind::Symbol => comparator(text).is_some(),
+            TokenKind::Word => ["BETWEEN", "IN"]
+                .iter()
+                .any(|keyword| text.eq_ignore_ascii_case(keyword)),
+            _ => false,
+        }
+    }
+
+    /// Where the parenthesis at token `open` is closed.
+    fn closes(&self, open: usize) -> usize {
+        let mut depth = 0;
+        for at in open..self.tokens.len() {
+            match (self.tokens[at].kind, self.text_of(at)) {
+                (TokenKind::Symbol, "(") => depth += 1,
+                (TokenKind::Symbol, ")") if depth == 1 => return at,
+                (TokenKind::Symbol, ")") => depth -= 1,
+                _ => {}
+            }
+        }
+        self.tokens.len()
+    }
+
+    fn is_call(&self) -> bool {
+        self.peek().kind == TokenKind::Word
+            && self
+                .tokens
+                .get(self.next + 1)
+                .is_some_and(|t| t.kind == TokenKind::Symbol)
+            && self.text_of(self.next + 1) == "("
+            && !self.is_keyword("IN")
+    }
+
+    fn predicate(&mut self) -> Parsed<Condition> {
+        let left = self.term()?;
+        if self.keyword("BETWEEN") {
+            let left = self.as_operand(left);
+            let low = self.operand()?;
+            if !self.keyword("AND") {
+                return Err(self.syntax());
+            }
+            let high = self.operand()?;
+            self.check_between(&left, &low, &high);
+            return Ok(Condition::Between(left, low, high));
+        }
+        if self.keyword("IN") {
+            let left = self.as_operand(left);
+            let list = self.arguments()?;
+            if list.len() > IN_MAX {
+                let count = list.len();
+                let why = format!("The IN operator is provided with too many operands; number of operands: {count}");
+                self.note(Grade::Meaning, why);
+            }
+            list.iter()
+                .for_each(|other| self.distinct("IN", &left, other));
+            return Ok(Condition::In(left, list));
+        }
+        let Some(comparator) = comparator(self.word()) else {
+            return match left {
+                Term::Call(_, Called::Truth(condition)) => Ok(condition),
+                Term::Call(name, Called::Value(_)) => {
+                    self.misused(name);
+                    Ok(unread())
+                }
+                Term::Operand(_) => Err(self.syntax()),
+            };
+        };
+        self.take();
+        let left = self.as_operand(left);
+        let right = self.operand()?;
+        if !matches!(comparator, Comparator::Eq | Comparator::Ne) {
+            for operand in [&left, &right] {
+                self.check_type(comparator.symbol(), operand, &["S", "N", "B"]);
+            }
+        }
+        self.distinct(comparator.symbol(), &left, &right);
+        Ok(Condition::Compare(comparator, left, right))
+    }
+
+    /// `(a, b, …)`, at least one.
+    fn arguments(&mut self) -> Parsed<Vec<Operand>> {
+        self.symbol("(")?;
+        let mut arguments = vec![self.operand()?];
+        while self.accept(",") {
+            arguments.push(self.operand()?);
+        }
+        self.symbol(")")?;
+        Ok(arguments)
+    }
+
+    fn call(&mut self) -> Parsed<Term<'a>> {
+        let name = self.take();
+        let arguments = self.nested(Self::arguments)?;
+        let count = arguments.len();
+        let expected = match name {
+            "attribute_exists" | "attribute_not_exists" | "size" => 1,
+            "attribute_type" | "begins_with" | "contains" => 2,
+            _ => {
+                self.unknown(name, &UPDATE_FUNCTIONS, "a condition");
+                return Ok(Term::Call(name, Called::Truth(unread())));
+            }
+        };
+        if count != expected {
+            self.wrong_count(name, count);
+        }
+        let mut arguments = arguments.into_iter();
+        let mut next = || arguments.next().unwrap_or(Operand::Value(Value::Null));
+        let first = next();
+        let condition = match name {
+            "size" => return Ok(Term::Call(name, Called::Value(self.size_of(first)))),
+            "attribute_exists" => Condition::Exists(self.path_argument(name, first)),
+            "attribute_not_exists" => Condition::NotExists(self.path_argument(name, first)),
+            "attribute_type" => {
+                let type_name = self.type_name(&next());
+                Condition::Type(first, type_name)
+            }
+            "begins_with" => {
+                let second = next();
+                for operand in [&first, &second] {
+                    self.check_type(name, operand, &["S", "B"]);
+                }
+                self.distinct(name, &first, &second);
+                Condition::BeginsWith(first, second)
+            }
+            _ => {
+                let second = next();
+                self.distinct(name, &first, &second);
+                Condition::Contains(first, second)
+            }
+        };
+        Ok(Term::Call(name, Called::Truth(condition)))
+    }
+
+    /// Notes a function that expressions of this kind don't have. `elsewhere` has the functions of the other kind.
+    fn unknown(&mut self, name: &str, elsewhere: &[&str], here: &str) {
+        let why = if elsewhere.contains(&name) {
+            format!("The function is not allowed in {here} expression; function: {name}")
+        } else {
+            format!("Invalid function name; function: {name}")
+        };
+        self.note(Grade::Meaning, why);
+    }
+
+    fn misused(&mut self, name: &str) {
+        let why = format!(
+            "The function is not allowed to be used this way in an expression; function: {name}"
+        );
+        self.note(Grade::Meaning, why);
+    }
+
+    fn wrong_count(&mut self, name: &str, count: usize) {
+        let why = format!(
+            "Incorrect number of operands for operator or function; operator or function: {name}, number of operands: {count}"
+        );
+        self.note(Grade::Meaning, why);
+    }
+
+    fn path_argument(&mut self, name: &str, operand: Operand) -> Path {
+        if let Operand::Path(path) = operand {
+            return path;
+        }
+        let why =
+            format!("Operator or function requires a document path; operator or function: {name}");
+        self.note(Grade::Meaning, why);
+        Path::of("")
+    }
+
+    fn type_name(&mut self, operand: &Operand) -> String {
+        const TYPES: [&str; 10] = ["S", "SS", "N", "NS", "B", "BS", "BOOL", "NULL", "L", "M"];
+        match operand {
+            Operand::Value(Value::S(name)) if TYPES.contains(&&**name) => return name.clone(),
+            Operand::Value(Value::S(name)) => {
+                let why = format!(
+                    "Invalid attribute type name found; type: {name}, valid types: {{{}}}",
+                    TYPES.join(",")
+                );
+                self.note(Grade::Meaning, why);
+            }
+            Operand::Path(_) => {
+                // DynamoDB names all its types, even those that no client can write.
+                let why = "Incorrect operand type for operator or function; operator or function: attribute_type, operand type: {S,SS,N,NS,B,BS,BOOL,NULL,L,M,HD,DOUBLE,FLOAT,HDS,FS,DOUBLESET,DICT,DECIMAL,INT,DECIMALSET,INTSET}";
+                self.note(Grade::Meaning, why.into());
+            }
+            other => self.check_type("attribute_type", other, &["S"]),
+        }
+        String::new()
+    }
+
+    /// An operand whose type is known without an item must have one of these types.
+    fn check_type(&mut self, name: &str, operand: &Operand, types: &[&str]) {
+        match operand {
+            Operand::Value(value) => self.check_value(name, value.type_name(), types),
+            Operand::Size(_) => self.check_value(name, "N", types),
+            Operand::Path(_) => {}
+        }
+    }
+
+    fn check_value(&mut self, name: &str, found: &str, types: &[&str]) {
+        if !types.contains(&found) {
+            let why = format!(
+                "Incorrect operand type for operator or function; operator or function: {name}, operand type: {found}"
+            );
+            self.note(Grade::Meaning, why);
+        }
+    }
+
+    fn check_between(&mut self, left: &Operand, low: &Operand, high: &Operand) {
+        for operand in [left, low, high] {
+            self.check_type("BETWEEN", operand, &["S", "N", "B"]);
+        }
+        let (Operand::Value(a), Operand::Value(b)) = (low, high) else {
+            return;
+        };
+        let bounds = || {
+            format!(
+                "lower bound operand: AttributeValue: {}, upper bound operand: AttributeValue: {}",
+                shown(a),
+                shown(b)
+            )
+        };
+        let why = match a.compare(b) {
+            None => format!(
+                "The BETWEEN operator requires same data type for lower and upper bounds; {}",
+                bounds()
+            ),
+            Some(Ordering::Greater) => format!(
+                "The BETWEEN operator requires upper bound to be greater than or equal to lower bound; {}",
+                bounds()
+            ),
+            _ => return,
+        };
+        self.note(Grade::Meaning, why);
+    }
+
+    fn distinct(&mut self, name: &str, first: &Operand, other: &Operand) {
+        if let (Operand::Path(path), true) = (first, first == other) {
+            let why = format!(
+                "The first operand must be distinct from the remaining operands for this operator or function; operator: {name}, first operand: {path}"
+            );
+            self.note(Grade::Meaning, why);
+        }
+    }
+
+    fn operand(&mut self) -> Parsed<Operand> {
+        let term = self.term()?;
+        Ok(self.as_operand(term))
+    }
+
+    fn as_operand(&mut self, term: Term<'_>) -> Operand {
+        match term {
+            Term::Operand(operand) | Term::Call(_, Called::Value(operand)) => operand,
+            Term::Call(name, Called::Truth(_)) => {
+                self.misused(name);
+                Operand::Path(Path::of(""))
+            }
+        }
+    }
+
+    /// A path, a placeholder or a function, perhaps in parentheses.
+    fn term(&mut self) -> Parsed<Term<'a>> {
+        if self.is_symbol("(") {
+            return self.parentheses(Self::term);
+        }
+        if self.is_call() {
+            return self.call();
+        }
+        Ok(Term::Operand(match self.peek().kind {
+            TokenKind::Value => Operand::Value(self.value()?),
+            _ => Operand::Path(self.path()?),
+        }))
+    }
+
+    fn size_of(&mut self, operand: Operand) -> Operand {
+        let value = match operand {
+            Operand::Path(path) => return Operand::Size(path),
+            Operand::Size(_) => Value::N(Number::ZERO),
+            Operand::Value(value) => value,
+        };
+        if value.length().is_none() {
+            self.check_value("size", value.type_name(), &[]);
+        }
+        Operand::Value(Value::N(Number::from(value.length().unwrap_or(0))))
+    }
+
+    fn value(&mut self) -> Parsed<Value> {
+        if self.peek().kind != TokenKind::Value {
+            return Err(self.syntax());
+        }
+        let placeholder = self.take();
+        Ok(match self.placeholders.value(placeholder) {
+            Some(value) => value.clone(),
+            None => {
+                let why = format!("An expression attribute value used in expression is not defined; attribute value: {placeholder}");
+                self.note(Grade::Meaning, why);
+                // All checks accept this type.
+                Value::S(String::new())
+            }
+        })
+    }
+
+    fn path(&mut self) -> Parsed<Path> {
+        let mut path = Path::of(self.name()?);
+        loop {
+            if self.accept(".") {
+                path.steps.push(PathStep::Name(self.name()?));
+            } else if self.accept("[") {
+                if self.peek().kind != TokenKind::Index {
+                    return Err(self.syntax());
+                }
+                // An index that no list can have leads nowhere, like any index that is too large.
+                let index = self.take().parse().unwrap_or(usize::MAX);
+                path.steps.push(PathStep::Index(index));
+                self.symbol("]")?;
+            } else {
+                break;
+            }
+        }
+        let levels = 1 + path.steps.len();
+        if levels > DEPTH_MAX {
+            let why =
+                format!("The document path has too many nesting levels; nesting levels: {levels}");
+            self.note(Grade::Meaning, why);
+        }
+        Ok(path)
+    }
+
+    fn name(&mut self) -> Parsed<String> {
+        match self.peek().kind {
+            TokenKind::Word => {
+                let name = self.take();
+                if is_reserved(name) {
+                    let why =
+                        format!("Attribute name is a reserved keyword; reserved keyword: {name}");
+                    self.note(Grade::Reserved, why);
+                }
+                Ok(name.to_owned())
+            }
+            TokenKind::Name => {
+                let placeholder = self.take();
+                match self.placeholders.name(placeholder) {
+                    Some(name) => Ok(name.clone()),
+                    None => {
+                        let why = format!("An expression attribute name used in the document path is not defined; attribute name: {placeholder}");
+                        self.note(Grade::Meaning, why);
+                        Ok(placeholder.to_owned())
+                    }
+                }
+            }
+            _ => Err(self.syntax()),
+        }
+    }
+
+    // ---- Projections
+
+    /// `path, path, …`.
+    pub fn projection(&mut self) -> Parsed<Vec<Path>> {
+        let mut paths = vec![self.path()?];
+        while self.accept(",") {
+            paths.push(self.path()?);
+        }
+        self.check_clashes(&paths.iter().collect::<Vec<_>>());
+        Ok(paths)
+    }
+
+    fn check_clashes(&mut self, paths: &[&Path]) {
+        for (i, one) in paths.iter().enumerate() {
+            for two in &paths[i + 1..] {
+                let clash = match one.clash(two) {
+                    Some(Clash::Overlap) => "overlap",
+                    Some(Clash::Conflict) => "conflict",
+                    None => continue,
+                };
+                let why = format!("Two document paths {clash} with each other; must remove or rewrite one of these paths; path one: {one}, path two: {two}");
+                return self.note(Grade::Clash, why);
+            }
+        }
+    }
+
+    // ---- Updates
+
+    /// `SET …`, `REMOVE …`, `ADD …`, `DELETE …`, each once, in any order.
+    pub fn update(&mut self) -> Parsed<Update> {
+        let mut update = Update::default();
+        let mut seen = Vec::new();
+        while self.peek().kind != TokenKind::End {
+            let section = self.word().to_ascii_uppercase();
+            if self.peek().kind != TokenKind::Word
+                || !["SET", "REMOVE", "ADD", "DELETE"].contains(&&*section)
+            {
+                return Err(self.syntax());
+            }
+            self.take();
+            loop {
+                self.clause(&section, &mut update)?;
+                if !self.accept(",") {
+                    break;
+                }
+            }
+            if seen.contains(&section) {
+                let why = format!(
+                    "The \"{section}\" section can only be used once in an update expression;"
+                );
+                self.note(Grade::Meaning, why);
+            }
+            seen.push(section);
+        }
+        if seen.is_empty() {
+            return Err(self.syntax());
+        }
+        let targets: Vec<&Path> = update.targets().collect();
+        self.check_clashes(&targets);
+        Ok(update)
+    }
+
+    fn clause(&mut self, section: &str, update: &mut Update) -> Parsed<()> {
+        let path = self.path()?;
+        match section {
+            "SET" => {
+                self.symbol("=")?;
+                let value = self.set_value()?;
+                update.set.push((path, value));
+            }
+            "REMOVE" => update.remove.push(path),
+            _ => {
+                let value = self.value()?;
+                let fits = match section {
+                    "ADD" => matches!(
+                        value,
+                        Value::N(_) | Value::Ss(_) | Value::Ns(_) | Value::Bs(_)
+                    ),
+                    _ => matches!(value, Value::Ss(_) | Value::Ns(_) | Value::Bs(_)),
+                };
+                if !fits {
+                    let why = format!(
+                        "Incorrect operand type for operator or function; operator: {section}, operand type: {}, typeSet: {}",
+                        long_type(&value),
+                        if section == "ADD" { "ALLOWED_FOR_ADD_OPERAND" } else { "ALLOWED_FOR_DELETE_OPERAND" },
+                    );
+                    self.note(Grade::Meaning, why);
+                }
+                match section {
+                    "ADD" => update.add.push((path, value)),
+                    _ => update.delete.push((path, value)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set_value(&mut self) -> Parsed<SetOperand> {
+        let left = self.set_operand()?;
+        let symbol = match self.word() {
+            symbol @ ("+" | "-") => symbol,
+            _ => return Ok(left),
+        };
+        self.take();
+        self.not_appended(&left);
+        let right = self.set_operand()?;
+        self.not_appended(&right);
+        for operand in [&left, &right] {
+            if let SetOperand::Value(value) = operand {
+                self.check_value(symbol, value.type_name(), &["N"]);
+            }
+        }
+        let (left, right) = (Box::new(left), Box::new(right));
+        Ok(match symbol {
+            "+" => SetOperand::Plus(left, right),
+            _ => SetOperand::Minus(left, right),
+        })
+    }
+
+    /// `list_append` can only be the whole value that a path is set to.
+    fn not_appended(&mut self, operand: &SetOperand) {
+        if matches!(operand, SetOperand::ListAppend(..)) {
+            self.misused("list_append");
+        }
+    }
+
+    fn set_operand(&mut self) -> Parsed<SetOperand> {
+        if self.is_symbol("(") {
+            return self.parentheses(Self::set_value);
+        }
+        if !self.is_call() {
+            return Ok(match self.peek().kind {
+                TokenKind::Value => SetOperand::Value(self.value()?),
+                _ => SetOperand::Path(self.path()?),
+            });
+        }
+        let name = self.take();
+        self.symbol("(")?;
+        let mut arguments = Vec::new();
+        loop {
+            let argument = self.nested(Self::set_operand)?;
+            self.not_appended(&argument);
+            arguments.push(argument);
+            if !self.accept(",") {
+                break;
+            }
+        }
+        self.symbol(")")?;
+        if !UPDATE_FUNCTIONS.contains(&name) {
+            self.unknown(name, &CONDITION_FUNCTIONS, "an update");
+        }
+        let count = arguments.len();
+        let mut arguments = arguments.into_iter();
+        let (Some(first), Some(second), 2) = (arguments.next(), arguments.next(), count) else {
+            self.wrong_count(name, count);
+            return Ok(SetOperand::Value(Value::Null));
+        };
+        if name == "list_append" {
+            for operand in [&first, &second] {
+                if let SetOperand::Value(value) = operand {
+                    self.check_value(name, value.type_name(), &["L"]);
+                }
+            }
+            return Ok(SetOperand::ListAppend(Box::new(first), Box::new(second)));
+        }
+        match first {
+            SetOperand::Path(path) => Ok(SetOperand::IfNotExists(path, Box::new(second))),
+            _ => {
+                let why = format!(
+                    "Operator or function requires a document path; operator or function: {name}"
+                );
+                self.note(Grade::Meaning, why);
+                Ok(second)
+            }
+        }
+    }
+}
+
+fn too_deep(allowed: usize) -> Failed {
+    Failed(format!(
+        "The expression is nested too deeply; allowed: {allowed}"
+    ))
+}
+
+/// Takes the place of a condition with an error that was already noted.
+fn unread() -> Condition {
+    Condition::Exists(Path::of(""))
+}
+
+fn comparator(symbol: &str) -> Option<Comparator> {
+    Some(match symbol {
+        "=" => Comparator::Eq,
+        "<>" => Comparator::Ne,
+        "<" => Comparator::Lt,
+        "<=" => Comparator::Le,
+        ">" => Comparator::Gt,
+        ">=" => Comparator::Ge,
+        _ => return None,
+    })
+}
+
+/// A scalar as errors show it.
+fn shown(value: &Value) -> String {
+    match value {
+        Value::S(s) => format!("{{S:{s}}}"),
+        Value::N(n) => format!("{{N:{n}}}"),
+        other => format!("{{{}}}", other.type_name()),
+    }
+}
+
+fn long_type(value: &Value) -> &'static str {
+    match value {
+        Value::S(_) => "STRING",
+        Value::N(_) => "NUMBER",
+        Value::B(_) => "BINARY",
+        Value::Bool(_) => "BOOLEAN",
+        Value::Null => "NULL",
+        Value::L(_) => "LIST",
+        Value::M(_) => "MAP",
+        Value::Ss(_) => "STRING_SET",
+        Value::Ns(_) => "NUMBER_SET",
+        Value::Bs(_) => "BINARY_SET",
+    }
+}

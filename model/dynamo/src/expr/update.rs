@@ -1,0 +1,201 @@
+//! Applies an update to an item.
+//!
+//! All right-hand sides see the item as it was. An update that can't be carried out changes nothing.
+
+use super::ast::{SetOperand, Update};
+use super::path::{Path, PathStep};
+use crate::number::NumberError;
+use crate::value::{Item, Value, ITEM_BYTES_MAX};
+use std::collections::BTreeMap;
+
+/// Why an update can't be carried out on an item. The words are DynamoDB's.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UpdateError {
+    /// A right-hand side names an attribute that is not there.
+    #[error("The provided expression refers to an attribute that does not exist in the item")]
+    Missing,
+    /// A map or list that a path goes through is not there.
+    #[error("The document path provided in the update expression is invalid for update")]
+    Path,
+    /// A number is needed, or a list, or a set of the same type.
+    #[error("An operand in the update expression has an incorrect data type")]
+    Type,
+    /// The item would have more than [`ITEM_BYTES_MAX`] bytes.
+    #[error("Item size to update has exceeded the maximum allowed size")]
+    TooLarge,
+    /// A sum is out of bounds.
+    #[error(transparent)]
+    Number(#[from] NumberError),
+}
+
+/// The item that `update` makes of `item`.
+pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
+    let mut puts: Vec<(&Path, Value)> = Vec::new();
+    let mut gone: Vec<&Path> = update.remove.iter().collect();
+    let mut room = Room(2 * ITEM_BYTES_MAX);
+    for (path, value) in &update.set {
+        puts.push((path, evaluate(value, item, &mut room)?));
+    }
+    for (path, value) in &update.add {
+        puts.push((path, add(path.find(item), &room.copy(value)?)?));
+    }
+    for (path, value) in &update.delete {
+        let Some(old) = path.find(item) else {
+            check_parent(item, path)?;
+            continue;
+        };
+        match subtract(old, value)? {
+            Some(rest) => puts.push((path, rest)),
+            None => gone.push(path),
+        }
+    }
+    // Paths refer to the item as it was ("Using multiple update expressions", Amazon DynamoDB
+    // Developer Guide). So lists first grow by the elements that are put behind their end, in the
+    // order of the indexes. Then they lose elements, from the end.
+    let mut new = item.clone();
+    puts.sort_by_key(|(path, _)| *path);
+    for (path, value) in puts {
+        put(&mut new, path, value)?;
+    }
+    gone.sort();
+    for path in gone.into_iter().rev() {
+        remove(&mut new, path)?;
+    }
+    Ok(new)
+}
+
+/// Bytes that an update may still copy. Nearly all of them end in the new item, so an update that copies twice the most
+/// of an item would be refused anyway. It must be refused before it has made the copies.
+struct Room(usize);
+
+impl Room {
+    fn copy(&mut self, value: &Value) -> Result<Value, UpdateError> {
+        let left = self.0.checked_sub(value.size());
+        self.0 = left.ok_or(UpdateError::TooLarge)?;
+        Ok(value.clone())
+    }
+}
+
+fn evaluate(operand: &SetOperand, item: &Item, room: &mut Room) -> Result<Value, UpdateError> {
+    Ok(match operand {
+        SetOperand::Value(value) => room.copy(value)?,
+        SetOperand::Path(path) => room.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
+        SetOperand::IfNotExists(path, otherwise) => match path.find(item) {
+            Some(value) => room.copy(value)?,
+            None => evaluate(otherwise, item, room)?,
+        },
+        SetOperand::ListAppend(a, b) => {
+            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
+                (Value::L(mut a), Value::L(b)) => {
+                    a.extend(b);
+                    Value::L(a)
+                }
+                _ => return Err(UpdateError::Type),
+            }
+        }
+        SetOperand::Plus(a, b) | SetOperand::Minus(a, b) => {
+            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
+                (Value::N(a), Value::N(b)) if matches!(operand, SetOperand::Plus(..)) => {
+                    Value::N(a.plus(b)?)
+                }
+                (Value::N(a), Value::N(b)) => Value::N(a.plus(b.negate())?),
+                _ => return Err(UpdateError::Type),
+            }
+        }
+    })
+}
+
+fn add(old: Option<&Value>, value: &Value) -> Result<Value, UpdateError> {
+    Ok(match (old, value) {
+        (None, value) => value.clone(),
+        (Some(Value::N(a)), Value::N(b)) => Value::N(a.plus(*b)?),
+        (Some(Value::Ss(a)), Value::Ss(b)) => Value::Ss(a.union(b).cloned().collect()),
+        (Some(Value::Ns(a)), Value::Ns(b)) => Value::Ns(a.union(b).copied().collect()),
+        (Some(Value::Bs(a)), Value::Bs(b)) => Value::Bs(a.union(b).cloned().collect()),
+        _ => return Err(UpdateError::Type),
+    })
+}
+
+/// `None` if no element is left, because there are no empty sets.
+fn subtract(old: &Value, value: &Value) -> Result<Option<Value>, UpdateError> {
+    Ok(match (old, value) {
+        (Value::Ss(a), Value::Ss(b)) => {
+            let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
+            (!rest.is_empty()).then_some(Value::Ss(rest))
+        }
+        (Value::Ns(a), Value::Ns(b)) => {
+            let rest: std::collections::BTreeSet<_> = a.difference(b).copied().collect();
+            (!rest.is_empty()).then_some(Value::Ns(rest))
+        }
+        (Value::Bs(a), Value::Bs(b)) => {
+            let rest: std::collections::BTreeSet<_> = a.difference(b).cloned().collect();
+            (!rest.is_empty()).then_some(Value::Bs(rest))
+        }
+        _ => return Err(UpdateError::Type),
+    })
+}
+
+/// The map or list that the last step of a path leads into.
+enum Parent<'a> {
+    Map(&'a mut BTreeMap<String, Value>, &'a str),
+    List(&'a mut Vec<Value>, usize),
+}
+
+fn parent<'a>(item: &'a mut Item, path: &'a Path) -> Result<Parent<'a>, UpdateError> {
+    let Some((last, through)) = path.steps.split_last() else {
+        return Ok(Parent::Map(item, &path.attribute));
+    };
+    let mut value = item.get_mut(&path.attribute).ok_or(UpdateError::Path)?;
+    for step in through {
+        value = match (step, value) {
+            (PathStep::Name(name), Value::M(map)) => map.get_mut(name),
+            (PathStep::Index(index), Value::L(list)) => list.get_mut(*index),
+            _ => None,
+        }
+        .ok_or(UpdateError::Path)?;
+    }
+    match (last, value) {
+        (PathStep::Name(name), Value::M(map)) => Ok(Parent::Map(map, name)),
+        (PathStep::Index(index), Value::L(list)) => Ok(Parent::List(list, *index)),
+        _ => Err(UpdateError::Path),
+    }
+}
+
+fn check_parent(item: &Item, path: &Path) -> Result<(), UpdateError> {
+    let Some((last, through)) = path.steps.split_last() else {
+        return Ok(());
+    };
+    let parent = Path {
+        attribute: path.attribute.clone(),
+        steps: through.to_vec(),
+    };
+    match (last, parent.find(item)) {
+        (PathStep::Name(_), Some(Value::M(_))) | (PathStep::Index(_), Some(Value::L(_))) => Ok(()),
+        _ => Err(UpdateError::Path),
+    }
+}
+
+fn put(item: &mut Item, path: &Path, value: Value) -> Result<(), UpdateError> {
+    match parent(item, path)? {
+        Parent::Map(map, name) => {
+            map.insert(name.to_owned(), value);
+        }
+        Parent::List(list, index) if index < list.len() => list[index] = value,
+        Parent::List(list, _) => list.push(value),
+    }
+    Ok(())
+}
+
+/// An attribute that does not exist can be removed, but its parent must exist.
+fn remove(item: &mut Item, path: &Path) -> Result<(), UpdateError> {
+    match parent(item, path)? {
+        Parent::Map(map, name) => {
+            map.remove(name);
+        }
+        Parent::List(list, index) if index < list.len() => {
+            list.remove(index);
+        }
+        Parent::List(..) => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! plain-is-the-same
+
+use super::*;
+use crate::codec::tests::{items, values};
+use crate::command::{Command, Ended, Operation as General, Reply};
+use crate::evaluate::{evaluate_generally, key_of};
+use crate::schema::KeySchema;
+use crate::value::Value;
+use proptest::prelude::*;
+use rangekv_proto::ClusterVersion;
+use std::collections::BTreeMap;
+
+const CONTEXT: Context<'static> = Context {
+    now_ms: 1,
+    latest_ms: 1,
+    seed: 1,
+    start: &[],
+    end: &[],
+    cluster: ClusterVersion::CURRENT,
+};
+
+fn table() -> Table {
+    let attribute = |name: &str, kind| KeyAttribute {
+        name: name.into(),
+        kind,
+    };
+    let schema = KeySchema {
+        partition: attribute("bp", KeyType::S),
+        sort: Some(attribute("as", KeyType::N)),
+    };
+    Table { id: 7, schema }
+}
+
+/// Plain operations on a few keys.
+fn plain() -> impl Strategy<Value = General> {
+    let verbs = prop::sample::select(&[Verb::Get, Verb::Put, Verb::Delete][..]);
+    (verbs, "[a\\x00]", 0..2usize, items()).prop_map(|(verb, partition, sort, mut item)| {
+        item.retain(|_, _| verb == Verb::Put);
+        item.insert("bp".into(), Value::S(partition));
+        item.insert("as".into(), Value::N(sort.into()));
+        General::plain(verb, table(), item)
+    })
+}
+
+/// Evaluates a command in both ways, and applies it. Returns the reply if the command is plain.
+fn both_ways(records: &mut BTreeMap<Bytes, Bytes>, command: &Bytes) -> Option<Bytes> {
+    let before = records.clone();
+    let (mut short, mut general) = (Txn::new(&before), Txn::new(&before));
+    let reply = evaluate(&CONTEXT, command, &mut short)?.ok();
+    assert_eq!(
+        reply,
+        evaluate_generally(&CONTEXT, command, &mut general).ok()
+    );
+    let writes = short.into_writes();
+    assert_eq!(writes, general.into_writes());
+    for (key, value) in writes {
+        match value {
+            Some(value) => records.insert(key, value),
+            None => records.remove(&key),
+        };
+    }
+    Some(reply.expect("no record is damaged"))
+}
+
+proptest! {
+    #[test]
+    fn single_operations_are_the_same_in_both_ways(all in prop::collection::vec(plain(), 1..12)) {
+        let mut records = BTreeMap::new();
+        for one in all {
+            let item = EncodedItem::from(&one.item);
+            prop_assert_eq!(item.key(one.verb, &one.table), key_of(&one.table, &one.item));
+            let command = item.command(one.verb, &one.table);
+            prop_assert_eq!(&command, &Command::One(one).encode());
+            let reply = both_ways(&mut records, &command).unwrap();
+            let Some(Reply::Ended(ended)) = Reply::decode(&reply) else { panic!() };
+            let [Ended::Done(done)] = &ended[..] else { panic!() };
+            let old = done.old.as_ref().map(EncodedItem::from);
+            let found = Found::read(&reply).unwrap();
+            prop_assert_eq!(found.item, old.as_ref().map(|old| &old.0[..]));
+            prop_assert_eq!((found.old_bytes, found.new_bytes), (done.old_bytes, done.new_bytes));
+        }
+    }
+
+    #[test]
+    fn batches_are_the_same_in_both_ways(all in prop::collection::vec(plain(), 1..12)) {
+        let encode = |one: &General| EncodedItem::from(&one.item).operation(one.verb, &one.table);
+        let encoded: Vec<_> = all.iter().map(encode).collect();
+        let command = Command::encode_each(&encoded.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        prop_assert_eq!(&command, &Command::Each(all).encode());
+        prop_assert!(both_ways(&mut BTreeMap::new(), &command).is_some());
+    }
+
+    #[test]
+    fn what_is_unusual_is_left_to_the_general_way(mut one in plain(), value in values(), how in 0..7) {
+        let mut others = Vec::new();
+        match how {
+            0 => one.want_old = true,
+            1 => one.expressions.condition = Some("attribute_exists(a)".into()),
+            2 => one.verb = Verb::Check,
+            3 => drop(one.item.remove("as")),
+            4 => drop(one.item.insert("bp".into(), Value::L(vec![value]))),
+            5 => drop(one.item.insert("big".into(), Value::S("x".repeat(ITEM_BYTES_MAX)))),
+            _ => others.push(General { table: Table { id: 8, ..table() }, ..one.clone() }),
+        }
+        others.push(one);
+        prop_assert_eq!(both_ways(&mut BTreeMap::new(), &Command::Each(others).encode()), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! A table's plan: what else is written when one of its items is written.
+//!
+//! Each range that holds a part of the table keeps a copy of the plan, in a record where this part begins
+//! ([`keys::plan`]). Every write of an item reads that record. So the door that sends a write need not know the plan.
+//! A table that has never had an index or a stream has no such records. `docs/design/indexes.md` has the reasons.
+//!
+//! Invariants:
+//! - plan-follows-splits: a split copies the record to its right half first ([`before_split`]).
+//! - plan-never-goes-back: the version of the plan that governs a key only grows. A plan is published from the table's
+//!   first range to its last, and a merged range uses the record of its left half.
+//!
+//! A record is the format byte 0x03, then the plan. It is not an item, and walks skip it.
+
+use super::codec::{put_length, Input};
+use super::command::{flag, list, many, maybe, optional, small, text, truth, Reply};
+use super::evaluate::{clip, is_inside, unreadable, Stop};
+use super::index::Index;
+use super::keys;
+use super::schema::KeyAttribute;
+use super::stream::Stream;
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Txn, View};
+
+const FORMAT: u8 = 3;
+
+/// See the module's documentation.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Plan {
+    /// Grows with each change; 0 = the table has never had a plan.
+    pub version: u32,
+    /// The indexes that writes keep up to date.
+    pub indexes: Vec<Index>,
+    /// Where writes leave their changes.
+    pub stream: Option<Stream>,
+}
+
+impl Plan {
+    /// Whether a write of an item writes nothing else.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty() && self.stream.is_none()
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        put_length(out, self.version.into());
+        list(out, &self.indexes, |out, index| {
+            put_length(out, index.id.into());
+            text(out, &index.name);
+            list(out, &index.partition, |out, a| a.put(out));
+            list(out, &index.sort, |out, a| a.put(out));
+            optional(out, index.included.as_deref(), |out, names| {
+                list(out, names, text)
+            });
+            flag(out, index.is_filling);
+        });
+        optional(out, self.stream.as_ref(), |out, stream| {
+            put_length(out, stream.generation.into());
+            out.push(stream.shards);
+            flag(out, stream.has_old);
+            flag(out, stream.has_new);
+        });
+    }
+
+    pub(super) fn get(input: &mut Input<'_>) -> Option<Plan> {
+        let index = |input: &mut Input<'_>| {
+            Some(Index {
+                id: small(input)?,
+                name: input.text()?,
+                partition: many(input, KeyAttribute::get)?,
+                sort: many(input, KeyAttribute::get)?,
+                included: maybe(input, |input| many(input, |input| input.text()))?,
+                is_filling: truth(input)?,
+            })
+        };
+        Some(Plan {
+            version: small(input)?,
+            indexes: many(input, index)?,
+            stream: maybe(input, |input| {
+                Some(Stream {
+                    generation: small(input)?,
+                    shards: input.byte()?,
+                    has_old: truth(input)?,
+                    has_new: truth(input)?,
+                })
+            })?,
+        })
+    }
+}
+
+/// Whether `record` is that of a plan, rather than an item.
+pub(super) fn is_plan(record: &[u8]) -> bool {
+    record.first() == Some(&FORMAT)
+}
+
+/// The plan of a table in this range.
+pub(super) fn read(context: &Context<'_>, table: u32, view: &dyn View) -> Result<Plan, Stop> {
+    let key = keys::plan(table, context.start);
+    let Some(record) = is_inside(context, &key).then(|| view.get(&key)).flatten() else {
+        return Ok(Plan::default());
+    };
+    let plan = record
+        .strip_prefix(&[FORMAT])
+        .and_then(|rest| Plan::get(&mut Input(rest)));
+    plan.ok_or_else(|| unreadable(&key))
+}
+
+/// Keeps `plan` in this range, unless it has a later one.
+pub(super) fn publish(
+    context: &Context<'_>,
+    table: u32,
+    plan: &Plan,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let (first, last) = (keys::table_start(table), keys::table_end(table));
+    let (start, end) = clip(context, &first, &last);
+    if start >= end {
+        return Err(Stop::OutsideRange);
+    }
+    let key = keys::plan(table, context.start);
+    if !is_inside(context, &key) {
+        return Err(Stop::Failed(format!(
+            "the range that begins at {start:02x?} is too narrow for its table's plan: merge it with its neighbour"
+        )));
+    }
+    if read(context, table, txn)?.version < plan.version {
+        let mut record = vec![FORMAT];
+        plan.put(&mut record);
+        txn.put(key, record);
+    }
+    Ok(Reply::Published(Bytes::copy_from_slice(end)))
+}
+
+/// Copies the plan of the table in which `cut` lies to the right half of a split.
+pub(super) fn before_split(
+    context: &Context<'_>,
+    cut: &[u8],
+    txn: &mut Txn<'_>,
+) -> Result<(), String> {
+    let Some(table) = keys::table_of(cut).filter(|table| keys::table_start(*table) != cut) else {
+        return Ok(());
+    };
+    let (left, right) = (keys::plan(table, context.start), keys::plan(table, cut));
+    let Some(record) = is_inside(context, &left).then(|| txn.get(&left)).flatten() else {
+        return Ok(());
+    };
+    if &left[..] >= cut || !is_inside(context, &right) {
+        return Err("one half would be too narrow for the plan of its table".into());
+    }
+    txn.put(right, record);
+    Ok(())
+}

@@ -1,0 +1,327 @@
+//! The shards of a table's stream: logs of changes, to which many transactions append at once.
+//!
+//! ```text
+//! 0x41 | id of the generation, 4 bytes | shard | time in ms, 6 bytes | item, 4 bytes | count, 4 bytes     a change
+//! 0x41 | id of the generation, 4 bytes | shard | 0xFF                                                     the seal
+//! ```
+//!
+//! Time, item and count are the change's *position*. The item is the shard's number and a digest of the item's key. The
+//! count orders the changes of one item within one millisecond. These are one unit.
+//!
+//! The seal holds a time. Writers only read it, so they don't wait for each other. A reader raises it, and then reads
+//! below it. `docs/design/streams.md` has the reasons.
+//!
+//! Invariants:
+//! - nothing-below-the-seal: no change is given a time below the seal.
+//! - item-in-order: a later change of an item has a higher position. Times come from the clock of the seal's range, which
+//!   never runs backwards.
+//! - tail-with-the-seal: all positions that may still be given lie in the seal's range.
+
+use super::codec::{put_length, put_map, Input};
+use super::command::{maybe, optional, Reply};
+use super::effects::Effect;
+use super::evaluate::{clip, is_inside, unreadable, Stop};
+use super::keys;
+use super::value::Item;
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Txn, View};
+use std::ops::{ControlFlow, Range};
+
+/// First byte of the keys of all shards.
+pub const TAG: u8 = rangekv_model::keyspace::STREAM_TAG;
+
+/// The seal of a closed shard: a time that never comes.
+pub const CLOSED_MS: u64 = 1 << 47;
+
+/// Bytes of a key up to the end of the shard, of the time, and of the item.
+const SHARD_END: usize = 6;
+const TIME_END: usize = 12;
+const ITEM_END: usize = 16;
+
+const FORMAT: u8 = 1;
+
+/// Where a table's plan sends the changes of items.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stream {
+    /// The id of the open generation of shards.
+    pub generation: u32,
+    /// How many shards it has, at least 1. They divide the hashes of partition keys evenly.
+    pub shards: u8,
+    /// Whether changes have the item as it was.
+    pub has_old: bool,
+    /// Whether changes have the item as it became.
+    pub has_new: bool,
+}
+
+/// One log of changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shard {
+    /// The id of its generation.
+    pub generation: u32,
+    /// Its number there, from 0.
+    pub number: u8,
+}
+
+/// What has happened to an item. The numbers are stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// It did not exist before.
+    Insert = 0,
+    /// Some attribute is different.
+    Modify = 1,
+    /// A client has removed it.
+    Remove = 2,
+    /// Its time to live was over.
+    Expire = 3,
+}
+
+/// One record of a shard.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Change {
+    /// What has happened.
+    pub event: Event,
+    /// When, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The item's key attributes.
+    pub key: Item,
+    /// The item as it was, if it existed and the stream keeps that.
+    pub old: Option<Item>,
+    /// The item as it became, if it exists and the stream keeps that.
+    pub new: Option<Item>,
+}
+
+impl Stream {
+    /// The shard for the item with this stored key.
+    pub fn shard(&self, item: &[u8]) -> Shard {
+        let hash = u32::from(keys::hash_of(item).unwrap_or(0));
+        Shard {
+            generation: self.generation,
+            number: ((hash * u32::from(self.shards)) >> 16) as u8,
+        }
+    }
+
+    /// The effect that appends a change of the item with this stored key.
+    pub(super) fn effect(&self, item: &[u8], change: &Change) -> Effect {
+        let shard = self.shard(item);
+        let digest = (keys::digest(item) % 0xff_ffff) as u32;
+        Effect::Change(
+            shard,
+            u32::from(shard.number) << 24 | digest,
+            change.encode(),
+        )
+    }
+}
+
+impl Shard {
+    /// The key of the change at `position`, which is below 2^112.
+    pub fn key(self, position: u128) -> Bytes {
+        self.with(&position.to_be_bytes()[2..])
+    }
+
+    /// The key of the seal.
+    pub fn seal(self) -> Bytes {
+        self.with(&[0xff])
+    }
+
+    fn with(self, rest: &[u8]) -> Bytes {
+        [
+            &[TAG][..],
+            &self.generation.to_be_bytes(),
+            &[self.number],
+            rest,
+        ]
+        .concat()
+        .into()
+    }
+
+    /// The shard in which `key` lies.
+    pub fn of(key: &[u8]) -> Option<Shard> {
+        Shard::get(&mut Input(key.strip_prefix(&[TAG])?))
+    }
+
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        out.extend(&self.with(&[])[1..]);
+    }
+
+    pub(super) fn get(input: &mut Input<'_>) -> Option<Shard> {
+        let (id, rest) = input.0.split_first_chunk()?;
+        input.0 = rest;
+        Some(Shard {
+            generation: u32::from_be_bytes(*id),
+            number: input.byte()?,
+        })
+    }
+}
+
+impl Change {
+    fn encode(&self) -> Bytes {
+        let mut out = vec![FORMAT, self.event as u8];
+        put_length(&mut out, self.at_ms.into());
+        put_map(&mut out, &self.key);
+        optional(&mut out, self.old.as_ref(), put_map);
+        optional(&mut out, self.new.as_ref(), put_map);
+        out.into()
+    }
+
+    /// The change in a record; `None` if it is damaged or of a later format.
+    pub fn decode(record: &[u8]) -> Option<Change> {
+        let input = &mut Input(record.get(2..)?);
+        Some(Change {
+            event: event_of(record)?,
+            at_ms: input.number()?.try_into().ok()?,
+            key: input.map(0)?,
+            old: maybe(input, |input| input.map(0))?,
+            new: maybe(input, |input| input.map(0))?,
+        })
+    }
+}
+
+pub(super) fn event_of(record: &[u8]) -> Option<Event> {
+    let all = [Event::Insert, Event::Modify, Event::Remove, Event::Expire];
+    all.into_iter()
+        .find(|event| record.starts_with(&[FORMAT, *event as u8]))
+}
+
+/// The first position of a millisecond, which is at most [`CLOSED_MS`].
+pub fn position_at(time_ms: u64) -> u128 {
+    u128::from(time_ms) << 64
+}
+
+/// The position in the key of a change.
+pub fn position_of(key: &[u8]) -> u128 {
+    key.iter()
+        .skip(SHARD_END)
+        .fold(0, |n, byte| n << 8 | u128::from(*byte))
+}
+
+/// The keys of all shards of a generation.
+pub fn span(generation: u32) -> Range<Bytes> {
+    let start = [&[TAG][..], &generation.to_be_bytes()].concat();
+    let end = keys::after_prefix(&start);
+    start.into()..end
+}
+
+/// The unit of a key that begins with [`TAG`].
+pub(super) fn unit(key: &[u8]) -> &[u8] {
+    key.get(..ITEM_END).unwrap_or(key)
+}
+
+/// Where a range may begin at or before a key that begins with [`TAG`]: with a millisecond, or with a shard.
+pub(super) fn cut_at(key: &[u8]) -> &[u8] {
+    key.get(..TIME_END).or(key.get(..SHARD_END)).unwrap_or(key)
+}
+
+fn sealed_ms(context: &Context<'_>, shard: Shard, txn: &Txn<'_>) -> Result<u64, Stop> {
+    let key = shard.seal();
+    if !is_inside(context, &key) {
+        return Err(Stop::OutsideRange);
+    }
+    let time = txn
+        .get(&key)
+        .map_or(Ok([0; 8]), |record| record[..].try_into());
+    time.map(u64::from_be_bytes).map_err(|_| unreadable(&key))
+}
+
+/// Adds a change of `item` to a shard.
+pub(super) fn append(
+    context: &Context<'_>,
+    shard: Shard,
+    item: u32,
+    change: Bytes,
+    txn: &mut Txn<'_>,
+) -> Result<(), Stop> {
+    // nothing-below-the-seal
+    let time_ms = sealed_ms(context, shard, txn)?.max(context.latest_ms);
+    if time_ms >= CLOSED_MS {
+        // The door begins again, and the item's range has a later plan by now.
+        return Err(Stop::OutsideRange);
+    }
+    let mut position = position_at(time_ms) | u128::from(item) << 32;
+    let first = shard.key(position);
+    if txn.get(&first).is_some() {
+        let last = shard.key(position | u128::from(u32::MAX));
+        txn.scan_reverse(&first, &last, &mut |key, _| {
+            position = position_of(key) + 1;
+            ControlFlow::Break(())
+        });
+    }
+    txn.put(shard.key(position), change);
+    Ok(())
+}
+
+/// Raises the seal above all changes so far, or `closes` the shard. If nothing is new, nothing is written.
+pub(super) fn seal(
+    context: &Context<'_>,
+    shard: Shard,
+    closes: bool,
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let before = sealed_ms(context, shard, txn)?;
+    let open = shard.key(position_at(before)).slice(..TIME_END);
+    let mut has_news = &open[..] < context.start;
+    if !has_news {
+        txn.scan(&open, &shard.seal(), &mut |_, _| {
+            has_news = true;
+            ControlFlow::Break(())
+        });
+    }
+    let after = match (closes, has_news) {
+        (true, _) => CLOSED_MS,
+        (_, true) => CLOSED_MS.min(before.max(context.latest_ms) + 1),
+        _ => before,
+    };
+    if after > before {
+        txn.put(shard.seal(), after.to_be_bytes().to_vec());
+    }
+    Ok(Reply::Sealed(after))
+}
+
+/// Reads the changes of `span` that lie in this range, until there are `max` of them or `bytes_max` bytes.
+pub(super) fn read(
+    context: &Context<'_>,
+    span: &Range<Bytes>,
+    max: u32,
+    bytes_max: u32,
+    txn: &Txn<'_>,
+) -> Result<Reply, Stop> {
+    if !is_inside(context, &span.start) {
+        return Err(Stop::OutsideRange);
+    }
+    let (start, end) = clip(context, &span.start, &span.end);
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    // The walk begins with a whole unit, so that it meets the unit's lock.
+    txn.scan(unit(start), end, &mut |key, record| {
+        if key >= start {
+            bytes += record.len();
+            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(record)));
+        }
+        if found.len() < max as usize && bytes < bytes_max as usize {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    });
+    Ok(Reply::Changes(found, Bytes::copy_from_slice(end)))
+}
+
+/// Refuses a split that would part a seal from positions that may still be given (tail-with-the-seal).
+pub(super) fn before_split(
+    context: &Context<'_>,
+    cut: &[u8],
+    txn: &mut Txn<'_>,
+) -> Result<(), String> {
+    let is_parted = |shard: &Shard| {
+        cut.len() > SHARD_END && cut <= &shard.seal()[..] && is_inside(context, &shard.seal())
+    };
+    let Some(shard) = Shard::of(cut).filter(is_parted) else {
+        return Ok(());
+    };
+    let sealed_ms =
+        sealed_ms(context, shard, txn).map_err(|_| "the seal of its shard is unreadable")?;
+    if cut > &shard.key(position_at(sealed_ms.max(context.latest_ms)))[..TIME_END] {
+        return Err("a shard of a stream can only be split in its past".into());
+    }
+    // The seal stays as it is. But a write moves the range's clock, which the right half inherits.
+    txn.put(shard.seal(), sealed_ms.to_be_bytes().to_vec());
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! The rights that a script carries to the node that runs it, as one more argument behind the client's own.
+//!
+//! ```text
+//! \0\0rights\0 | the user's name and rules, encoded as the arguments of a command
+//! ```
+//!
+//! The database of that encoding is 1 if the client tracks keys, else 0. Version 0.1.0 ignores it.
+//!
+//! A script without such an argument may do everything. Invariant: a client can't forge the argument. Only the last
+//! argument counts, and the door appends one whenever the user is restricted or the client's last argument looks like one.
+
+use super::Rights;
+use crate::codec::{decode_command, encode_command, Protocol};
+use crate::table::spec::{self, Group};
+use bytes::Bytes;
+
+const MARK: &[u8] = b"\0\0rights\0";
+
+/// The user who has started a script.
+#[derive(Debug, Default)]
+pub struct Caller {
+    /// The user's name.
+    pub name: Bytes,
+    /// What the script may do.
+    pub rights: Rights,
+    /// The client wants to hear which keys the script has [read](crate::script::messages::Message::Read).
+    pub is_tracking: bool,
+}
+
+/// Appends a user's rights to a command as its client has sent it, if the command runs a script and needs them.
+pub fn attach(args: &mut Vec<Bytes>, name: &Bytes, rights: &Rights, is_tracking: bool) {
+    if (is_tracking || !rights.allow_everything() || is_marked(args)) && runs_script(args) {
+        let words = [vec![name.clone()], rights.rules()].concat();
+        args.push(
+            [
+                MARK,
+                &encode_command(Protocol::Resp2, is_tracking.into(), &words),
+            ]
+            .concat()
+            .into(),
+        );
+    }
+}
+
+/// A command without what [`attach`] has appended.
+pub fn typed(args: &[Bytes]) -> &[Bytes] {
+    &args[..args.len() - usize::from(is_marked(args) && runs_script(args))]
+}
+
+/// The user that [`attach`] has appended. A user whose rules can't be read may do nothing.
+pub fn caller(args: &[Bytes]) -> Option<Caller> {
+    let attached = args.get(typed(args).len())?;
+    let read = || {
+        let command = decode_command(&attached.slice(MARK.len()..)).ok()?;
+        let (words, is_tracking) = (command.args, command.db == 1);
+        let (name, mut rights) = (words[0].clone(), Rights::default());
+        words[1..]
+            .iter()
+            .try_for_each(|rule| rights.apply(rule))
+            .ok()?;
+        Some(Caller {
+            name,
+            rights,
+            is_tracking,
+        })
+    };
+    Some(read().unwrap_or_default())
+}
+
+fn is_marked(args: &[Bytes]) -> bool {
+    matches!(args, [_, _, _, .., last] if last.starts_with(MARK))
+}
+
+fn runs_script(args: &[Bytes]) -> bool {
+    spec::lookup(&args[0]).is_some_and(|spec| spec.group == Group::Scripting && spec.count_at > 0)
+}

@@ -1,0 +1,157 @@
+//! The permissions of a Redis user: commands, keys and channels, by the rules of Redis 7.4.
+//!
+//! The door checks each command. A script runs elsewhere, so its user's rights [travel with it](carried). Names and
+//! passwords are the door's affair.
+
+pub mod carried;
+mod needs;
+mod selector;
+
+pub use selector::{has_blank, Selector};
+
+use super::reply;
+use crate::table::spec::Spec;
+use bytes::Bytes;
+use needs::Needs;
+
+/// The rights of a user. A command is allowed if one selector allows all of it. The default allows nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rights {
+    /// The rules outside of parentheses.
+    pub root: Selector,
+    /// The rules of each pair of parentheses.
+    pub others: Vec<Selector>,
+}
+
+/// Which right a user lacks, in the order in which they are checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lack {
+    /// To run the command.
+    Command = 0,
+    /// To read or write a key.
+    Key = 1,
+    /// To use a channel.
+    Channel = 2,
+}
+
+/// Why a command is not allowed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denial {
+    /// The kind of `object`.
+    pub lack: Lack,
+    /// The name of the command, key or channel.
+    pub object: Bytes,
+}
+
+impl Rights {
+    /// Applies one rule of `ACL SETUSER`. A selector in parentheses is one rule. The error is Redis's explanation.
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+        match rule {
+            [b'(', inner @ .., b')'] => {
+                let mut selector = Selector::default();
+                for word in inner.split(u8::is_ascii_whitespace) {
+                    selector.apply(word)?;
+                }
+                self.others.push(selector);
+            }
+            _ if rule.eq_ignore_ascii_case(b"clearselectors") => self.others.clear(),
+            _ => self.root.apply(rule)?,
+        }
+        Ok(())
+    }
+
+    /// Rules that give exactly these rights to a new user.
+    pub fn rules(&self) -> Vec<Bytes> {
+        let enclose = |other: &Selector| [b"(", &other.rules().join(&b' ')[..], b")"].concat();
+        let others = self.others.iter().map(enclose);
+        let all = self.root.rules().into_iter().chain(others);
+        all.map(Bytes::from).collect()
+    }
+
+    /// Whether nothing needs to be checked.
+    pub fn allow_everything(&self) -> bool {
+        self.root.allows_everything()
+    }
+
+    /// Checks a command. If all selectors refuse it, the denial is that of the selector that came furthest.
+    pub fn check(&self, spec: &'static Spec, args: &[Bytes]) -> Result<(), Denial> {
+        let needs = Needs::of(spec, args);
+        let mut furthest = (Lack::Command, 0);
+        for selector in self.selectors() {
+            match selector.check(&needs) {
+                Ok(()) => return Ok(()),
+                Err(lacking) => furthest = furthest.max(lacking),
+            }
+        }
+        let (lack, at) = furthest;
+        let object = match lack {
+            Lack::Command => needs.name().into(),
+            Lack::Key | Lack::Channel => args[at].clone(),
+        };
+        Err(Denial { lack, object })
+    }
+
+    /// The error for a `SORT` with patterns, unless the user may read all keys. `None` for other commands.
+    pub fn sort_refusal(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+        let needs = spec.is_sort().then(|| Needs::of(spec, args))?;
+        let option = needs.sort_pattern()?;
+        let allows = |selector: &Selector| selector.reads_all() && selector.check(&needs).is_ok();
+        let text =
+            format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
+        (!self.selectors().any(allows)).then(|| reply::error(&text))
+    }
+
+    /// Whether a subscription to a channel, or to a pattern, may go on.
+    pub fn allow_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors().any(|s| s.allows_channel(name, is_pattern))
+    }
+
+    /// Whether the user may learn the name of a key. Any right to the key suffices, as it does for `EXISTS`.
+    pub fn cover_key(&self, key: &[u8]) -> bool {
+        self.selectors().any(|selector| selector.covers_key(key))
+    }
+
+    /// Whether the user may read all keys.
+    pub fn read_all(&self) -> bool {
+        self.selectors().any(Selector::reads_all)
+    }
+
+    fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        std::iter::once(&self.root).chain(&self.others)
+    }
+}
+
+impl Lack {
+    /// All kinds, each at the index of its number.
+    pub const ALL: [Lack; 3] = [Lack::Command, Lack::Key, Lack::Channel];
+
+    /// The `reason` in `ACL LOG`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Lack::Command => "command",
+            Lack::Key => "key",
+            Lack::Channel => "channel",
+        }
+    }
+}
+
+impl Denial {
+    /// What the refused user is told. It names no key and no channel.
+    pub fn text(&self, user: &[u8]) -> String {
+        match self.lack {
+            Lack::Command => self.full_text(user),
+            lack => format!("No permissions to access a {}", lack.name()),
+        }
+    }
+
+    /// What `ACL DRYRUN` answers.
+    pub fn full_text(&self, user: &[u8]) -> String {
+        let [user, object] = [user, &self.object].map(String::from_utf8_lossy);
+        let verb = match self.lack {
+            Lack::Command => "run",
+            Lack::Key | Lack::Channel => "access",
+        };
+        let kind = self.lack.name();
+        format!("User {user} has no permissions to {verb} the '{object}' {kind}")
+    }
+}

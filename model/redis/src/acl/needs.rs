@@ -1,0 +1,106 @@
+//! The rights that a command needs.
+//!
+//! Invariant: every key that the command's arguments name is checked. They are found as for routing.
+
+use crate::number;
+use crate::table::key_specs;
+use crate::table::spec::{self, Flags, Group, Spec};
+use crate::table::subcommands::{self, Subcommand};
+use bytes::Bytes;
+use std::ops::Range;
+
+/// Bit of the right to learn a key's value.
+pub(super) const READ: u8 = 1;
+/// Bit of the right to change a key.
+pub(super) const WRITE: u8 = 2;
+
+/// A command that is checked. It may have too few arguments.
+pub(super) struct Needs<'a> {
+    pub spec: &'static Spec,
+    sub: Option<&'static Subcommand>,
+    pub args: &'a [Bytes],
+}
+
+impl<'a> Needs<'a> {
+    pub fn of(spec: &'static Spec, args: &'a [Bytes]) -> Self {
+        let is_container = spec.flags.contains(Flags::CONTAINER);
+        let sub = is_container
+            .then(|| subcommands::named(spec, args))
+            .flatten();
+        Needs { spec, sub, args }
+    }
+
+    /// Such as `get`, or `config|get`.
+    pub fn name(&self) -> &'static str {
+        self.sub.map_or(self.spec.name, |sub| sub.name)
+    }
+
+    /// The index of the first key that `allows` refuses. It is given a key and the bits of the rights needed.
+    pub fn refused_key(&self, allows: impl Fn(&[u8], u8) -> bool) -> Option<usize> {
+        let Needs { spec, sub, args } = *self;
+        if spec.group == Group::PubSub
+            || spec.name == "debug"
+            || sub.is_some_and(|sub| !sub.has_key())
+        {
+            return None;
+        }
+        if spec.name == "migrate" {
+            return migrated(args).find(|at| !allows(&args[*at], READ | WRITE));
+        }
+        spec::keys(spec, args).enumerate().find_map(|(n, at)| {
+            let uses = sub.map_or_else(
+                || key_specs::use_of(spec, args, n),
+                key_specs::of_subcommand,
+            );
+            let needed = uses.split(' ').fold(0, |needed, word| match word {
+                "access" => needed | READ,
+                "update" | "insert" | "delete" => needed | WRITE,
+                _ => needed,
+            });
+            (!allows(&args[at], needed)).then_some(at)
+        })
+    }
+
+    /// The indexes of the channels. Anybody may end a subscription.
+    pub fn channels(&self) -> Range<usize> {
+        match self.spec.name {
+            "publish" | "spublish" => 1..self.args.len().min(2),
+            "subscribe" | "ssubscribe" | "psubscribe" => 1..self.args.len(),
+            _ => 0..0,
+        }
+    }
+
+    /// The first option of a `SORT` that may read other keys. `None` also if a wrong option comes first.
+    pub fn sort_pattern(&self) -> Option<&'static str> {
+        let mut rest = self.args.get(2..)?;
+        loop {
+            let (option, behind) = rest.split_first()?;
+            rest = match (&option.to_ascii_lowercase()[..], behind) {
+                (b"get", [_, ..]) => return Some("GET"),
+                (b"by", [pattern, ..]) if pattern.contains(&b'*') => return Some("BY"),
+                (b"by" | b"store", [_, behind @ ..]) | (b"asc" | b"desc" | b"alpha", behind) => {
+                    behind
+                }
+                (b"limit", [offset, count, behind @ ..]) => {
+                    number::integer(offset).and(number::integer(count)).ok()?;
+                    behind
+                }
+                _ => return None,
+            };
+        }
+    }
+}
+
+/// The indexes of the keys of a `MIGRATE`. A password may be the word `KEYS`.
+fn migrated(args: &[Bytes]) -> Range<usize> {
+    let mut at = 6;
+    while let Some(option) = args.get(at) {
+        at += match &option.to_ascii_lowercase()[..] {
+            b"keys" => return at + 1..args.len(),
+            b"auth" => 2,
+            b"auth2" => 3,
+            _ => 1,
+        };
+    }
+    3..args.len().min(4)
+}

@@ -1,0 +1,230 @@
+//! `BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP`: as their namesakes without the B, in one evaluation.
+//!
+//! In `MULTI` and in scripts that is all, as in Redis: if there is nothing, the reply is a null. For a command that was sent
+//! alone, the router then waits, and tries again. It waits by [`AWAIT`]: the leader answers when one of these record keys
+//! has been written (`store/src/replica/parked.rs`). That decides nothing, so a lost answer loses no element.
+
+use super::call::{Call, Outcome};
+use super::codec::{encode_command, Protocol};
+use super::error::CommandError;
+use super::float;
+use super::number::parse_int;
+use super::reply::{self, Reply};
+use crate::layout::position::End;
+use crate::layout::value::Kind;
+use crate::types::list;
+use crate::types::stream;
+use crate::types::zset::zset_pop;
+use bytes::Bytes;
+use rangekv_model::eval::{Line, Parking, WOKEN};
+
+/// `\0AWAIT name waited-ms record-key …` waits for a write, see [`Parking::Wait`], unless a key has the type that the
+/// [name](wait_name) asks for. Without keys, it ends the wait of this name.
+pub const AWAIT: &[u8] = b"\0AWAIT";
+
+/// The name of a wait for a value of this type. No other wait has this `id`.
+///
+/// The type is a part of the name, so that leaders of version 0.1 can read the command. They wait for any type.
+pub fn wait_name(kind: Kind, id: &[u8]) -> Bytes {
+    [kind.name().as_bytes(), id].concat().into()
+}
+
+/// The command that [waits](AWAIT) for a write to one of these record keys.
+pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
+    let head = [
+        Bytes::from_static(AWAIT),
+        name.clone(),
+        waited_ms.to_string().into(),
+    ];
+    let args: Vec<Bytes> = head.into_iter().chain(keys).collect();
+    encode_command(Protocol::Resp2, 0, &args)
+}
+
+/// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
+pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
+    let name = args[0].to_ascii_lowercase();
+    let at = match &name[..] {
+        b"xread" | b"xreadgroup" => return Ok(stream::waits_ms(args).unwrap_or(0)),
+        b"blmpop" | b"bzmpop" => 1,
+        _ => args.len() - 1,
+    };
+    let typed = &args[at];
+    let seconds = parse_int(typed).map(|whole| whole as f64);
+    let seconds = seconds.or_else(|| float::parse(typed));
+    let is_huge = || typed.first().is_some_and(u8::is_ascii_digit) && typed.contains(&b'e');
+    let seconds = match seconds {
+        Some(seconds) => seconds,
+        None if is_huge() => return Err(CommandError::Of("ERR timeout is out of range")),
+        None => {
+            let why = "ERR timeout is not a float or out of range";
+            return Err(CommandError::Of(why));
+        }
+    };
+    let ms = (seconds * 1000.0).ceil();
+    if ms < 0.0 {
+        return Err(CommandError::Of("ERR timeout is negative"));
+    }
+    if ms > i64::MAX as f64 / 4.0 {
+        return Err(CommandError::Of("ERR timeout is out of range"));
+    }
+    Ok(ms as u64)
+}
+
+/// `BLPOP key … timeout` and `BRPOP`: from the first list that exists.
+pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
+    timeout_ms(call.args)?;
+    for index in 1..call.args.len() - 1 {
+        let key = call.key(index);
+        let Some(mut list) = call.open(&key, Kind::List)? else {
+            continue;
+        };
+        let popped = crate::layout::position::pop(call, &mut list, end, 1);
+        call.save(&list);
+        let mut reply = Reply::new(call.protocol);
+        reply.array(2).bulk(&call.args[index]).bulk(&popped[0]);
+        return Ok(reply.finish());
+    }
+    Ok(reply::nil_array(call.protocol))
+}
+
+/// `BLMOVE source destination end end timeout`.
+pub(crate) fn lmove(call: &mut Call<'_, '_>) -> Outcome {
+    let ends = list::ends(call.args)?;
+    timeout_ms(call.args)?;
+    list::move_element(call, ends)
+}
+
+/// `BRPOPLPUSH source destination timeout`.
+pub(crate) fn rpoplpush(call: &mut Call<'_, '_>) -> Outcome {
+    timeout_ms(call.args)?;
+    list::rpoplpush(call)
+}
+
+/// `BLMPOP timeout numkeys key … end [COUNT count]`.
+pub(crate) fn lmpop(call: &mut Call<'_, '_>) -> Outcome {
+    timeout_ms(call.args)?;
+    list::pop_first(call, 1)
+}
+
+/// `BZMPOP timeout numkeys key … end [COUNT count]`.
+pub(crate) fn zmpop(call: &mut Call<'_, '_>) -> Outcome {
+    timeout_ms(call.args)?;
+    zset_pop::pop_first(call, 1)
+}
+
+/// `BZPOPMIN key … timeout` and `BZPOPMAX`: from the first sorted set that exists.
+pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
+    timeout_ms(call.args)?;
+    for index in 1..call.args.len() - 1 {
+        let key = call.key(index);
+        let Some(set) = call.open(&key, Kind::SortedSet)? else {
+            continue;
+        };
+        let popped = zset_pop::pop(call, set, highest, 1);
+        let mut reply = Reply::new(call.protocol);
+        reply.array(3).bulk(&call.args[index]);
+        for (member, score) in &popped {
+            reply.bulk(member).double(*score);
+        }
+        return Ok(reply.finish());
+    }
+    Ok(reply::nil_array(call.protocol))
+}
+
+/// [`AWAIT`]: 1 if one of the keys has a value of the wanted type. Otherwise the leader answers later.
+pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
+    let [_, name, _, keys @ ..] = call.args else {
+        return Err(CommandError::Syntax);
+    };
+    if keys.is_empty() {
+        call.txn.park(Parking::Leave(name.clone()));
+        return Ok(reply::int(0));
+    }
+    let is_named = |kind: &Kind| name.starts_with(kind.name().as_bytes());
+    let wanted = [Kind::List, Kind::SortedSet].into_iter().find(is_named);
+    for key in keys {
+        let found = call.read(key).map(|value| value.kind);
+        if found.is_some() && (found == wanted || wanted.is_none()) {
+            return Ok(reply::int(1));
+        }
+    }
+    // A client that waits for a sorted set must not use up the turn of one that waits for a list.
+    park(call, Line::One((wanted == Some(Kind::SortedSet)).into()))
+}
+
+/// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
+pub(super) fn park(call: &mut Call<'_, '_>, line: Line) -> Outcome {
+    let [_, name, waited_ms, ..] = call.args else {
+        return Err(CommandError::Syntax);
+    };
+    let waited_ms = parse_int(waited_ms).and_then(|ms| u64::try_from(ms).ok());
+    let waited_ms = waited_ms.ok_or(CommandError::Syntax)?;
+    if call.txn.size().0 > 0 {
+        // An expired record goes first.
+        return Ok(WOKEN);
+    }
+    call.txn.park(Parking::Wait {
+        name: name.clone(),
+        waited_ms,
+        line,
+    });
+    Ok(reply::int(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::Keyspace;
+
+    /// The replies of Redis 7.2.11 where nothing has to be waited for, or in `MULTI`.
+    #[test]
+    fn they_answer_at_once_if_they_can() {
+        let mut keyspace = Keyspace::new();
+        let float = "-ERR timeout is not a float or out of range ";
+        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value ";
+        for (line, expected) in [
+            ("BLPOP q 0", "*-1 "),
+            ("BLMOVE q r LEFT RIGHT 0", "$-1 "),
+            ("BRPOPLPUSH q r 0", "$-1 "),
+            ("BLMPOP 0 1 q LEFT", "*-1 "),
+            ("BZPOPMIN z 0", "*-1 "),
+            ("BZMPOP 0 1 z MIN", "*-1 "),
+            ("BLPOP q x", float),
+            ("BLPOP q nan", float),
+            ("BLPOP q -1", "-ERR timeout is negative "),
+            ("BLPOP q 1e400", "-ERR timeout is out of range "),
+            (
+                "BLPOP q",
+                "-ERR wrong number of arguments for 'blpop' command ",
+            ),
+            ("BLMPOP x 1 q LEFT", float),
+            (
+                "BLMPOP 0 0 q LEFT",
+                "-ERR numkeys should be greater than 0 ",
+            ),
+            ("BLMPOP 0 1 q UP", "-ERR syntax error "),
+            (
+                "BLMPOP 0 1 q LEFT COUNT 0",
+                "-ERR count should be greater than 0 ",
+            ),
+            ("BLMOVE q r UP RIGHT 0", "-ERR syntax error "),
+            ("BLMOVE q r LEFT RIGHT x", float),
+            ("SET s x", "+OK "),
+            ("BLPOP q s 0", wrong),
+            ("BRPOPLPUSH q s 0.01", "$-1 "),
+            ("RPUSH q a b c d e f", ":6 "),
+            ("BLPOP q 0", "*2 $1 q $1 a "),
+            ("BRPOP x q 0.5", "*2 $1 q $1 f "),
+            ("BLMOVE q s LEFT LEFT 0", wrong),
+            ("BLMOVE q r LEFT LEFT 0", "$1 b "),
+            ("BRPOPLPUSH q r 0", "$1 e "),
+            ("BLMPOP 0 2 x q RIGHT COUNT 5", "*2 $1 q *2 $1 d $1 c "),
+            ("EXISTS q", ":0 "),
+            ("ZADD z 1 a 2.5 b 3 c", ":3 "),
+            ("BZPOPMIN x z 0", "*3 $1 z $1 a $1 1 "),
+            ("BZPOPMAX z 0", "*3 $1 z $1 c $1 3 "),
+            ("BZMPOP 0 1 z MAX", "*2 $1 z *1 *2 $1 b $3 2.5 "),
+        ] {
+            assert_eq!(keyspace.run(line), expected, "{line}");
+        }
+    }
+}

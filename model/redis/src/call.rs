@@ -1,0 +1,124 @@
+//! One evaluation: a command, its context, and its only access to the data.
+//!
+//! Invariants:
+//! - An expired record counts as absent, and the command that meets it removes it. So do fields that have expired.
+//! - Nothing outside the range is read or written. A command that tries has no effect.
+
+use super::codec::Protocol;
+use super::error::CommandError;
+use super::events::{self, Classes};
+use crate::layout::keys;
+use crate::layout::text::Text;
+use crate::layout::value::Value;
+use crate::types::hash::hash_expiry;
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Lookups, Txn, View};
+
+/// What a command answers.
+pub(crate) type Outcome = Result<Bytes, CommandError>;
+
+/// A command being evaluated.
+pub(crate) struct Call<'a, 'v> {
+    pub context: &'a Context<'a>,
+    pub protocol: Protocol,
+    pub db: u8,
+    /// The command's name in lower case, for error messages.
+    pub name: &'static str,
+    /// The arguments, beginning with the name. Their number fits the command's arity.
+    pub args: &'a [Bytes],
+    /// Indexes of the arguments that are references to [uploaded](crate::internal::upload) values.
+    pub uploaded: &'a [usize],
+    pub txn: &'a mut Txn<'v>,
+    /// Whether the command may write. As in Redis, its reads do not count as lookups.
+    pub writes: bool,
+    /// Whether the command asked for a key outside the range.
+    pub outside: bool,
+}
+
+impl<'a, 'v> Call<'a, 'v> {
+    /// A command that has not been looked up yet.
+    pub fn new(
+        context: &'a Context<'a>,
+        protocol: Protocol,
+        db: u8,
+        args: &'a [Bytes],
+        txn: &'a mut Txn<'v>,
+    ) -> Self {
+        Call {
+            context,
+            protocol,
+            db,
+            name: "",
+            args,
+            uploaded: &[],
+            txn,
+            writes: false,
+            outside: false,
+        }
+    }
+}
+
+impl Call<'_, '_> {
+    /// The record key of the user key at `index` of the arguments.
+    pub fn key(&self, index: usize) -> Bytes {
+        keys::record_key(self.db, &self.args[index])
+    }
+
+    /// The value at a record key, if it exists now. Removes it if it has expired.
+    pub fn read(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
+        if !self.contains(key) {
+            return None;
+        }
+        let mut value = self.txn.get(key).map(Value::parse);
+        let now_ms = self.context.now_ms;
+        let expired = value.take_if(|value| value.is_expired(now_ms)).is_some();
+        if expired {
+            self.txn.delete(key.clone());
+            events::note(self.txn, Classes::EXPIRED, "expired", key);
+        }
+        if let Some(hash) = value.take_if(|value| hash_expiry::is_due(value, now_ms)) {
+            hash_expiry::remove_due(self, key, &hash, usize::MAX);
+            value = self.txn.get(key).map(Value::parse);
+        }
+        self.txn.count(Lookups {
+            all: u32::from(!self.writes),
+            missed: u32::from(!self.writes && value.is_none()),
+            expired: u32::from(expired),
+            ..Lookups::default()
+        });
+        value
+    }
+
+    /// As [`read`](Self::read), for commands on strings.
+    pub fn read_string<'k>(&mut self, key: &'k Bytes) -> Result<Option<Text<'k>>, CommandError> {
+        match self.read(key) {
+            Some(value) => Text::new(key, value)
+                .map(Some)
+                .ok_or(CommandError::WrongType),
+            None => Ok(None),
+        }
+    }
+
+    /// Sets a record.
+    pub fn put(&mut self, key: Bytes, record: Bytes) {
+        if self.contains(&key) {
+            self.txn.put(key, record);
+        }
+    }
+
+    /// Removes the key's own record.
+    pub fn delete(&mut self, key: Bytes) {
+        if self.contains(&key) {
+            self.txn.delete(key);
+        }
+    }
+
+    /// Whether a key lies in the range; if not, the command has no effect.
+    pub fn contains(&mut self, key: &[u8]) -> bool {
+        let Context { start, end, .. } = *self.context;
+        let inside = key >= start && (end.is_empty() || key < end);
+        self.outside |= !inside;
+        self.txn.uses(key);
+        inside
+    }
+}

@@ -1,0 +1,297 @@
+//! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 8.8.
+//!
+//! A command that is evaluated with [wishes](rangekv_model::eval::Txn::with_wishes) notes its events ([`commands`]). The leader
+//! passes them on when the command has taken effect. Expiry is noted where an expired key is removed: by the command that
+//! meets it, or by the sweep. So there is one event for it.
+//!
+//! ```text
+//! class, 1 byte | length of the name, 1 byte | name | length of the key, varint | record key      an event
+//! ```
+//!
+//! Without wishes, the only cost is to look at them.
+
+mod commands;
+
+use crate::layout::keys;
+use bytes::{Buf, Bytes};
+pub(super) use commands::{after, arrived};
+use rangekv_model::eval::Txn;
+use rangekv_proto::varint;
+
+/// The [wish](Txn::with_wishes) to know which commands scripts call, for `MONITOR`. It is no event: the commands travel with
+/// the script's reply (`script/messages.rs`).
+pub const CALLS: u32 = 1 << 30;
+
+/// A set of classes of events, and whether they are published by key and by event: `notify-keyspace-events`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Classes(u32);
+
+impl Classes {
+    /// `K`: published to `__keyspace@<db>__:<key>`.
+    pub const BY_KEY: Classes = Classes(1);
+    /// `E`: published to `__keyevent@<db>__:<event>`.
+    pub const BY_EVENT: Classes = Classes(1 << 1);
+    /// `g`: events of keys of any type, such as `del`.
+    pub const GENERIC: Classes = Classes(1 << 2);
+    /// `$`: strings.
+    pub const STRING: Classes = Classes(1 << 3);
+    /// `l`: lists.
+    pub const LIST: Classes = Classes(1 << 4);
+    /// `s`: sets.
+    pub const SET: Classes = Classes(1 << 5);
+    /// `h`: hashes.
+    pub const HASH: Classes = Classes(1 << 6);
+    /// `z`: sorted sets.
+    pub const SORTED_SET: Classes = Classes(1 << 7);
+    /// `x`: keys that have expired.
+    pub const EXPIRED: Classes = Classes(1 << 8);
+    /// `t`: streams.
+    pub const STREAM: Classes = Classes(1 << 10);
+    /// `m`: reads of keys that do not exist.
+    pub const MISS: Classes = Classes(1 << 11);
+    /// `n`: new keys.
+    pub const NEW: Classes = Classes(1 << 14);
+    /// `A`: all but `m` and `n`. No event has the classes `e` (eviction) and `d` (modules).
+    const ALL: Classes = Classes(0b10_0111_1111_1100);
+
+    /// Letters in the order in which `CONFIG GET` answers them.
+    const LETTERS: [(u8, u32); 14] = [
+        (b'g', Classes::GENERIC.0),
+        (b'$', Classes::STRING.0),
+        (b'l', Classes::LIST.0),
+        (b's', Classes::SET.0),
+        (b'h', Classes::HASH.0),
+        (b'z', Classes::SORTED_SET.0),
+        (b'x', Classes::EXPIRED.0),
+        (b'e', 1 << 9),
+        (b't', Classes::STREAM.0),
+        (b'd', 1 << 13),
+        (b'n', Classes::NEW.0),
+        (b'K', Classes::BY_KEY.0),
+        (b'E', Classes::BY_EVENT.0),
+        (b'm', Classes::MISS.0),
+    ];
+
+    /// Reads the value of `notify-keyspace-events`; `None` if it has another letter.
+    pub fn parse(text: &[u8]) -> Option<Classes> {
+        let mut all = Classes::default();
+        for letter in text {
+            let known = Classes::LETTERS.iter().find(|(known, _)| known == letter);
+            all.0 |= match known {
+                Some((_, class)) => *class,
+                None if *letter == b'A' => Classes::ALL.0,
+                None => return None,
+            };
+        }
+        Some(all)
+    }
+
+    /// The value as `CONFIG GET` answers it. As in Redis, `n` does not show beside `A`.
+    pub fn text(self) -> String {
+        let has_all = self.has(Classes::ALL);
+        let hidden = Classes::ALL.0 | Classes::NEW.0;
+        let shown = Classes::LETTERS.iter().filter(|(_, class)| {
+            let is_hidden = has_all && hidden & class != 0;
+            self.0 & class != 0 && !is_hidden
+        });
+        let letters = shown.map(|(letter, _)| char::from(*letter));
+        has_all.then_some('A').into_iter().chain(letters).collect()
+    }
+
+    /// Whether all of `other` are in this set.
+    pub fn has(self, other: Classes) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// What an evaluation has to note, as [wishes](Txn::with_wishes). 0 if nothing is published.
+    pub fn wishes(self) -> u32 {
+        let published = Classes::BY_KEY.0 | Classes::BY_EVENT.0;
+        if self.0 & published == 0 {
+            return 0;
+        }
+        self.0 & !published
+    }
+
+    /// The classes as a number.
+    pub fn bits(self) -> u32 {
+        self.0
+    }
+}
+
+/// What has happened to a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Event {
+    /// The event's class.
+    pub class: Classes,
+    /// Its name, such as `set`.
+    pub name: Bytes,
+    /// The database.
+    pub db: u8,
+    /// The user key.
+    pub key: Bytes,
+}
+
+/// Notes an event if somebody wants events of its class. `key` is the record key.
+pub(super) fn note(txn: &mut Txn<'_>, class: Classes, name: &str, key: &[u8]) {
+    if txn.wishes() & class.0 == 0 {
+        return;
+    }
+    let mut note = Vec::with_capacity(8 + name.len() + key.len());
+    note.extend([class.0.trailing_zeros() as u8, name.len() as u8]);
+    note.extend_from_slice(name.as_bytes());
+    varint::put(&mut note, key.len() as u64);
+    note.extend_from_slice(key);
+    txn.note(&note);
+}
+
+/// Takes the next event from the notes of an evaluation. `None` at their end, or if they are malformed.
+pub fn take(notes: &mut Bytes) -> Option<Event> {
+    let class = notes.try_get_u8().ok().filter(|class| *class < 32)?;
+    let length = usize::from(notes.try_get_u8().ok()?);
+    let name = (length <= notes.len()).then(|| notes.split_to(length))?;
+    let length = usize::try_from(varint::take(notes).ok()?).ok()?;
+    let key = (length <= notes.len()).then(|| notes.split_to(length))?;
+    let (_, db, key) = keys::decode(&key)?;
+    Some(Event {
+        class: Classes(1 << class),
+        name,
+        db,
+        key: Bytes::copy_from_slice(&key),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::Keyspace;
+    use super::*;
+    use crate::internal::{paging, sweep};
+
+    #[test]
+    fn the_setting_is_read_and_shown_as_in_redis() {
+        for (typed, shown) in [
+            ("", ""),
+            ("KEA", "AKE"),
+            ("An", "A"),
+            ("Amn", "Am"),
+            ("g$lshzxetd", "A"),
+            ("Kg$", "g$K"),
+            ("nK", "nK"),
+            ("mEK", "KEm"),
+            ("ttt", "t"),
+        ] {
+            let classes = Classes::parse(typed.as_bytes()).expect(typed);
+            assert_eq!(classes.text(), shown, "{typed}");
+        }
+        assert_eq!(Classes::parse(b"Ky"), None);
+        assert_eq!(Classes::parse(b"g").map(Classes::wishes), Some(0));
+        assert_eq!(Classes::parse(b"gE").map(Classes::wishes), Some(4));
+    }
+
+    /// Runs a command; returns its events.
+    fn run(keyspace: &mut Keyspace, line: &str) -> String {
+        keyspace.run(line);
+        told(keyspace)
+    }
+
+    fn told(keyspace: &mut Keyspace) -> String {
+        let mut notes = Bytes::from(std::mem::take(&mut keyspace.notes));
+        let all = std::iter::from_fn(|| take(&mut notes));
+        let all = all.map(|event| {
+            let key = String::from_utf8_lossy(&event.key).into_owned();
+            format!("{} {key}", String::from_utf8_lossy(&event.name))
+        });
+        all.collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn a_key_expires_once_whoever_finds_it() {
+        let mut keyspace = Keyspace::new();
+        assert_eq!(run(&mut keyspace, "SET k v PX 10"), "");
+        keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+        keyspace.now_ms += 10;
+        assert_eq!(run(&mut keyspace, "GET k"), "expired k");
+        assert_eq!(run(&mut keyspace, "GET k"), "");
+        assert_eq!(
+            run(&mut keyspace, "SET k v PX 10"),
+            "new k, set k, expire k"
+        );
+        keyspace.now_ms += 10;
+        assert_eq!(run(&mut keyspace, "SET k w"), "expired k, new k, set k");
+        assert_eq!(run(&mut keyspace, "PEXPIRE k 10"), "expire k");
+        assert_eq!(run(&mut keyspace, "SADD s a b"), "new s, sadd s");
+        keyspace.now_ms += 10;
+        let page = [paging::SWEEP, b"", b"100"].map(Bytes::from_static);
+        let swept = sweep::Page::parse(&keyspace.run_args(&page)).expect("a page");
+        assert_eq!(
+            (swept.removed, told(&mut keyspace)),
+            (1, "expired k".into())
+        );
+    }
+
+    #[test]
+    fn fields_expire_before_the_command_that_finds_them() {
+        for (fields, line, expected) in [
+            ("1 a", "HGET h a", "hexpired h"),
+            ("1 a", "HDEL h a", "hexpired h"),
+            ("1 a", "HDEL h b", "hexpired h, hdel h, del h"),
+            ("1 a", "PERSIST h", "hexpired h"),
+            ("2 a b", "HDEL h a", "hexpired h, del h"),
+            ("2 a b", "DEL h", "hexpired h, del h"),
+            ("2 a b", "HSET h a 1", "hexpired h, del h, new h, hset h"),
+        ] {
+            let mut keyspace = Keyspace::new();
+            keyspace.run("HSET h a 1 b 2");
+            keyspace.run(&format!("HPEXPIRE h 10 FIELDS {fields}"));
+            keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+            keyspace.now_ms += 10;
+            assert_eq!(run(&mut keyspace, line), expected, "{fields}: {line}");
+        }
+    }
+
+    #[test]
+    fn commands_in_a_script_and_only_what_is_wanted() {
+        let mut keyspace = Keyspace::new();
+        keyspace.wishes = Classes::parse(b"Eg").map_or(0, Classes::wishes);
+        let script = "redis.call('set',KEYS[1],1) redis.call('del',KEYS[1]) redis.pcall('incr')";
+        let args = ["EVAL", script, "1", "k"].map(Bytes::from);
+        keyspace.run_args(&args);
+        assert_eq!(told(&mut keyspace), "del k");
+    }
+
+    #[test]
+    fn a_key_that_changes_its_database_has_an_event_in_both() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET k v");
+        keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+        assert_eq!(run(&mut keyspace, "MOVE none 1"), "");
+        keyspace.run("MOVE k 1");
+        let mut notes = Bytes::from(std::mem::take(&mut keyspace.notes));
+        let all = std::iter::from_fn(|| take(&mut notes));
+        let all = all.map(|event| (event.db, event.name));
+        let expected = [(1, "new"), (0, "move_from"), (1, "move_to")];
+        assert!(all.eq(expected.map(|(db, name)| (db, Bytes::from(name)))));
+    }
+
+    #[test]
+    fn notes_cut_short_are_no_events() {
+        let records = std::collections::BTreeMap::new();
+        let mut txn = Txn::new(&records).with_wishes(u32::MAX);
+        note(
+            &mut txn,
+            Classes::LIST,
+            "lpush",
+            &keys::record_key(3, b"a\0b"),
+        );
+        let notes = Bytes::from(txn.take_notes());
+        let event = Event {
+            class: Classes::LIST,
+            name: "lpush".into(),
+            db: 3,
+            key: Bytes::from_static(b"a\0b"),
+        };
+        assert_eq!(take(&mut notes.clone()), Some(event));
+        for end in 0..notes.len() {
+            assert_eq!(take(&mut notes.slice(..end)), None);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! A range for tests: a map in memory, and a clock that the test sets.
+
+use super::call::Call;
+use super::codec::{encode_command, Protocol};
+use super::RedisModel;
+use crate::layout::collection::Collection;
+use crate::layout::{keys, value};
+use bytes::Bytes;
+use rangekv_model::eval::{Clearing, Context, Evaluator, Txn, View, Visitor};
+use rangekv_model::footprint::Footprint;
+use rangekv_proto::ClusterVersion;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// Evaluates commands on database 0 in RESP2, and applies their writes.
+pub(crate) struct Keyspace {
+    pub records: BTreeMap<Bytes, Bytes>,
+    pub now_ms: u64,
+    pub seed: u64,
+    /// The range's bounds.
+    pub start: Bytes,
+    pub end: Bytes,
+    pub db: u8,
+    /// Whether the disk has room.
+    pub has_room: bool,
+    /// Steps after which a command is given up.
+    pub steps: u64,
+    /// What others want to know, see [`Txn::with_wishes`].
+    pub wishes: u32,
+    /// The notes of all commands so far.
+    pub notes: Vec<u8>,
+    /// From how many records on spans are cleared, see [`Txn::with_clearing`].
+    pub clears_from: Option<usize>,
+    /// See [`Clearing::is_later`].
+    pub clears_later: bool,
+    /// Units that others hold, in order.
+    pub held: Vec<Bytes>,
+    /// How many spans were cleared so far.
+    pub cleared: usize,
+    /// How many records the last command read by key.
+    pub reads: usize,
+    /// How many records the last command wrote or removed.
+    pub writes: usize,
+    /// The keys that the last command used.
+    pub footprint: Footprint,
+}
+
+impl Keyspace {
+    pub fn new() -> Self {
+        Keyspace {
+            records: BTreeMap::new(),
+            now_ms: 1_000_000,
+            seed: 0,
+            start: keys::slot_start(0),
+            end: keys::slot_start(keys::SLOTS),
+            db: 0,
+            has_room: true,
+            steps: u64::MAX,
+            wishes: 0,
+            notes: Vec::new(),
+            clears_from: None,
+            clears_later: false,
+            held: Vec::new(),
+            cleared: 0,
+            reads: 0,
+            writes: 0,
+            footprint: Footprint::default(),
+        }
+    }
+
+    /// Runs a command whose arguments contain no spaces; line ends in the reply are spaces.
+    pub fn run(&mut self, line: &str) -> String {
+        let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+        String::from_utf8_lossy(&self.run_args(&args)).replace("\r\n", " ")
+    }
+
+    pub fn run_args(&mut self, args: &[Bytes]) -> Bytes {
+        let view = Counting {
+            below: &self.records,
+            reads: Cell::new(0),
+        };
+        let held = |from: &[u8]| self.held.iter().find(|unit| &unit[..] >= from).cloned();
+        let clearing = self.clears_from.map(|records_min| Clearing {
+            records_min,
+            held: &held,
+            is_later: self.clears_later,
+        });
+        let mut txn = Txn::new(&view)
+            .with_clearing(clearing)
+            .with_room(self.has_room)
+            .with_steps(self.steps)
+            .with_wishes(self.wishes);
+        let context = Context {
+            now_ms: self.now_ms,
+            latest_ms: self.now_ms,
+            seed: self.seed,
+            start: &self.start,
+            end: &self.end,
+            cluster: ClusterVersion::CURRENT,
+        };
+        let command = encode_command(Protocol::Resp2, self.db, args);
+        let reply = RedisModel.evaluate(&context, &command, &mut txn);
+        self.footprint = txn.footprint();
+        let notes = txn.take_notes();
+        let cleared = txn.take_cleared();
+        let writes = txn.into_writes();
+        self.notes.extend(notes);
+        self.seed = self.seed.wrapping_add(1);
+        self.reads = view.reads.get();
+        self.writes = writes.len();
+        self.cleared += cleared.len();
+        for (start, end) in cleared {
+            assert!(start < end && writes.is_empty(), "{start:?} {end:?}");
+            assert!(!self.held.iter().any(|unit| start <= *unit && *unit < end));
+            let inside = self.records.range(start..end).map(|(key, _)| key.clone());
+            for key in inside.collect::<Vec<_>>() {
+                self.records.remove(&key);
+            }
+        }
+        self.apply(writes);
+        reply
+    }
+
+    /// Stores a string in one record, however long it is. Early clusters stored all strings so.
+    pub fn set_whole(&mut self, key: &str, bytes: &[u8]) {
+        let key = keys::record_key(self.db, key.as_bytes());
+        self.records.insert(key, value::string(0, None, &[bytes]));
+    }
+
+    /// Gives each element of the collection at `key`, if there is one, a record of its own. Early clusters stored all
+    /// collections so. If it `stays`, the next command does not pack it.
+    pub fn spread(&mut self, key: &str, stays: bool) {
+        let key = keys::record_key(self.db, key.as_bytes());
+        self.edit(|call| {
+            let value = call.read(&key);
+            if let Some(mut found) = value.and_then(|value| Collection::parse(&key, &value)) {
+                found.use_records(call);
+                found.meta.long = stays;
+                call.save(&found);
+            }
+        });
+    }
+
+    /// Changes records as no command does.
+    pub fn edit(&mut self, edit: impl FnOnce(&mut Call<'_, '_>)) {
+        let mut txn = Txn::new(&self.records);
+        let context = Context {
+            now_ms: self.now_ms,
+            latest_ms: self.now_ms,
+            seed: self.seed,
+            start: &self.start,
+            end: &self.end,
+            cluster: ClusterVersion::CURRENT,
+        };
+        edit(&mut Call {
+            context: &context,
+            protocol: Protocol::Resp2,
+            db: self.db,
+            name: "",
+            args: &[],
+            uploaded: &[],
+            txn: &mut txn,
+            writes: true,
+            outside: false,
+        });
+        let writes = txn.into_writes();
+        self.seed = self.seed.wrapping_add(1);
+        self.apply(writes);
+    }
+
+    fn apply(&mut self, writes: BTreeMap<Bytes, Option<Bytes>>) {
+        for (key, record) in writes {
+            match record {
+                Some(record) => self.records.insert(key, record),
+                None => self.records.remove(&key),
+            };
+        }
+    }
+}
+
+struct Counting<'a> {
+    below: &'a BTreeMap<Bytes, Bytes>,
+    reads: Cell<usize>,
+}
+
+impl View for Counting<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.reads.set(self.reads.get() + 1);
+        View::get(self.below, key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.below.scan(start, end, visit);
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.below.scan_reverse(start, end, visit);
+    }
+}

@@ -1,0 +1,439 @@
+//! Long strings on their way to a client: read in parts that together show the string at one moment.
+//!
+//! ```text
+//! \0GET key whole_max      as GET; for a string of more bytes than whole_max, its length and a stamp
+//! \0PAGE key number        pieces from that number on, and the number to continue with
+//! \0SEAL key stamp         whether the key was not written since the stamp
+//! \0MEND key whole_max known      as \0GET; for a long string, its length and the pieces that are not as known
+//! ```
+//!
+//! Pages are read at different moments, as fast as any other reads. When the router has all pages, it asks for the
+//! seal. Usually the key was not written since the stamp: the pages are the string as it was at the stamp. If it was
+//! written, or another leader answers, the router sends [digests](digest) of its pieces, and one evaluation answers all
+//! pieces that differ. The pages are then the string as of this evaluation. So even a string that is written all the
+//! time can be read.
+//!
+//! Invariant: a reply that begins with a zero byte is for the router alone, which reads it with [`parse`]. No RESP
+//! reply begins with a zero byte.
+
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::layout::keys;
+use crate::layout::text::{trimmed, Text, PIECE_BYTES};
+use crate::layout::value::Kind;
+use crate::number::parse_int;
+use crate::reply;
+use bytes::Bytes;
+use std::ops::ControlFlow;
+
+/// `\0GET`.
+pub const GET: &[u8] = b"\0GET";
+/// `\0PAGE`.
+pub const PAGE: &[u8] = b"\0PAGE";
+/// `\0SEAL`.
+pub const SEAL: &[u8] = b"\0SEAL";
+/// `\0MEND`.
+pub const MEND: &[u8] = b"\0MEND";
+
+/// A page ends after so many bytes of pieces.
+const PAGE_BYTES: usize = 1 << 20;
+/// The most bytes of pieces that are mended at once. If more bytes differ, it is a different string.
+const MENDED_BYTES_MAX: usize = 64 << 20;
+/// The cost of a digest, in [steps](rangekv_model::eval::Txn::spend).
+const DIGEST_STEPS: u64 = 4;
+/// Bytes of a piece's number and digest.
+const KNOWN_BYTES: usize = 4 + 16;
+
+const LONG: u8 = 1;
+const PIECES: u8 = 2;
+const SEALED: u8 = 3;
+const CHANGED: u8 = 4;
+
+/// Pieces with their numbers, in order.
+pub type Pieces = Vec<(u32, Bytes)>;
+
+/// An answer for the router.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// The string is to be fetched in parts.
+    Long {
+        /// Length of the string in bytes.
+        length: u64,
+        /// The stamp to send with `\0SEAL`.
+        stamp: Bytes,
+    },
+    /// Some pieces of the string.
+    Pieces {
+        /// In a page: the number of the piece where the next page begins, or 0 after the last page.
+        /// In the answer to `\0MEND`: the string's length.
+        next: u64,
+        /// Without the zeros at their ends. Missing pieces are zeros.
+        pieces: Pieces,
+    },
+    /// The key was not written since the stamp.
+    Sealed,
+    /// The key was written since the stamp, or nobody knows, or more bytes differ than can be mended.
+    Changed,
+}
+
+/// Reads an answer; `None` if the reply is for the client.
+pub fn parse(reply: &Bytes) -> Option<Answer> {
+    let [0, kind, rest @ ..] = &reply[..] else {
+        return None;
+    };
+    let number = rest
+        .first_chunk::<8>()
+        .map(|number| u64::from_be_bytes(*number));
+    Some(match (*kind, number) {
+        (LONG, Some(length)) => Answer::Long {
+            length,
+            stamp: reply.slice_ref(&rest[8..]),
+        },
+        (PIECES, Some(next)) => {
+            let (mut pieces, mut rest) = (Pieces::new(), &rest[8..]);
+            while let Some((header, after)) = rest.split_first_chunk::<8>() {
+                let header = u64::from_be_bytes(*header);
+                let (piece, after) =
+                    after.split_at_checked((header & u64::from(u32::MAX)) as usize)?;
+                pieces.push(((header >> 32) as u32, reply.slice_ref(piece)));
+                rest = after;
+            }
+            Answer::Pieces { next, pieces }
+        }
+        (SEALED, _) => Answer::Sealed,
+        _ => Answer::Changed,
+    })
+}
+
+/// Identifies the bytes of a piece: 128 bits, safe against accidents, not against malice.
+///
+/// Each step is a bijection of the state, so pieces that differ only in 16 aligned bytes never have the same digest.
+pub fn digest(piece: &[u8]) -> [u8; 16] {
+    const FACTORS: [u128; 2] = [
+        0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835,
+        0xc2b2_ae3d_27d4_eb4f_1656_67b1_9e37_79f9,
+    ];
+    let piece = &piece[..trimmed(piece)];
+    let mix = |state: u128, word: u128| {
+        let state = (state ^ word).wrapping_mul(FACTORS[0]);
+        (state ^ state >> 64).wrapping_mul(FACTORS[1])
+    };
+    let (words, rest) = piece.as_chunks::<16>();
+    let state = words.iter().fold(piece.len() as u128, |state, word| {
+        mix(state, u128::from_le_bytes(*word))
+    });
+    let mut last = [0; 16];
+    last[..rest.len()].copy_from_slice(rest);
+    let state = mix(state, u128::from_le_bytes(last));
+    (state ^ state >> 64).to_be_bytes()
+}
+
+/// `whole_max` as an argument of four bytes, the same length for every `GET`.
+pub fn whole_max(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes()
+}
+
+/// The numbers and digests of the pieces that the router has, for `\0MEND`. The pieces must be in order.
+pub fn known<'a>(pieces: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) -> Bytes {
+    let mut known = Vec::with_capacity(pieces.len() * KNOWN_BYTES);
+    for (number, piece) in pieces {
+        known.extend_from_slice(&number.to_be_bytes());
+        known.extend_from_slice(&digest(piece));
+    }
+    known.into()
+}
+
+/// Evaluates one of this module's commands, whose names begin with a zero byte; `None` for other commands.
+pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Option<Outcome> {
+    Some(match (&call.args[0][..], call.args.len()) {
+        (GET, 3) => get(call),
+        (PAGE, 3) => page(call),
+        (SEAL, 3) => {
+            let key = call.key(1);
+            let sealed = call.txn.is_unchanged(&key, &call.args[2]);
+            Ok(Bytes::from_static(if sealed {
+                &[0, SEALED]
+            } else {
+                &[0, CHANGED]
+            }))
+        }
+        (MEND, 4) => mend(call),
+        _ => return None,
+    })
+}
+
+/// The record key in the arguments of one of these commands.
+pub(crate) fn record_key(db: u8, args: &[Bytes]) -> Option<Bytes> {
+    let key = args
+        .get(1)
+        .filter(|_| [GET, PAGE, SEAL, MEND].contains(&&args[0][..]))?;
+    Some(keys::record_key(db, key))
+}
+
+fn number(arg: &[u8]) -> Result<u64, CommandError> {
+    let number = parse_int(arg).and_then(|number| u64::try_from(number).ok());
+    number.ok_or(CommandError::NotInteger)
+}
+
+fn answer(kind: u8, number: u64, room: usize) -> Vec<u8> {
+    let mut answer = Vec::with_capacity(10 + room);
+    answer.extend_from_slice(&[0, kind]);
+    answer.extend_from_slice(&number.to_be_bytes());
+    answer
+}
+
+fn push_piece(answer: &mut Vec<u8>, number: u32, piece: &[u8]) {
+    answer.extend_from_slice(&number.to_be_bytes());
+    answer.extend_from_slice(&(piece.len() as u32).to_be_bytes());
+    answer.extend_from_slice(piece);
+}
+
+/// The string at `key`, or the reply if it is not long.
+fn long_string<'k>(
+    call: &mut Call<'_, '_>,
+    key: &'k Bytes,
+) -> Result<Result<Text<'k>, Bytes>, CommandError> {
+    let Some(value) = call.read(key) else {
+        return Ok(Err(reply::nil(call.protocol)));
+    };
+    let whole_max = call.args[2][..].try_into().map(u32::from_be_bytes);
+    let whole_max = whole_max.map_err(|_| CommandError::Syntax)?.into();
+    if value.kind == Kind::String && value.payload().len() as u64 <= whole_max {
+        return Ok(Err(reply::bulk(value.payload())));
+    }
+    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
+    Ok(if text.len() <= whole_max {
+        Err(text.reply(call))
+    } else {
+        Ok(text)
+    })
+}
+
+fn get(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let length = match long_string(call, &key)? {
+        Ok(text) => text.len(),
+        Err(reply) => return Ok(reply),
+    };
+    // Only the leader's worker can watch. Elsewhere the answer is not used.
+    let stamp = call.txn.watch(key).unwrap_or_default();
+    let mut answer = answer(LONG, length, stamp.len());
+    answer.extend_from_slice(&stamp);
+    Ok(answer.into())
+}
+
+fn page(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let from = number(&call.args[2])?;
+    let mut page = answer(PIECES, 0, PAGE_BYTES + PAGE_BYTES / 64);
+    let mut next = 0;
+    // If the key does not hold a string any more, the seal will say so.
+    if let Ok(Some(text)) = call.read_string(&key) {
+        // Each page reads a string in one record as a whole, so there is only one page.
+        let bytes_max = match text.whole() {
+            Some(_) => usize::MAX,
+            None => PAGE_BYTES,
+        };
+        let from = from.saturating_mul(PIECE_BYTES as u64);
+        text.visit(&*call.txn, from, text.len(), &mut |at, piece| {
+            let number = at / PIECE_BYTES as u64;
+            if page.len() > bytes_max {
+                next = number;
+                return ControlFlow::Break(());
+            }
+            push_piece(&mut page, number as u32, &piece[..trimmed(piece)]);
+            ControlFlow::Continue(())
+        });
+    }
+    page[2..10].copy_from_slice(&next.to_be_bytes());
+    Ok(page.into())
+}
+
+fn mend(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let text = match long_string(call, &key)? {
+        Ok(text) => text,
+        Err(reply) => return Ok(reply),
+    };
+    let (known, _) = call.args[3].as_chunks::<KNOWN_BYTES>();
+    let known = known.iter().map(|known| {
+        let (number, digest) = known.split_at(4);
+        (
+            number
+                .iter()
+                .fold(0, |number, byte| number << 8 | u32::from(*byte)),
+            digest,
+        )
+    });
+    let mut known = known.peekable();
+    let mut mended = answer(PIECES, text.len(), 0);
+    text.visit(&*call.txn, 0, text.len(), &mut |at, piece| {
+        call.txn.spend(DIGEST_STEPS);
+        let number = (at / PIECE_BYTES as u64) as u32;
+        while let Some((gone, _)) = known.next_if(|(known, _)| *known < number) {
+            push_piece(&mut mended, gone, &[]);
+        }
+        let known = known.next_if(|(known, _)| *known == number);
+        if known.is_none_or(|(_, known)| *known != digest(piece)) {
+            push_piece(&mut mended, number, &piece[..trimmed(piece)]);
+        }
+        continue_if(mended.len() <= MENDED_BYTES_MAX)
+    });
+    if mended.len() > MENDED_BYTES_MAX {
+        return Ok(Bytes::from_static(&[0, CHANGED]));
+    }
+    known.for_each(|(gone, _)| push_piece(&mut mended, gone, &[]));
+    Ok(mended.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+    use std::collections::BTreeMap;
+
+    fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
+        let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        keyspace.run_args(&args)
+    }
+
+    fn fetch(keyspace: &mut Keyspace) -> BTreeMap<u32, Bytes> {
+        let (mut all, mut from) = (BTreeMap::new(), 0);
+        loop {
+            let page = run(keyspace, &[PAGE, b"k", from.to_string().as_bytes()]);
+            assert!(page.len() < PAGE_BYTES + 2 * PIECE_BYTES);
+            let Some(Answer::Pieces { next, pieces }) = parse(&page) else {
+                panic!("{page:?}");
+            };
+            all.extend(pieces);
+            if next == 0 {
+                return all;
+            }
+            assert!(next > from);
+            from = next;
+        }
+    }
+
+    /// The reply of `GET`, assembled from parts that were read before.
+    fn mended(keyspace: &mut Keyspace, mut pieces: BTreeMap<u32, Bytes>) -> (Bytes, usize) {
+        let reply = run(
+            keyspace,
+            &[MEND, b"k", &whole_max(100), &known(pieces.iter())],
+        );
+        let Some(Answer::Pieces {
+            next,
+            pieces: other,
+        }) = parse(&reply)
+        else {
+            return (reply, 0);
+        };
+        let count = other.len();
+        pieces.extend(other);
+        let mut value = vec![0; next as usize];
+        for (number, piece) in pieces {
+            let at = number as usize * PIECE_BYTES;
+            // Bytes beyond the end no longer exist.
+            if !piece.is_empty() {
+                value[at..at + piece.len()].copy_from_slice(&piece);
+            }
+        }
+        (reply::bulk(&value), count)
+    }
+
+    #[test]
+    fn short_values_are_answered_at_once() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET k value");
+        keyspace.run("SADD s member");
+        assert_eq!(
+            &run(&mut keyspace, &[GET, b"k", &whole_max(5)])[..],
+            b"$5\r\nvalue\r\n"
+        );
+        assert_eq!((keyspace.reads, keyspace.writes), (1, 0));
+        assert_eq!(
+            &run(&mut keyspace, &[GET, b"none", &whole_max(5)])[..],
+            b"$-1\r\n"
+        );
+        assert!(run(&mut keyspace, &[GET, b"s", &whole_max(5)]).starts_with(b"-WRONGTYPE "));
+        let long = parse(&run(&mut keyspace, &[GET, b"k", &whole_max(4)]));
+        assert!(
+            matches!(long, Some(Answer::Long { length: 5, .. })),
+            "{long:?}"
+        );
+        assert_eq!(parse(&Bytes::from("$1\r\n\0\r\n")), None);
+    }
+
+    #[test]
+    fn pages_and_what_is_mended_are_the_string_as_it_is() {
+        let changes = [
+            ("PING", 0),
+            ("SETBIT k 80000 1", 1),
+            ("SETRANGE k 2000000 x", 1),
+            ("SETRANGE k 20000000 xyz", 1),
+            ("SET k short", 0),
+            ("DEL k", 0),
+            ("RENAME other k", 130),
+        ];
+        for (change, count) in changes {
+            let mut keyspace = Keyspace::new();
+            let value: Vec<u8> = (0..3 << 20)
+                .map(|at| (at * 7 + at / 999) as u8 | 1)
+                .collect();
+            run(&mut keyspace, &[b"SET", b"k", &value]);
+            run(&mut keyspace, &[b"SET", b"other", &value[9..1 << 20]]);
+            let pieces = fetch(&mut keyspace);
+            assert_eq!(pieces.len(), value.len() / PIECE_BYTES);
+            keyspace.run(change);
+            let (reply, mended) = mended(&mut keyspace, pieces);
+            assert!(reply == run(&mut keyspace, &[b"GET", b"k"]), "{change}");
+            assert!(
+                mended >= count && (count > 1 || mended == count),
+                "{change}: {mended}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_record_is_one_page() {
+        for length in [1, 9, 11, PIECE_BYTES, 3 << 20] {
+            let mut keyspace = Keyspace::new();
+            keyspace.set_whole("k", &vec![b'x'; length]);
+            let page = parse(&run(&mut keyspace, &[PAGE, b"k", b"0"]));
+            let Some(Answer::Pieces { next: 0, pieces }) = page else {
+                panic!("{page:?}");
+            };
+            let bytes: usize = pieces.iter().map(|(_, piece)| piece.len()).sum();
+            assert_eq!(bytes, length);
+        }
+    }
+
+    #[test]
+    fn zeros_take_no_room() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SETBIT k 4294967295 1");
+        assert_eq!(fetch(&mut keyspace).len(), 1);
+        keyspace.run("SETBIT k 4294967295 0");
+        let nothing = BTreeMap::new();
+        let known = known(nothing.iter());
+        assert_eq!(
+            run(&mut keyspace, &[MEND, b"k", &whole_max(100), &known]).len(),
+            10
+        );
+    }
+
+    #[test]
+    fn digests_tell_pieces_apart() {
+        let mut seen = std::collections::BTreeSet::new();
+        let mut piece = vec![0; PIECE_BYTES];
+        assert_eq!(digest(&piece), digest(b""));
+        for bit in 0..PIECE_BYTES * 8 {
+            piece[bit / 8] ^= 1 << (bit % 8);
+            assert!(seen.insert(digest(&piece)), "{bit}");
+            // Every other time, two bits differ.
+            if bit % 2 == 1 {
+                piece[bit / 8] ^= 1 << (bit % 8);
+            }
+        }
+    }
+}

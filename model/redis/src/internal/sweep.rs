@@ -1,0 +1,392 @@
+//! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
+//! or replaced strings, and [uploads](super::upload) that no command has adopted.
+//!
+//! `\0SWEEP start limit` walks a range's records of all databases from a record key on (empty = the start of
+//! the range). It looks at no more than `limit` records, and removes those that no command can see any more.
+//! It answers `[next, records removed, earliest expiry]`: where to continue (empty = the range is finished),
+//! and when the first of the keys it met expires (ms since the epoch, 0 = none does). This tells the caller
+//! how long a range without writes can be left alone.
+//!
+//! The sweep needs only the records themselves. A deletion leaves no note for it, and a `SET` over a huge
+//! collection stays a blind write of one record. The price is that garbage stays until the walk reaches it.
+//! The bounded size of a range bounds this time.
+//!
+//! Invariant: a sweep removes only records that no command would have seen. It skips records of unknown types
+//! and unknown sub-keys, because a later version may have written them.
+
+use super::paging;
+use super::upload;
+use crate::call::{Call, Outcome};
+use crate::codec::{encode_command, Protocol};
+use crate::continue_if;
+use crate::events::{self, Classes};
+use crate::layout::collection::Collection;
+use crate::layout::keys;
+use crate::layout::meta::Meta;
+use crate::layout::text::Long;
+use crate::layout::value::{Kind, Value};
+use crate::number::parse_int;
+use crate::reply::Reply;
+use crate::types::hash::hash_expiry;
+use crate::types::stream::{Judged, Stream};
+use bytes::Bytes;
+use rangekv_model::eval::{Lookups, View};
+
+/// The command for a page, in the model's encoding.
+pub fn command(start: &Bytes, records_max: u32) -> Bytes {
+    let name = Bytes::from_static(paging::SWEEP);
+    let limit = Bytes::from(records_max.to_string());
+    encode_command(Protocol::Resp2, 0, &[name, start.clone(), limit])
+}
+
+/// The result of a page.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Page {
+    /// Where to continue; empty = the range is finished.
+    pub next: Bytes,
+    /// Records removed.
+    pub removed: u64,
+    /// When the first of the keys it met expires, ms since the Unix epoch.
+    pub earliest_ms: Option<u64>,
+}
+
+impl Page {
+    /// Reads a reply; `None` if it is an error.
+    pub fn parse(reply: &Bytes) -> Option<Page> {
+        let text = reply.strip_prefix(b"*3\r\n$")?;
+        let (length, rest) = split_line(text)?;
+        let (next, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+        let (removed, rest) = split_line(rest.strip_prefix(b"\r\n:")?)?;
+        let (earliest, _) = split_line(rest.strip_prefix(b":")?)?;
+        Some(Page {
+            next: reply.slice_ref(next),
+            removed: u64::try_from(removed).ok()?,
+            earliest_ms: u64::try_from(earliest).ok().filter(|at| *at > 0),
+        })
+    }
+}
+
+/// A number up to the end of its line, and what follows.
+fn split_line(text: &[u8]) -> Option<(i64, &[u8])> {
+    let end = text.windows(2).position(|two| two == b"\r\n")?;
+    Some((parse_int(&text[..end])?, &text[end + 2..]))
+}
+
+/// The sweep reads so many live elements of one collection before it jumps over the others. A jump
+/// costs as much as a few dozen records.
+const ELEMENTS_READ_MAX: usize = 32;
+
+/// The most fields of one hash that a page removes because they have expired. The next sweep removes others.
+const FIELDS_MAX: usize = 10_000;
+
+/// A page ends after so many bytes of records, because garbage may be large.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// What the current user key says about the records below it.
+enum Owner {
+    /// There is no such key, or it has no elements.
+    None,
+    Collection(Collection),
+    Stream(Stream),
+    /// A string in pieces, whose sub-keys begin with these bytes.
+    Pieces(Vec<u8>),
+    /// A value of unknown type: none of this key's records may be touched.
+    Unknown(Bytes),
+}
+
+impl Owner {
+    fn of(record: Option<(&[u8], &[u8])>, now_ms: u64) -> Owner {
+        let Some((key, record)) = record else {
+            return Owner::None;
+        };
+        let value = Value::parse(record);
+        match Meta::parse(&value) {
+            _ if value.kind != Kind::Unknown && value.is_expired(now_ms) => Owner::None,
+            Some(meta) => Owner::Collection(Collection::new(Bytes::copy_from_slice(key), meta)),
+            None if value.kind == Kind::String => Owner::None,
+            None if value.kind == Kind::Stream => {
+                let key = Bytes::copy_from_slice(key);
+                Stream::parse(&key, &value).map_or(Owner::Unknown(key), Owner::Stream)
+            }
+            None if value.kind == Kind::LongString => match Long::parse(&value) {
+                Some(long) => Owner::Pieces(keys::version_prefix(key, long.version)),
+                None => Owner::Unknown(Bytes::copy_from_slice(key)),
+            },
+            None => Owner::Unknown(Bytes::copy_from_slice(key)),
+        }
+    }
+}
+
+/// What a page has found so far.
+struct Sweeper {
+    now_ms: u64,
+    owner: Owner,
+    /// Records looked at, and their bytes.
+    visited: usize,
+    bytes: usize,
+    /// Live elements of the owner that were read since the last jump.
+    live: usize,
+    expired: u32,
+    /// When the first of the keys and uploads expires, ms since the Unix epoch.
+    earliest_ms: Option<u64>,
+    /// Records to remove.
+    doomed: Vec<Bytes>,
+    /// Hashes with fields that have expired.
+    due: Vec<Bytes>,
+}
+
+impl Sweeper {
+    /// Looks at a record. Returns where to continue if not with the next record.
+    fn visit(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
+        self.visited += 1;
+        self.bytes += record.len();
+        let prefix = keys::user_key_prefix(key)?;
+        if prefix.len() == key.len() {
+            self.visit_metadata(key, record)
+        } else {
+            self.visit_element(prefix, key, record)
+        }
+    }
+
+    fn visit_metadata(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
+        self.live = 0;
+        self.owner = Owner::of(Some((key, record)), self.now_ms);
+        let value = Value::parse(record);
+        if value.kind == Kind::Unknown {
+            return Some(keys::after_user_key(key));
+        }
+        if value.is_expired(self.now_ms) {
+            self.doomed.push(Bytes::copy_from_slice(key));
+            self.expired += 1;
+        } else {
+            self.note_expiry(value.expires_at_ms);
+            if hash_expiry::is_due(&value, self.now_ms) {
+                self.due.push(Bytes::copy_from_slice(key));
+            } else {
+                self.note_expiry(Meta::next_deadline_of(&value));
+            }
+        }
+        None
+    }
+
+    /// `prefix` is the part of `key` that all records of its user key share.
+    fn visit_element(&mut self, prefix: &[u8], key: &[u8], record: &[u8]) -> Option<Bytes> {
+        let version = keys::element_version(key)?;
+        let collection = match &self.owner {
+            // The elements of a key without metadata are its first records, so the owner may belong to an
+            // earlier key.
+            Owner::Collection(collection) if key.starts_with(&collection.key) => Some(collection),
+            Owner::Unknown(owner) if key.starts_with(owner) => return None,
+            Owner::Stream(stream) if key.starts_with(&stream.prefix()) => {
+                if let Judged::LivesUntil(next) = stream.judge(key) {
+                    return Some(next);
+                }
+                None
+            }
+            // All pieces of this version are live, and need not be read.
+            Owner::Pieces(pieces) if key.starts_with(pieces) => {
+                return Some(keys::version_prefix(prefix, version + 1).into());
+            }
+            _ => None,
+        };
+        let kept_until_ms = upload::kept_until_ms(key, record).filter(|at| *at > self.now_ms);
+        if kept_until_ms.is_some() {
+            self.note_expiry(kept_until_ms);
+            return keys::after_version(key);
+        }
+        let is_live = |owner: &&Collection| owner.meta.version == version && owner.is_live(key);
+        let Some(collection) = collection.filter(is_live) else {
+            self.doomed.push(Bytes::copy_from_slice(key));
+            return None;
+        };
+        self.live += 1;
+        if self.live <= ELEMENTS_READ_MAX {
+            return None;
+        }
+        self.live = 0;
+        Some(collection.live_end())
+    }
+
+    fn note_expiry(&mut self, at_ms: Option<u64>) {
+        self.earliest_ms = self.earliest_ms.into_iter().chain(at_ms).min();
+    }
+}
+
+/// `\0SWEEP start limit`.
+pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+    let limit = paging::limit(call)?;
+    let now_ms = call.context.now_ms;
+    let (mut cursor, end) = paging::bounds(call.context, &call.args[1]);
+    let owner = keys::user_key_prefix(&cursor).map_or(Owner::None, |prefix| {
+        let record = call.txn.get(prefix);
+        Owner::of(record.as_deref().map(|record| (prefix, record)), now_ms)
+    });
+    let mut page = Sweeper {
+        now_ms,
+        owner,
+        visited: 0,
+        bytes: 0,
+        live: 0,
+        expired: 0,
+        earliest_ms: None,
+        doomed: Vec::new(),
+        due: Vec::new(),
+    };
+    let next = loop {
+        let (mut resume, mut full) = (None, false);
+        if cursor < end {
+            call.txn.scan(&cursor, &end, &mut |key, record| {
+                full = page.visited == limit || page.bytes > PAGE_BYTES_MAX;
+                resume = if full {
+                    Some(Bytes::copy_from_slice(key))
+                } else {
+                    page.visit(key, record)
+                };
+                continue_if(resume.is_none())
+            });
+        }
+        match resume {
+            None => break Bytes::new(),
+            Some(next) if full => break next,
+            Some(next) => cursor = next,
+        }
+    };
+    call.txn.count(Lookups {
+        expired: page.expired,
+        ..Lookups::default()
+    });
+    let mut removed = page.doomed.len();
+    for key in std::mem::take(&mut page.doomed) {
+        // The own record of a key is removed for no other reason.
+        if call.txn.wishes() != 0 && keys::is_metadata(&key) {
+            events::note(call.txn, Classes::EXPIRED, "expired", &key);
+        }
+        call.txn.delete(key);
+    }
+    for key in std::mem::take(&mut page.due) {
+        let Some(hash) = call.txn.get(&key).map(Value::parse) else {
+            continue;
+        };
+        removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
+        let left = call.txn.get(&key).map(Value::parse);
+        page.note_expiry(left.and_then(|hash| Meta::next_deadline_of(&hash)));
+    }
+    let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 64);
+    reply.array(3).bulk(&next).int(removed as i64);
+    let earliest_ms = page.earliest_ms.unwrap_or(0);
+    reply.int(i64::try_from(earliest_ms).unwrap_or(i64::MAX));
+    Ok(reply.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+
+    /// Sweeps to the end in pages of `limit`; returns how many records were removed.
+    fn sweep(keyspace: &mut Keyspace, limit: usize) -> usize {
+        let mut start = Bytes::new();
+        let mut removed = 0;
+        loop {
+            let limit = Bytes::from(limit.to_string());
+            let args = [Bytes::from_static(paging::SWEEP), start.clone(), limit];
+            let page = Page::parse(&keyspace.run_args(&args)).expect("a page");
+            assert_eq!(page.removed as usize, keyspace.writes);
+            removed += keyspace.writes;
+            let next = page.next;
+            if next.is_empty() {
+                return removed;
+            }
+            assert!(next > start, "a sweep goes forward");
+            start = next;
+        }
+    }
+
+    #[test]
+    fn only_what_nobody_sees_is_removed() {
+        for limit in [1, 3, 1000] {
+            let mut keyspace = Keyspace::new();
+            for n in 0..100 {
+                keyspace.run(&format!("SADD gone a{n} b{n}"));
+                keyspace.run(&format!("HSET overwritten f{n} v"));
+                keyspace.run(&format!("RPUSH trimmed v{n}"));
+                keyspace.run(&format!("ZADD replaced {n} m{n}"));
+                keyspace.run(&format!("SADD kept {n}"));
+                keyspace.run(&format!("SET expires{n} v PX 1000"));
+                keyspace.run(&format!("HSET hash{n} f v"));
+                keyspace.run(&format!("PEXPIRE hash{n} 1000"));
+                keyspace.spread(&format!("hash{n}"), false);
+            }
+            for key in ["gone", "overwritten", "replaced", "kept"] {
+                keyspace.spread(key, false);
+            }
+            keyspace.run("DEL gone");
+            keyspace.run("SADD gone again");
+            keyspace.spread("gone", false);
+            keyspace.run("SET overwritten v");
+            keyspace.run("LTRIM trimmed 10 19");
+            keyspace.run("DEL replaced");
+            keyspace.now_ms += 1000;
+            let ask = [
+                "SMEMBERS gone",
+                "GET overwritten",
+                "LRANGE trimmed 0 -1",
+                "SCARD kept",
+            ];
+            let before = ask.map(|line| keyspace.run(line));
+            // The sorted set has two records for each member, and some counts.
+            assert!(sweep(&mut keyspace, limit) >= 200 + 100 + 90 + 200 + 100 + 200);
+            assert_eq!(ask.map(|line| keyspace.run(line)), before);
+            assert_eq!(keyspace.records.len(), 2 + 1 + 11 + 101, "limit {limit}");
+            assert_eq!(sweep(&mut keyspace, limit), 0);
+        }
+    }
+
+    /// This holds for a collection that becomes small, and for one that becomes large.
+    #[test]
+    fn nothing_is_left_of_the_form_that_a_collection_had() {
+        let mut keyspace = Keyspace::new();
+        for line in ["SADD k a b", "HSET k a 1 b 2", "ZADD k 1 a 2 b"] {
+            keyspace.run("DEL k");
+            keyspace.run(line);
+            keyspace.spread("k", false);
+        }
+        assert!(keyspace.records.len() > 6);
+        keyspace.run("ZADD k 3 c");
+        sweep(&mut keyspace, 5);
+        assert_eq!(keyspace.records.len(), 1);
+        let long = "x".repeat(5000);
+        keyspace.run(&format!("ZADD k 4 {long}"));
+        assert_eq!(sweep(&mut keyspace, 5), 0);
+        assert_eq!(keyspace.run("ZCARD k"), ":4 ");
+        assert_eq!(keyspace.run("ZRANGE k 0 0"), "*1 $1 a ");
+    }
+
+    #[test]
+    fn a_sweep_jumps_over_what_lives() {
+        let mut keyspace = Keyspace::new();
+        for n in 0..2000 {
+            keyspace.run(&format!("SADD big {n}"));
+        }
+        keyspace.run("SET z v PXAT 5000000");
+        let sweep = [paging::SWEEP, b"", b"100"].map(Bytes::from_static);
+        let expected = Page {
+            next: Bytes::new(),
+            removed: 0,
+            earliest_ms: Some(5_000_000),
+        };
+        assert_eq!(Page::parse(&keyspace.run_args(&sweep)), Some(expected));
+    }
+
+    #[test]
+    fn what_is_unknown_is_left_alone() {
+        let mut keyspace = Keyspace::new();
+        let key = keys::record_key(0, b"k");
+        keyspace
+            .records
+            .insert(key.clone(), Bytes::from_static(b"\xEE\0"));
+        let element = [&keys::version_prefix(&key, 7)[..], b"x"].concat();
+        keyspace.records.insert(element.into(), Bytes::new());
+        assert_eq!(sweep(&mut keyspace, 1), 0);
+    }
+}

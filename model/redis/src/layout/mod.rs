@@ -1,0 +1,10 @@
+//! How values are stored as records. Nothing here knows a command.
+
+pub mod collection;
+pub mod keys;
+pub mod meta;
+pub mod packed;
+pub mod position;
+pub mod rank;
+pub mod text;
+pub mod value;

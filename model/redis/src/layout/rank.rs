@@ -1,0 +1,463 @@
+//! The order of a sorted set's members, and ranks: how many members lie before a place in this
+//! order.
+//!
+//! Records in score order answer ranges by score, but counting them takes a step per member.
+//! Therefore a skip list lies above them, whose widths are records. A hash chooses one of `SPACING`
+//! members for level 1, one of `SPACING` of these for level 2, and so on. The members on a level cut
+//! the set into *stretches*: each stretch begins with such a member, the first one with the beginning of
+//! the set. A record holds the number of members in each stretch. To find a rank, walk the top level,
+//! then the level below from where that walk ended, and so on down to the members themselves.
+//!
+//! A stretch's record stands at the place where the stretch ends; the last one's stands behind all
+//! members. So one step forward from any place finds the stretch around it. Sets that began to count
+//! below cluster version 3 keep the record where the stretch begins. There it takes a
+//! step backwards, which costs RocksDB several times as much, and more after every change of the record.
+//!
+//! Why a skip list, and not blocks of a fixed size or a tree: an insertion never moves or splits
+//! anything. It adds 1 to one record per level in use (none below some 64 members, two or three at
+//! a million). The keys of these records follow from the member alone. Removing members, in any
+//! order, leaves the records that there would be if they had never been added, except that a level
+//! stays in use. The number of levels grows with the logarithm of the size, and a walk on one level takes `SPACING` steps on
+//! average. A greater spacing would save writes, which every `ZADD` pays, but add steps, which only
+//! ranks pay.
+//!
+//! The hash is salted with a number that clients do not see, so nobody can choose members that are
+//! all on one level.
+//!
+//! Invariants: on each level up to `height`, the counts add up to the size; a member on a level is
+//! also on all levels below; each level in use has at least one stretch.
+//!
+//! Small sorted sets are [`packed`](super::packed): there the members themselves are counted.
+
+use super::collection::Collection;
+use super::keys::{self, COUNTS, LEVELS, SCORES};
+use super::packed::Element;
+use crate::types::zset;
+use bytes::Bytes;
+use rangekv_model::eval::{Txn, View};
+use std::ops::ControlFlow;
+
+/// One of so many members is also on the next level; a power of two.
+const SPACING: u64 = 64;
+/// A place behind all members: no score has these bytes.
+const END: &[u8] = &[0xff; 8];
+
+/// A place in the order: score and member. Its bytes sort as the members do.
+pub(crate) fn place(score: f64, member: &[u8]) -> Vec<u8> {
+    [&keys::score_bytes(score), member].concat()
+}
+
+/// Whether a member of this score lies before a place. The empty place is before all members.
+pub(crate) fn is_before(score: f64, member: &[u8], place: &[u8]) -> bool {
+    let (of_score, of_member) = place.split_at(place.len().min(8));
+    (&keys::score_bytes(score)[..], member) < (of_score, of_member)
+}
+
+/// The highest level that a member is on; 0 = it is on none.
+fn level(set: &Collection, member: &[u8]) -> u8 {
+    let bits = keys::mix(keys::member_hash(member) ^ set.meta.salt);
+    let levels = bits.trailing_zeros() / SPACING.trailing_zeros();
+    (levels as u8).min(LEVELS)
+}
+
+fn count_of(record: &[u8]) -> u64 {
+    let bytes = record.first_chunk::<8>();
+    u64::from_be_bytes(*bytes.expect("a count has eight bytes"))
+}
+
+fn put_count(txn: &mut Txn<'_>, key: Vec<u8>, count: u64) {
+    txn.put(key, Bytes::copy_from_slice(&count.to_be_bytes()));
+}
+
+/// The record of the stretch on `level` that a place lies in, where no stretch begins: its key and count.
+fn stretch_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (Vec<u8>, u64) {
+    let at = set.sub_key(COUNTS + level, &[place]);
+    let mut found = None;
+    let mut visit = |key: &[u8], record: &[u8]| {
+        found = Some((key.to_vec(), count_of(record)));
+        ControlFlow::Break(())
+    };
+    if set.meta.closing {
+        view.scan(&at, &set.sub_key(COUNTS + level + 1, &[]), &mut visit);
+    } else {
+        view.scan_reverse(&set.sub_key(COUNTS + level, &[]), &at, &mut visit);
+    }
+    found.expect("a level in use covers all places")
+}
+
+/// Visits the stretches of a level from the one on that begins at `from`: the place where each begins, which is
+/// empty for the first of the set, and its count.
+fn stretches(
+    set: &Collection,
+    view: &dyn View,
+    level: u8,
+    from: &[u8],
+    visit: &mut dyn FnMut(&[u8], u64) -> ControlFlow<()>,
+) {
+    let end = set.sub_key(COUNTS + level + 1, &[]);
+    if !set.meta.closing {
+        let start = set.sub_key(COUNTS + level, &[from]);
+        view.scan(&start, &end, &mut |key, record| {
+            visit(set.tail(key), count_of(record))
+        });
+        return;
+    }
+    // The record at `from` itself is that of the stretch before.
+    let past: &[u8] = if from.is_empty() { &[] } else { &[0] };
+    let start = set.sub_key(COUNTS + level, &[from, past]);
+    let mut begin = from.to_vec();
+    view.scan(&start, &end, &mut |key, record| {
+        visit(&begin, count_of(record))?;
+        begin.clear();
+        begin.extend_from_slice(set.tail(key));
+        ControlFlow::Continue(())
+    });
+}
+
+/// Counts a member that is new at a place; its score record must not be there yet. Keeps `height`.
+/// To be called before the set's size is changed.
+pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], member: &[u8]) {
+    let own = level(set, member);
+    if set.meta.height == 0 {
+        set.meta.closing = true;
+    }
+    while set.meta.height < own {
+        set.meta.height += 1;
+        let only = if set.meta.closing { END } else { &[] };
+        let key = set.sub_key(COUNTS + set.meta.height, &[only]);
+        put_count(txn, key, set.meta.size);
+    }
+    for level in 1..=set.meta.height {
+        let (key, count) = stretch_of(set, txn, level, place);
+        if level > own {
+            put_count(txn, key, count + 1);
+            continue;
+        }
+        // The member cuts the stretch in two. The part on the side of the old record is counted on the
+        // level below, where the member is counted already.
+        let record = set.tail(&key);
+        let part = match (set.meta.closing, level) {
+            (true, 1) => 1 + count_between(set, txn, place, record),
+            (true, _) => sum_between(set, txn, level - 1, place, record),
+            (false, 1) => count_between(set, txn, record, place),
+            (false, _) => sum_between(set, txn, level - 1, record, place),
+        };
+        put_count(txn, key, part);
+        let key = set.sub_key(COUNTS + level, &[place]);
+        put_count(txn, key, count + 1 - part);
+    }
+}
+
+/// Stops counting a member at a place. Call this before the set's size changes.
+pub(crate) fn remove(set: &Collection, txn: &mut Txn<'_>, place: &[u8], member: &[u8]) {
+    let own = level(set, member);
+    for level in 1..=set.meta.height {
+        let mut moved = 0;
+        if level <= own {
+            let key = set.sub_key(COUNTS + level, &[place]);
+            moved = count_of(&txn.get(&key).expect("a member that stands out has a count"));
+            txn.delete(key);
+        }
+        let (key, count) = stretch_of(set, txn, level, place);
+        put_count(txn, key, count + moved - 1);
+    }
+}
+
+/// How many members have a place in `[from, to)`, by looking at each.
+fn count_between(set: &Collection, view: &dyn View, from: &[u8], to: &[u8]) -> u64 {
+    let (start, end) = (set.sub_key(SCORES, &[from]), set.sub_key(SCORES, &[to]));
+    let mut count = 0;
+    view.scan(&start, &end, &mut |_, _| {
+        count += 1;
+        ControlFlow::Continue(())
+    });
+    count
+}
+
+/// How many members are in the stretches on `level` that begin in `[from, to)`; one begins at `from`.
+fn sum_between(set: &Collection, view: &dyn View, level: u8, from: &[u8], to: &[u8]) -> u64 {
+    let mut sum = 0;
+    stretches(set, view, level, from, &mut |begin, count| {
+        if begin >= to {
+            return ControlFlow::Break(());
+        }
+        sum += count;
+        ControlFlow::Continue(())
+    });
+    sum
+}
+
+/// How many members stand before a place.
+pub(crate) fn rank_of(set: &Collection, view: &dyn View, place: &[u8]) -> u64 {
+    if let Some(elements) = set.packed() {
+        let is_before = |e: &Element<'_>| is_before(zset::score_from(e.value), e.member, place);
+        return elements.elements().take_while(is_before).count() as u64;
+    }
+    let mut rank = 0;
+    let mut from = Vec::new();
+    for level in (1..=set.meta.height).rev() {
+        // Of the last stretch that begins before the place: its members are counted on the level below.
+        let mut last = 0;
+        stretches(set, view, level, &from.clone(), &mut |begin, count| {
+            if begin >= place {
+                return ControlFlow::Break(());
+            }
+            rank += last;
+            last = count;
+            from.clear();
+            from.extend_from_slice(begin);
+            ControlFlow::Continue(())
+        });
+    }
+    rank + count_between(set, view, &from, place)
+}
+
+/// The place of the member at a rank, counted from 0; `None` if the set has fewer members.
+pub(crate) fn place_at(set: &Collection, view: &dyn View, rank: u64) -> Option<Vec<u8>> {
+    if rank >= set.meta.size {
+        return None;
+    }
+    if let Some(elements) = set.packed() {
+        let found = elements.elements().nth(rank as usize);
+        return found.map(|e| place(zset::score_from(e.value), e.member));
+    }
+    let mut left = rank;
+    let mut from = Vec::new();
+    for level in (1..=set.meta.height).rev() {
+        stretches(set, view, level, &from.clone(), &mut |begin, count| {
+            if left < count {
+                from = begin.to_vec();
+                return ControlFlow::Break(());
+            }
+            left -= count;
+            ControlFlow::Continue(())
+        });
+    }
+    let (start, end) = (set.sub_key(SCORES, &[&from]), set.sub_key(SCORES + 1, &[]));
+    let mut found = None;
+    view.scan(&start, &end, &mut |key, _| {
+        if left == 0 {
+            found = Some(set.tail(key).to_vec());
+            return ControlFlow::Break(());
+        }
+        left -= 1;
+        ControlFlow::Continue(())
+    });
+    assert!(found.is_some(), "rank {rank} of {} members", set.meta.size);
+    found
+}
+
+/// The place of a member that is not `passed`, and is either the first member or follows a passed one. If all passed
+/// members come first, this is the first of the others. `None` if the search ends with the last member, which is passed.
+pub(crate) fn boundary(
+    set: &Collection,
+    view: &dyn View,
+    passed: &dyn Fn(&[u8]) -> bool,
+) -> Option<Vec<u8>> {
+    if let Some(elements) = set.packed() {
+        let found = elements.elements().find(|e| !passed(e.member));
+        return found.map(|e| place(zset::score_from(e.value), e.member));
+    }
+    let mut from = Vec::new();
+    for level in (1..=set.meta.height).rev() {
+        stretches(set, view, level, &from.clone(), &mut |begin, _| {
+            // The first stretch begins before all members.
+            if !begin.get(8..).is_none_or(passed) {
+                return ControlFlow::Break(());
+            }
+            from = begin.to_vec();
+            ControlFlow::Continue(())
+        });
+    }
+    let (start, end) = (set.sub_key(SCORES, &[&from]), set.sub_key(SCORES + 1, &[]));
+    let mut found = None;
+    view.scan(&start, &end, &mut |key, _| {
+        let place = set.tail(key);
+        if passed(&place[8..]) {
+            return ControlFlow::Continue(());
+        }
+        found = Some(place.to_vec());
+        ControlFlow::Break(())
+    });
+    found
+}
+
+/// Asserts that counts and members agree.
+#[cfg(test)]
+pub(crate) fn check(set: &Collection, view: &dyn View) {
+    if let Some(elements) = set.packed() {
+        let places = elements
+            .elements()
+            .map(|e| place(zset::score_from(e.value), e.member));
+        assert!(places.is_sorted());
+        assert_eq!(elements.elements().count() as u64, set.meta.size);
+        return;
+    }
+    let mut places = Vec::new();
+    let (start, end) = (set.sub_key(SCORES, &[]), set.sub_key(SCORES + 1, &[]));
+    view.scan(&start, &end, &mut |key, _| {
+        places.push(set.tail(key).to_vec());
+        ControlFlow::Continue(())
+    });
+    assert_eq!(places.len() as u64, set.meta.size);
+    for own in 1..=LEVELS {
+        let mut expected: Vec<(Vec<u8>, u64)> = Vec::new();
+        if own <= set.meta.height {
+            expected.push((Vec::new(), 0));
+        }
+        for place in &places {
+            if level(set, &place[8..]) >= own {
+                expected.push((place.clone(), 0));
+            }
+            if let Some((_, count)) = expected.last_mut() {
+                *count += 1;
+            }
+        }
+        let mut found = Vec::new();
+        stretches(set, view, own, &[], &mut |begin, count| {
+            found.push((begin.to_vec(), count));
+            ControlFlow::Continue(())
+        });
+        assert_eq!(found, expected, "level {own}");
+    }
+}
+
+/// Makes an empty set keep its counts where stretches begin.
+#[cfg(test)]
+pub(crate) fn use_opening_counts(set: &mut Collection, txn: &mut Txn<'_>) {
+    (set.meta.height, set.meta.closing) = (1, false);
+    put_count(txn, set.sub_key(COUNTS + 1, &[]), 0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::meta::Meta;
+    use super::super::value::Kind;
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+    use std::sync::OnceLock;
+
+    const SCORES_USED: [f64; 5] = [f64::NEG_INFINITY, -1.5, 0.0, 2.0, f64::INFINITY];
+
+    /// A spread sorted set without members.
+    fn empty() -> Collection {
+        Collection::new(Bytes::from("key"), Meta::new(Kind::SortedSet, 7))
+    }
+
+    /// A few members on each of the levels 0 to 3. By chance, only one of 262,144 members is on level 3.
+    fn members() -> &'static [String] {
+        static MEMBERS: OnceLock<Vec<String>> = OnceLock::new();
+        MEMBERS.get_or_init(|| {
+            let (set, mut found) = (empty(), [const { Vec::new() }; 4]);
+            let mut names = (0..).map(|n| format!("m{n}"));
+            while found.iter().any(|on_level| on_level.len() < 8) {
+                let name = names.next().expect("there is no end of names");
+                let on_level = found.get_mut(usize::from(level(&set, name.as_bytes())));
+                if let Some(on_level) = on_level.filter(|on_level| on_level.len() < 8) {
+                    on_level.push(name);
+                }
+            }
+            found.concat()
+        })
+    }
+
+    fn add(set: &mut Collection, txn: &mut Txn<'_>, score: f64, member: &str) {
+        let place = place(score, member.as_bytes());
+        insert(set, txn, &place, member.as_bytes());
+        txn.put(set.sub_key(SCORES, &[&place]), Bytes::new());
+        set.meta.size += 1;
+    }
+
+    fn take_away(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8]) {
+        txn.delete(set.sub_key(SCORES, &[place]));
+        remove(set, txn, place, &place[8..]);
+        set.meta.size -= 1;
+    }
+
+    /// The records of counts: level, place and count.
+    fn counts(set: &Collection, view: &dyn View) -> Vec<(u8, Vec<u8>, u64)> {
+        let (start, end) = (
+            set.sub_key(COUNTS, &[]),
+            set.sub_key(COUNTS + LEVELS + 1, &[]),
+        );
+        let mut found = Vec::new();
+        view.scan(&start, &end, &mut |key, record| {
+            let level = key[key.len() - set.tail(key).len() - 1] - COUNTS;
+            found.push((level, set.tail(key).to_vec(), count_of(record)));
+            ControlFlow::Continue(())
+        });
+        found
+    }
+
+    #[test]
+    fn counts_are_stored_where_stretches_end_or_in_old_sets_where_they_begin() {
+        let members = members();
+        let (plain, high) = (&members[..3], &members[8]);
+        let place = |score, member: &str| place(score, member.as_bytes());
+        for (closing, expected) in [
+            (false, [(1, Vec::new(), 1), (1, place(2.0, high), 3)]),
+            (true, [(1, place(2.0, high), 1), (1, END.to_vec(), 3)]),
+        ] {
+            let (records, mut set) = (BTreeMap::new(), empty());
+            let mut txn = Txn::new(&records);
+            if !closing {
+                use_opening_counts(&mut set, &mut txn);
+            }
+            for (score, member) in [
+                (1.0, &plain[0]),
+                (2.0, high),
+                (3.0, &plain[1]),
+                (4.0, &plain[2]),
+            ] {
+                add(&mut set, &mut txn, score, member);
+            }
+            assert_eq!(counts(&set, &txn), expected);
+            assert_eq!((set.meta.height, set.meta.closing), (1, closing));
+        }
+    }
+
+    proptest! {
+        /// Each change adds a member, moves it, or removes it if it has this score already.
+        #[test]
+        fn ranks_are_those_of_a_sorted_vector(
+            changes in proptest::collection::vec((0..32usize, 0..5usize), 1..150),
+            closing in any::<bool>(),
+        ) {
+            let (records, mut set) = (BTreeMap::new(), empty());
+            let mut txn = Txn::new(&records);
+            if !closing {
+                use_opening_counts(&mut set, &mut txn);
+            }
+            let mut model: Vec<Vec<u8>> = Vec::new();
+            for (member, score) in changes {
+                let (member, score) = (&members()[member], SCORES_USED[score]);
+                let new = place(score, member.as_bytes());
+                let old = model.iter().position(|place| &place[8..] == member.as_bytes());
+                let old = old.map(|at| model.remove(at));
+                if let Some(old) = &old {
+                    take_away(&mut set, &mut txn, old);
+                }
+                if old.as_ref() != Some(&new) {
+                    add(&mut set, &mut txn, score, member);
+                    model.push(new.clone());
+                    model.sort();
+                }
+                check(&set, &txn);
+                for near in [&[][..], &new, &[&new[..], &[0]].concat(), &new[..8], END] {
+                    let before = model.iter().filter(|place| &place[..] < near).count();
+                    prop_assert_eq!(rank_of(&set, &txn, near), before as u64, "{:?}", near);
+                }
+            }
+            for rank in 0..=model.len() {
+                prop_assert_eq!(place_at(&set, &txn, rank as u64), model.get(rank).cloned());
+            }
+            for passed in 0..=model.len() {
+                let found = boundary(&set, &txn, &|member| {
+                    model[..passed].iter().any(|place| &place[8..] == member)
+                });
+                prop_assert_eq!(found, model.get(passed).cloned());
+            }
+        }
+    }
+}

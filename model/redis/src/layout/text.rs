@@ -1,0 +1,876 @@
+//! Strings, in one record or in pieces.
+//!
+//! A long string is stored in pieces of [`PIECE_BYTES`], so changing or reading a part costs as much as
+//! the part. Its own record holds version and length:
+//!
+//! ```text
+//! version, 8 bytes big-endian | length, 8 bytes big-endian      payload of the key's own record
+//! version, 8 bytes | 50 | number, 4 bytes big-endian            sub-key of a piece
+//! ```
+//!
+//! Piece `n` holds the bytes from `n` × [`PIECE_BYTES`] on. Bytes of a missing piece, or beyond the end of
+//! a short one, are zeros: parts that were never written take no space.
+//!
+//! A string that is written as a whole is cut into pieces if it is longer than [`WHOLE_BYTES_MAX`]. An
+//! edited string is cut as soon as it is longer than one piece, because it is likely to be edited again.
+//! Strings in one record stay readable at any length, and the first edit cuts them.
+//!
+//! Invariants:
+//! - A string in pieces has a version that its key never had before, so it cannot mistake garbage for its
+//!   own pieces. Deleting or replacing it is one write; [`sweep`](crate::internal::sweep) collects the pieces.
+//! - No piece is empty, ends with a zero byte, or reaches beyond the string's length.
+//! - A string never gets shorter under the same version. An edit keeps or extends its length; any other
+//!   write replaces it.
+
+use super::keys;
+use super::value::{self, Kind, Value, RAW};
+use crate::call::Call;
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::reply::{self, Reply};
+use crate::WRITTEN_BYTES_MAX;
+use bytes::Bytes;
+use rangekv_model::eval::{Txn, View, BYTES_PER_STEP};
+use rangekv_model::intake::make;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Length of a piece; part of the format.
+pub const PIECE_BYTES: usize = 8 << 10;
+
+/// The longest string that is written as one record when it is written as a whole.
+pub const WHOLE_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes that the key of a piece has beyond the record key.
+pub(crate) const SUB_KEY_BYTES: usize = keys::VERSION_BYTES + 5;
+
+static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
+
+/// Called with an offset and the bytes there, until it breaks.
+pub(crate) type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>;
+
+/// The content of the own record of a string in pieces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Long {
+    /// The version in the sub-keys of its pieces.
+    pub version: u64,
+    /// Length of the string in bytes.
+    pub length: u64,
+}
+
+impl Long {
+    /// `None` if the value is not a string in pieces.
+    pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Long> {
+        if value.kind != Kind::LongString {
+            return None;
+        }
+        let (version, rest) = value.payload().split_first_chunk::<8>()?;
+        let (length, rest) = rest.split_first_chunk::<8>()?;
+        rest.is_empty().then_some(Long {
+            version: u64::from_be_bytes(*version),
+            length: u64::from_be_bytes(*length),
+        })
+    }
+
+    fn record(&self, expires_at_ms: Option<u64>) -> Bytes {
+        let (version, length) = (self.version.to_be_bytes(), self.length.to_be_bytes());
+        value::long_string(expires_at_ms, &[&version, &length])
+    }
+
+    /// The key of a piece.
+    fn piece_key(&self, key: &[u8], number: u32) -> Vec<u8> {
+        let mut piece = Vec::with_capacity(key.len() + SUB_KEY_BYTES);
+        piece.extend_from_slice(key);
+        piece.extend_from_slice(&self.version.to_be_bytes());
+        piece.push(keys::PIECES);
+        piece.extend_from_slice(&number.to_be_bytes());
+        piece
+    }
+}
+
+/// The piece in which a byte lies.
+fn number_of(offset: u64) -> u32 {
+    (offset / PIECE_BYTES as u64) as u32
+}
+
+/// Where a piece begins.
+fn start_of(number: u32) -> u64 {
+    u64::from(number) * PIECE_BYTES as u64
+}
+
+/// The length of a piece without the zeros at its end.
+pub(crate) fn trimmed(piece: &[u8]) -> usize {
+    piece
+        .iter()
+        .rposition(|byte| *byte != 0)
+        .map_or(0, |at| at + 1)
+}
+
+/// The string at a key.
+#[derive(Clone, Debug)]
+pub(crate) struct Text<'k> {
+    /// The record key.
+    key: &'k Bytes,
+    value: Value<Bytes>,
+    /// Set if the string is in pieces.
+    long: Option<Long>,
+}
+
+impl<'k> Text<'k> {
+    /// `None` if the value is not a string.
+    pub fn new(key: &'k Bytes, value: Value<Bytes>) -> Option<Self> {
+        let long = match value.kind {
+            Kind::String => None,
+            _ => Some(Long::parse(&value)?),
+        };
+        Some(Text { key, value, long })
+    }
+
+    /// Length in bytes.
+    pub fn len(&self) -> u64 {
+        self.long
+            .map_or(self.value.payload().len() as u64, |long| long.length)
+    }
+
+    /// When the key ceases to exist, milliseconds since the Unix epoch.
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        self.value.expires_at_ms
+    }
+
+    /// The key's own record, for changes that do not concern the string itself.
+    pub fn into_value(self) -> Value<Bytes> {
+        self.value
+    }
+
+    /// The string if it is in one record. A string in pieces is too long to be a number, for example.
+    pub fn whole(&self) -> Option<&[u8]> {
+        self.long.is_none().then(|| self.value.payload())
+    }
+
+    /// All bytes of the string.
+    pub fn all(&self, txn: &Txn<'_>) -> Vec<u8> {
+        make(self.len() as usize);
+        let mut bytes = Vec::with_capacity(self.len() as usize);
+        self.append_to(txn, 0, self.len(), &mut bytes);
+        bytes
+    }
+
+    /// The string as a bulk string.
+    pub fn reply(&self, call: &Call<'_, '_>) -> Bytes {
+        match self.whole() {
+            Some(bytes) => reply::bulk(bytes),
+            None => self.reply_part(call, 0, self.len()),
+        }
+    }
+
+    /// The bytes of `[from, to)`, which must lie within the string, as a bulk string.
+    pub fn reply_part(&self, call: &Call<'_, '_>, from: u64, to: u64) -> Bytes {
+        let length = (to - from) as usize;
+        let mut reply = Reply::with_capacity(call.protocol, length + 32);
+        reply.bulk_of(length, |out| self.append_to(&*call.txn, from, to, out));
+        reply.finish()
+    }
+
+    /// Adds the string to a reply, as a bulk string.
+    pub fn add_to<'r>(&self, reply: &'r mut Reply, call: &Call<'_, '_>) -> &'r mut Reply {
+        let length = self.len();
+        reply.bulk_of(length as usize, |out| {
+            self.append_to(&*call.txn, 0, length, out)
+        })
+    }
+
+    /// Appends the bytes of `[from, to)`, which must lie within the string.
+    pub fn append_to(&self, txn: &Txn<'_>, from: u64, to: u64, out: &mut Vec<u8>) {
+        let start = out.len();
+        // Zeros that are stored nowhere take no read, but time to write.
+        let fill = |out: &mut Vec<u8>, at: u64| {
+            let length = start + (at - from) as usize;
+            txn.spend((length.saturating_sub(out.len()) / BYTES_PER_STEP) as u64);
+            out.resize(length, 0);
+        };
+        self.visit(txn, from, to, &mut |at, bytes| {
+            fill(out, at);
+            out.extend_from_slice(bytes);
+            ControlFlow::Continue(())
+        });
+        fill(out, to);
+    }
+
+    /// Visits the stored bytes of `[from, to)` in order, piece by piece. All bytes between the visited ones are zeros.
+    pub fn visit(&self, view: &dyn View, from: u64, to: u64, each: PieceVisitor<'_>) {
+        let to = to.min(self.len());
+        if from >= to {
+            return;
+        }
+        let mut clipped = |number, piece: &[u8]| {
+            let start = start_of(number);
+            let first = from.saturating_sub(start) as usize;
+            let end = ((to - start) as usize).min(piece.len());
+            if first < end {
+                each(start + first as u64, &piece[first..end])
+            } else {
+                ControlFlow::Continue(())
+            }
+        };
+        let (first, last) = (number_of(from), number_of(to - 1));
+        let Some(long) = self.long else {
+            let pieces = self.value.payload().chunks(PIECE_BYTES).zip(0..);
+            let wanted = pieces
+                .skip(first as usize)
+                .take((last - first) as usize + 1);
+            let _ = wanted
+                .into_iter()
+                .try_for_each(|(piece, number)| clipped(number, piece));
+            return;
+        };
+        if first == last {
+            if let Some(piece) = view.get(&long.piece_key(self.key, first)) {
+                let _ = clipped(first, &piece);
+            }
+            return;
+        }
+        let (start, end) = (
+            long.piece_key(self.key, first),
+            long.piece_key(self.key, last + 1),
+        );
+        view.scan(
+            &start,
+            &end,
+            &mut |key, piece| match key.last_chunk::<4>() {
+                Some(number) => clipped(u32::from_be_bytes(*number), piece),
+                None => ControlFlow::Continue(()),
+            },
+        );
+    }
+
+    /// Writes the same string, with its expiry, under another record key.
+    pub fn copy_to(&self, call: &mut Call<'_, '_>, to: Bytes) -> Result<(), CommandError> {
+        let Some(from) = self.long else {
+            call.put(to, self.value.with_expiry(self.value.expires_at_ms));
+            return Ok(());
+        };
+        let copy = Long {
+            version: call.fresh_version(),
+            ..from
+        };
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        self.visit(&*call.txn, 0, from.length, &mut |at, piece| {
+            let key = copy.piece_key(&to, number_of(at));
+            bytes += key.len() + piece.len();
+            pieces.push((key, Bytes::copy_from_slice(piece)));
+            continue_if(bytes <= WRITTEN_BYTES_MAX)
+        });
+        if bytes > WRITTEN_BYTES_MAX {
+            return Err(CommandError::TooMuch);
+        }
+        for (key, piece) in pieces {
+            call.txn.put(key, piece);
+        }
+        call.put(to, copy.record(self.value.expires_at_ms));
+        Ok(())
+    }
+}
+
+/// Where the bytes of an edited string come from.
+#[derive(Debug)]
+enum Source {
+    /// The bytes of one record; empty if there was no such key.
+    Whole(Bytes),
+    Pieces(Long),
+}
+
+/// A piece of a string that is being edited.
+#[derive(Default, Debug)]
+struct Piece {
+    /// The zeros at its end may be missing.
+    bytes: Vec<u8>,
+    changed: bool,
+}
+
+/// A string that is being edited, or a new one. Changes take effect when it is [saved](Edit::save).
+#[derive(Debug)]
+pub(crate) struct Edit {
+    key: Bytes,
+    source: Source,
+    expires_at_ms: Option<u64>,
+    length: u64,
+    pieces: BTreeMap<u32, Piece>,
+}
+
+impl Edit {
+    /// The string that was found at a key, followed by zeros up to `length` if it is shorter.
+    pub fn new(key: &Bytes, found: Option<Text<'_>>, length: u64) -> Self {
+        let mut edit = Edit {
+            key: key.clone(),
+            source: Source::Whole(Bytes::new()),
+            expires_at_ms: None,
+            length,
+            pieces: BTreeMap::new(),
+        };
+        if let Some(found) = found {
+            edit.length = length.max(found.len());
+            edit.expires_at_ms = found.expires_at_ms();
+            edit.source = match found.long {
+                Some(long) => Source::Pieces(long),
+                None => Source::Whole(found.value.into_payload()),
+            };
+        }
+        edit
+    }
+
+    /// Length in bytes.
+    pub fn len(&self) -> u64 {
+        self.length
+    }
+
+    fn piece(&mut self, view: &dyn View, number: u32) -> &mut Piece {
+        let (key, source) = (&self.key, &self.source);
+        self.pieces.entry(number).or_insert_with(|| {
+            let bytes = match source {
+                Source::Whole(bytes) => piece_of(bytes, number).to_vec(),
+                Source::Pieces(long) => {
+                    let piece = view.get(&long.piece_key(key, number));
+                    piece.map_or(Vec::new(), Vec::from)
+                }
+            };
+            let changed = false;
+            Piece { bytes, changed }
+        })
+    }
+
+    /// Reads the bytes from `offset` on into `out`. Bytes beyond the end are zeros.
+    pub fn read(&mut self, view: &dyn View, offset: u64, out: &mut [u8]) {
+        each_part(offset, out.len(), |number, first, part| {
+            let kept = &self.piece(view, number).bytes;
+            let kept = kept.get(first..).unwrap_or_default();
+            let out = &mut out[part];
+            let length = kept.len().min(out.len());
+            out[..length].copy_from_slice(&kept[..length]);
+            out[length..].fill(0);
+        });
+    }
+
+    /// Replaces the bytes from `offset` on, which must all lie within the string's length.
+    pub fn write(&mut self, view: &dyn View, offset: u64, bytes: &[u8]) {
+        debug_assert!(
+            offset + bytes.len() as u64 <= self.length,
+            "beyond {}",
+            self.length
+        );
+        each_part(offset, bytes.len(), |number, first, part| {
+            let piece = match part.len() {
+                PIECE_BYTES => self.pieces.entry(number).or_default(),
+                _ => self.piece(view, number),
+            };
+            let end = first + part.len();
+            if piece.bytes.len() < end {
+                make(end - piece.bytes.len());
+                piece.bytes.resize(end, 0);
+            }
+            piece.bytes[first..end].copy_from_slice(&bytes[part]);
+            piece.changed = true;
+        });
+    }
+
+    /// Writes the changes. For `OBJECT ENCODING`, the string counts as edited.
+    pub fn save(mut self, call: &mut Call<'_, '_>) -> Result<(), CommandError> {
+        self.pieces.retain(|_, piece| piece.changed);
+        let before = match &self.source {
+            Source::Whole(bytes) if !self.is_cut(bytes, PIECE_BYTES) => {
+                let record = self.whole(bytes);
+                call.put(self.key, record);
+                return Ok(());
+            }
+            Source::Whole(_) => None,
+            Source::Pieces(long) => Some(*long),
+        };
+        self.save_pieces(call, before)
+    }
+
+    /// Whether to cut a string that was in one record, or a new one, if one record may have at most `whole_max` bytes.
+    fn is_cut(&self, bytes: &Bytes, whole_max: usize) -> bool {
+        // The old string has to fit into one command's writes, together with the keys of its pieces and of
+        // those that it replaces. It does not fit if its key is long, or if it grew too long in one record.
+        let keys = 2 * self.written_pieces() * self.key.len();
+        self.length > whole_max as u64 && bytes.len() + keys <= WRITTEN_BYTES_MAX
+    }
+
+    /// The most pieces that saving the string writes.
+    fn written_pieces(&self) -> usize {
+        let cut = match &self.source {
+            Source::Whole(bytes) => bytes.len().div_ceil(PIECE_BYTES),
+            Source::Pieces(_) => 0,
+        };
+        cut + self.pieces.len()
+    }
+
+    /// The record of the whole string.
+    fn whole(&self, bytes: &Bytes) -> Bytes {
+        let mut parts: Vec<&[u8]> = Vec::with_capacity(2);
+        for number in 0..self.length.div_ceil(PIECE_BYTES as u64) as u32 {
+            let piece = match self.pieces.get(&number) {
+                Some(piece) => &piece.bytes[..],
+                None => piece_of(bytes, number),
+            };
+            let length = (self.length - start_of(number)).min(PIECE_BYTES as u64) as usize;
+            parts.extend([piece, &ZEROS[..length - piece.len()]]);
+        }
+        value::string(RAW, self.expires_at_ms, &parts)
+    }
+
+    fn save_pieces(
+        self,
+        call: &mut Call<'_, '_>,
+        before: Option<Long>,
+    ) -> Result<(), CommandError> {
+        let length = self.length;
+        let long = match before {
+            Some(before) => Long { length, ..before },
+            None => self.begin(call),
+        };
+        debug_assert!(
+            before.is_none_or(|before| before.length <= length),
+            "{before:?} → {long:?}"
+        );
+        if let (Source::Whole(bytes), None) = (&self.source, before) {
+            for (start, number) in (0..bytes.len()).step_by(PIECE_BYTES).zip(0..) {
+                let length = trimmed(piece_of(bytes, number));
+                if length > 0 && !self.pieces.contains_key(&number) {
+                    let piece = bytes.slice(start..start + length);
+                    call.txn.put(long.piece_key(&self.key, number), piece);
+                }
+            }
+        }
+        let key = self.key.clone();
+        let expires_at_ms = self.expires_at_ms;
+        self.write_pieces(call, long, before.is_some())?;
+        if before != Some(long) {
+            call.put(key, long.record(expires_at_ms));
+        }
+        Ok(())
+    }
+
+    /// Writes the edited pieces. With `removes`, it deletes pieces that have become zeros, because they may exist.
+    fn write_pieces(
+        self,
+        call: &mut Call<'_, '_>,
+        long: Long,
+        removes: bool,
+    ) -> Result<(), CommandError> {
+        for (number, mut piece) in self.pieces {
+            let key = long.piece_key(&self.key, number);
+            piece.bytes.truncate(trimmed(&piece.bytes));
+            debug_assert!(start_of(number) + piece.bytes.len() as u64 <= long.length);
+            if !piece.bytes.is_empty() {
+                call.txn.put(key, piece.bytes);
+            } else if removes {
+                call.txn.delete(key);
+            }
+            // Each piece repeats the key, which may be long.
+            if call.txn.size().1 > 2 * WRITTEN_BYTES_MAX {
+                call.txn.clear();
+                return Err(CommandError::TooMuch);
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a string that was not in pieces, or is new.
+    ///
+    /// If it replaces another string in pieces, it removes as many old pieces as it writes new ones. So a
+    /// long value that is set again and again leaves nothing to the sweep.
+    fn begin(&self, call: &mut Call<'_, '_>) -> Long {
+        let (version, length) = (call.fresh_version(), self.length);
+        let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
+        let replaced = record
+            .flatten()
+            .and_then(|record| Long::parse(&Value::parse(record)));
+        if let Some(replaced) = replaced {
+            let removed_max = if replaced.version == version {
+                // `MSET` has named the key twice: no piece of the first value may stay.
+                usize::MAX
+            } else {
+                self.written_pieces()
+            };
+            for number in (0..replaced.length.div_ceil(PIECE_BYTES as u64) as u32).take(removed_max)
+            {
+                call.txn.delete(replaced.piece_key(&self.key, number));
+            }
+        }
+        Long { version, length }
+    }
+}
+
+/// Appends bytes to the first `long.length` ones of a version that no key has.
+pub(crate) fn add_pieces(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+    long: Long,
+    bytes: &[u8],
+) -> Result<(), CommandError> {
+    let length = long.length + bytes.len() as u64;
+    let mut edit = Edit::new(key, None, length);
+    edit.source = Source::Pieces(long);
+    edit.write(&*call.txn, long.length, bytes);
+    edit.write_pieces(call, Long { length, ..long }, false)
+}
+
+/// Sets a key to a string whose pieces already exist, under a version that no key has. A short string becomes one
+/// record.
+pub(crate) fn put_pieces(
+    call: &mut Call<'_, '_>,
+    key: Bytes,
+    expires_at_ms: Option<u64>,
+    long: Long,
+) -> Result<(), CommandError> {
+    let record = long.record(expires_at_ms);
+    if long.length > WHOLE_BYTES_MAX as u64 {
+        call.put(key, record);
+        return Ok(());
+    }
+    let text = Text {
+        key: &key,
+        value: Value::parse(record),
+        long: Some(long),
+    };
+    let bytes = text.all(&*call.txn).into();
+    for number in 0..long.length.div_ceil(PIECE_BYTES as u64) as u32 {
+        call.txn.delete(long.piece_key(&key, number));
+    }
+    call.put_string(key, expires_at_ms, &bytes)
+}
+
+/// The bytes of piece `number` in a string that is in one record.
+fn piece_of(bytes: &[u8], number: u32) -> &[u8] {
+    let rest = bytes.get(start_of(number) as usize..).unwrap_or_default();
+    &rest[..rest.len().min(PIECE_BYTES)]
+}
+
+/// Calls `each` for every piece that the bytes of `[offset, offset + length)` touch, with the piece's number,
+/// the offset in the piece where they begin, and which of the bytes lie in it.
+fn each_part(offset: u64, length: usize, mut each: impl FnMut(u32, usize, std::ops::Range<usize>)) {
+    let mut done = 0;
+    while done < length {
+        let at = offset + done as u64;
+        let first = (at % PIECE_BYTES as u64) as usize;
+        let end = length.min(done + PIECE_BYTES - first);
+        each(number_of(at), first, done..end);
+        done = end;
+    }
+}
+
+impl Call<'_, '_> {
+    /// Sets a key to a string that is not an edit of the old one. A short string is written without
+    /// reading the old one.
+    pub fn put_string(
+        &mut self,
+        key: Bytes,
+        expires_at_ms: Option<u64>,
+        bytes: &Bytes,
+    ) -> Result<(), CommandError> {
+        if bytes.len() > WHOLE_BYTES_MAX {
+            let mut edit = Edit::new(&key, None, bytes.len() as u64);
+            edit.expires_at_ms = expires_at_ms;
+            edit.source = Source::Whole(bytes.clone());
+            if edit.is_cut(bytes, WHOLE_BYTES_MAX) {
+                return edit.save_pieces(self, None);
+            }
+        }
+        self.put(key, value::string(0, expires_at_ms, &[bytes]));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+    use crate::internal::paging;
+    use crate::RedisModel;
+    use proptest::prelude::*;
+    use rangekv_model::eval::{attempt, Evaluator};
+
+    const PIECE: usize = PIECE_BYTES;
+
+    fn command(words: &[&[u8]]) -> Vec<Bytes> {
+        words
+            .iter()
+            .map(|word| Bytes::copy_from_slice(word))
+            .collect()
+    }
+
+    /// The bytes of a string of `length`, none of them zero.
+    fn filling(length: usize, seed: usize) -> Vec<u8> {
+        (0..length)
+            .map(|at| ((at * 7 + seed) % 255) as u8 + 1)
+            .collect()
+    }
+
+    fn bulk(reply: &Bytes) -> &[u8] {
+        let header = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        &reply[header..reply.len() - 2]
+    }
+
+    fn long(keyspace: &Keyspace, user_key: &str) -> Option<Long> {
+        let key = keys::record_key(0, user_key.as_bytes());
+        Long::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
+    }
+
+    /// The number of piece records that a string has.
+    fn pieces(keyspace: &Keyspace, user_key: &str) -> usize {
+        let long = long(keyspace, user_key).expect("a string in pieces");
+        let key = keys::record_key(0, user_key.as_bytes());
+        let start = keys::version_prefix(&key, long.version);
+        let of_version = keyspace
+            .records
+            .iter()
+            .filter(|(key, _)| key.starts_with(&start));
+        of_version
+            .map(|(key, piece)| {
+                let number = u32::from_be_bytes(*key.last_chunk::<4>().unwrap());
+                assert_eq!(&key[..], long.piece_key(&key[..start.len() - 8], number));
+                assert!(piece.len() <= PIECE);
+                assert!(
+                    piece.last().is_some_and(|byte| *byte != 0),
+                    "ends with a zero"
+                );
+                assert!(start_of(number) + piece.len() as u64 <= long.length);
+            })
+            .count()
+    }
+
+    /// Sweeps everything; returns how many records were removed.
+    fn sweep(keyspace: &mut Keyspace) -> usize {
+        let before = keyspace.records.len();
+        let sweep = keyspace.run_args(&command(&[paging::SWEEP, b"", b"1000000"]));
+        assert!(sweep.starts_with(b"*3\r\n$0\r\n"), "one page: {sweep:?}");
+        before - keyspace.records.len()
+    }
+
+    /// A worker gives commands up that take too many steps. Zeros that are stored nowhere take time as well.
+    #[test]
+    fn zeros_are_work() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SETBIT b 4294967295 1");
+        keyspace.steps = 4_000;
+        for line in [
+            "GETRANGE b 0 99999999",
+            "PFADD b x",
+            "BITOP NOT c b",
+            "EVAL return(redis.call('get',KEYS[1])) 1 b",
+        ] {
+            assert_eq!(attempt(|| keyspace.run(line)), None, "{line}");
+        }
+        assert_eq!(keyspace.run("BITCOUNT b"), ":1 ");
+    }
+
+    #[test]
+    fn a_bit_far_out_costs_one_piece() {
+        let mut keyspace = Keyspace::new();
+        assert_eq!(keyspace.run("SETBIT b 4294967295 1"), ":0 ");
+        assert_eq!((keyspace.writes, pieces(&keyspace, "b")), (2, 1));
+        for (line, reply) in [
+            ("SETBIT b 4294967295 1", ":1 "),
+            ("GETBIT b 4294967295", ":1 "),
+            ("GETBIT b 4294967294", ":0 "),
+            ("STRLEN b", ":536870912 "),
+            ("BITCOUNT b", ":1 "),
+            ("BITCOUNT b 5 536870910", ":0 "),
+            ("BITCOUNT b -1 -1", ":1 "),
+            ("BITPOS b 1", ":4294967295 "),
+            ("BITPOS b 0", ":0 "),
+            ("BITPOS b 0 -1 -1", ":4294967288 "),
+            ("GETRANGE b 100000000 100000002", "$3 \0\0\0 "),
+            ("BITFIELD b GET u8 4294967288", "*1 :1 "),
+            ("BITFIELD b INCRBY u16 4294967280 1", "*1 :2 "),
+            ("SETBIT b 4294967295 1", ":0 "),
+            ("SETRANGE b 100000000 x", ":536870912 "),
+            (
+                "APPEND b x",
+                "-ERR string exceeds maximum allowed size (proto-max-bulk-len) ",
+            ),
+            ("INCR b", "-ERR value is not an integer or out of range "),
+            ("OBJECT ENCODING b", "$3 raw "),
+            ("TYPE b", "+string "),
+            ("COPY b c", ":1 "),
+            ("RENAME b d", "+OK "),
+            ("BITOP XOR e c d", ":536870912 "),
+            ("BITCOUNT e", ":0 "),
+            ("BITOP OR e c none", ":536870912 "),
+            ("BITCOUNT e", ":6 "),
+            ("BITOP AND f c e", ":536870912 "),
+            ("BITPOS f 1", ":800000001 "),
+            (
+                "LCS c d LEN",
+                "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len ",
+            ),
+        ] {
+            assert_eq!(keyspace.run(line), reply, "{line}");
+            assert!(keyspace.writes <= 5, "{line}: {}", keyspace.writes);
+        }
+        assert!(keyspace.run("BITOP NOT f c").starts_with("-ERR"));
+        assert_eq!([pieces(&keyspace, "c"), pieces(&keyspace, "f")], [2, 2]);
+        let bytes: usize = keyspace.records.values().map(Bytes::len).sum();
+        assert!(bytes < 20 * PIECE, "{bytes}");
+    }
+
+    #[test]
+    fn a_string_that_is_deleted_or_replaced_is_garbage() {
+        let mut keyspace = Keyspace::new();
+        let value = filling(WHOLE_BYTES_MAX + 1, 0);
+        let count = value.len().div_ceil(PIECE);
+        for replace in ["DEL k", "SET k v", "SADD k m", "SETBIT k 99999999 1"] {
+            keyspace.run("DEL k");
+            sweep(&mut keyspace);
+            keyspace.run_args(&command(&[b"SET", b"k", &value]));
+            assert_eq!((keyspace.reads, keyspace.writes), (1, count + 1));
+            assert_eq!(sweep(&mut keyspace), 0);
+            assert_eq!(pieces(&keyspace, "k"), count);
+            if replace.starts_with("SADD") {
+                keyspace.run("DEL k");
+            }
+            let replies = !replace.starts_with("SETBIT");
+            keyspace.run(replace);
+            assert!(keyspace.writes <= 2, "{replace}");
+            let garbage = if replies { count } else { 0 };
+            assert_eq!(sweep(&mut keyspace), garbage, "{replace}");
+        }
+        // Replacing a long string by another one leaves at most the pieces by which the new one is shorter.
+        keyspace.run_args(&command(&[b"SET", b"k", &value]));
+        sweep(&mut keyspace);
+        keyspace.run_args(&command(&[b"SET", b"k", &value]));
+        assert_eq!(sweep(&mut keyspace), 0);
+        // A key that one command sets twice has the last value, and no piece of the first.
+        keyspace.run("DEL k");
+        sweep(&mut keyspace);
+        let mut shorter = vec![0; WHOLE_BYTES_MAX + 1];
+        shorter[0] = 1;
+        keyspace.run_args(&command(&[b"MSET", b"k", &value, b"k", &shorter]));
+        assert_eq!(pieces(&keyspace, "k"), 1);
+        assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), shorter);
+    }
+
+    #[test]
+    fn a_sweep_jumps_over_pieces_that_live() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
+        let page = keyspace.run_args(&command(&[paging::SWEEP, b"", b"2"]));
+        assert_eq!(&page[..], b"*3\r\n$0\r\n\r\n:0\r\n:0\r\n");
+    }
+
+    #[test]
+    fn a_long_string_in_one_record_is_read_and_cut_by_its_first_edit() {
+        let mut keyspace = Keyspace::new();
+        let value = filling(3 * WHOLE_BYTES_MAX, 2);
+        let mut value = value.to_vec();
+        // The edit below sets this bit.
+        value[0] |= 1;
+        keyspace.set_whole("k", &value);
+        keyspace.set_whole("l", &[&vec![0; 1_000_000][..], b"x"].concat());
+        assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
+        keyspace.run("SETBIT k 7 1");
+        keyspace.run("SETBIT l 7 1");
+        assert_eq!(pieces(&keyspace, "k"), value.len().div_ceil(PIECE));
+        assert_eq!(pieces(&keyspace, "l"), 2);
+        assert_eq!(bulk(&keyspace.run_args(&command(&[b"GET", b"k"]))), value);
+    }
+
+    #[test]
+    fn long_keys_do_not_multiply() {
+        let mut keyspace = Keyspace::new();
+        let (key, value) = (filling(8 << 20, 3), filling(1 << 20, 4));
+        keyspace.run_args(&command(&[b"SET", &key, &value]));
+        assert_eq!(keyspace.writes, 1);
+        keyspace.run_args(&command(&[b"SETRANGE", &key[1..], b"0", &value]));
+        assert_eq!(keyspace.writes, 1);
+        // A string that is already in pieces can't take many more.
+        keyspace.run_args(&command(&[b"SETRANGE", &key[2..], b"100000000", b"x"]));
+        assert_eq!(keyspace.writes, 2);
+        let reply = keyspace.run_args(&command(&[b"SETRANGE", &key[2..], b"0", &value]));
+        assert!(reply.starts_with(b"-ERR"), "{reply:?}");
+        assert_eq!(keyspace.writes, 0);
+    }
+
+    #[test]
+    fn a_split_never_parts_them() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
+        let slot = keys::slot(b"k");
+        let (start, end) = (keys::slot_start(slot), keys::slot_start(slot + 1));
+        for near in keyspace.records.keys() {
+            let cut = RedisModel.split_key(&start, &end, near).unwrap();
+            let before = keyspace.records.keys().filter(|key| **key < cut).count();
+            assert!(before == 0 || before == keyspace.records.len(), "{near:?}");
+        }
+    }
+
+    /// An edit: its kind, its place in the string, and its number of bytes.
+    fn edit() -> impl Strategy<Value = (u8, usize, usize)> {
+        let near = |max: usize| {
+            let edge = (0..=max, 0..5usize).prop_map(|(n, by)| (n * PIECE + by).saturating_sub(2));
+            prop_oneof![edge, 0..max * PIECE]
+        };
+        (0..7u8, near(12), prop_oneof![1..20usize, near(10)])
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(100))]
+        #[test]
+        fn a_string_is_the_bytes_that_were_written(
+            edits in proptest::collection::vec(edit(), 1..12), whole_until in 0..6usize
+        ) {
+            let mut keyspace = Keyspace::new();
+            let mut expected: Vec<u8> = Vec::new();
+            for (turn, (kind, offset, length)) in edits.into_iter().enumerate() {
+                if turn <= whole_until && !expected.is_empty() {
+                    keyspace.set_whole("k", &expected);
+                }
+                let mut patch = filling(length, turn);
+                if turn % 3 == 0 {
+                    patch.fill(0);
+                }
+                let at = offset.to_string();
+                match kind {
+                    0 => {
+                        keyspace.run_args(&command(&[b"SET", b"k", &patch]));
+                        expected = patch;
+                    }
+                    1 => {
+                        keyspace.run_args(&command(&[b"APPEND", b"k", &patch]));
+                        expected.extend(patch);
+                    }
+                    2 | 3 if length > 0 => {
+                        keyspace.run_args(&command(&[b"SETRANGE", b"k", at.as_bytes(), &patch]));
+                        expected.resize(expected.len().max(offset + length), 0);
+                        expected[offset..offset + length].copy_from_slice(&patch);
+                    }
+                    4 => {
+                        keyspace.run(&format!("BITFIELD k SET i64 {} -2 GET u8 0", offset * 8 + 4));
+                        expected.resize(expected.len().max(offset + 9), 0);
+                        let ends = (expected[offset] & 0xF0, expected[offset + 8] & 0x0F);
+                        expected[offset..offset + 9].fill(0xFF);
+                        expected[offset] = ends.0 | 0x0F;
+                        expected[offset + 8] = ends.1 | 0xE0;
+                    }
+                    5 => {
+                        keyspace.run("RENAME k l");
+                        keyspace.run("COPY l k REPLACE");
+                    }
+                    _ => {}
+                }
+                if long(&keyspace, "k").is_some() {
+                    pieces(&keyspace, "k");
+                }
+                let to = (offset + length).to_string();
+                let range = [b"GETRANGE", &b"k"[..], at.as_bytes(), to.as_bytes()];
+                let reply = keyspace.run_args(&command(&range));
+                let end = expected.len().min(offset + length + 1);
+                prop_assert_eq!(bulk(&reply), expected.get(offset..end).unwrap_or_default());
+                let count: u32 = expected.iter().map(|byte| byte.count_ones()).sum();
+                prop_assert_eq!(keyspace.run("BITCOUNT k"), format!(":{count} "));
+            }
+            let whole = keyspace.run_args(&command(&[b"GET", b"k"]));
+            prop_assert!(expected.is_empty() || bulk(&whole) == expected);
+        }
+    }
+}

@@ -1,0 +1,582 @@
+//! The Redis model: commands as pure functions over an ordered view of records.
+//!
+//! A command arrives in the encoding of [`codec`]. Its reply is RESP in the client's own protocol version
+//! ([`reply`]), so the router forwards it without parsing. Behaviour, error texts and their precedence are
+//! those of Redis 7.4.
+//!
+//! Invariants:
+//! - A key is absent from the millisecond of its expiry on ([`value`](layout::value)). A command on a key removes the key's
+//!   expired record, even if the command only reads.
+//! - `GET` of a short value reads one record; `SET` of a short value, without options, reads none.
+//! - Changing or reading a part of a long string costs as much as the part ([`text`](layout::text)).
+//! - A command that replies with an error has written nothing, except that it may have removed expired
+//!   records.
+//! - All records of one user key are neighbours ([`keys`]), and a split never separates them.
+//! - A small hash, set or sorted set is one record ([`packed`](layout::packed)). A larger one, and every list, has a record
+//!   per element beside its [metadata](layout::meta), so using one element costs the same whatever their number
+//!   ([`collection`](layout::collection)).
+//! - A [transaction](exec) is one evaluation: all of it takes effect, or nothing.
+//! - Deleting or replacing a collection or long string is one write. [`sweep`] removes its other records
+//!   later.
+//!
+//! Left out on purpose: memory limits and eviction, and recording when a key was last used.
+
+pub mod acl;
+pub mod blocking;
+mod call;
+pub mod codec;
+pub mod error;
+pub mod events;
+pub mod exec;
+mod extended;
+mod float;
+pub mod functions;
+pub mod glob;
+#[cfg(test)]
+mod harness;
+#[cfg(test)]
+mod intake_tests;
+pub mod internal;
+pub mod layout;
+pub mod number;
+mod random;
+mod rdb;
+pub mod reply;
+pub mod script;
+pub mod short_get;
+pub mod table;
+pub mod types;
+pub mod wait;
+
+use bytes::Bytes;
+use call::{Call, Outcome};
+use error::CommandError;
+use internal::download;
+use internal::paging;
+use internal::parcel;
+use internal::upload;
+use layout::keys;
+use layout::value::Value;
+use rangekv_model::eval::{Context, Evaluator, Txn, View, UNITS};
+use rangekv_model::quarantine;
+use std::ops::ControlFlow;
+use table::spec;
+use table::spec::{Flags, Group, Spec};
+pub use types::generic::object::BOUNDS;
+use types::hash::hash_expiry;
+use types::stream::follow;
+pub use types::string::lcs::lcs;
+
+/// Evaluates Redis commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RedisModel;
+
+impl Evaluator for RedisModel {
+    fn evaluate(&self, context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let evaluation = || evaluate(context, encoded, txn);
+        quarantine::evaluating(codec::split_author(encoded).1, evaluation).unwrap_or_else(|| {
+            txn.refuse();
+            quarantined()
+        })
+    }
+
+    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        keys::user_key_prefix(record).unwrap_or(record)
+    }
+
+    fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
+        split_key(start, end, near)
+    }
+
+    fn named(&self, command: &Bytes) -> Vec<Bytes> {
+        let command = codec::decode_command(command);
+        command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
+    }
+
+    fn walks(&self, command: &Bytes) -> bool {
+        let command = codec::decode_command(command);
+        command.is_ok_and(|command| walks(&command.args))
+    }
+
+    fn may_grow(&self, command: &Bytes) -> bool {
+        let command = codec::decode_command(command);
+        command.is_ok_and(|command| may_grow(&command.args))
+    }
+}
+
+/// The reply to a command that is in [quarantine].
+fn quarantined() -> Bytes {
+    reply::error(&format!("ERR {}", quarantine::REFUSAL))
+}
+
+fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+    if let Some(reply) = short_get::evaluate(context, encoded, txn) {
+        return reply;
+    }
+    let command = match codec::decode_command(encoded) {
+        Ok(command) => command,
+        Err(error) => return CommandError::from(error).to_reply(),
+    };
+    // Arguments are parsed, hashed and answered even if they lead to no record.
+    txn.spend(command.args.len() as u64 / 8);
+    if txn.wishes() & UNITS != 0 {
+        txn.set_author(codec::split_author(encoded).0);
+    }
+    let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
+    let Some(Ran { reply, .. }) = txn.bounded(size_max, |txn| run(context, &command, txn)) else {
+        txn.clear();
+        txn.refuse();
+        return CommandError::TooMuch.to_reply();
+    };
+    script::messages::wrap_encoded(&txn.take_messages(), reply)
+}
+
+/// The record keys that a command names, one of the router's own commands included.
+fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    let name = &args[0];
+    if name.first() != Some(&0) {
+        return spec::lookup(name).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args));
+    }
+    match &name[..] {
+        exec::EXEC | exec::LOOK => exec::record_keys(args),
+        blocking::AWAIT => args.iter().skip(3).cloned().collect(),
+        functions::FUNCTION | functions::LIBRARIES => vec![Bytes::from_static(keys::FUNCTIONS)],
+        follow::ENDS => args[1..].to_vec(),
+        follow::FOLLOW => args.iter().skip(4).step_by(2).cloned().collect(),
+        exec::ABSENT => args[1..]
+            .iter()
+            .map(|key| keys::record_key(db, key))
+            .collect(),
+        parcel::TAKE | parcel::MAKE | parcel::PUT | parcel::MOVED => parcel::record_keys(db, args),
+        _ => match download::record_key(db, args) {
+            Some(key) => vec![key],
+            None => upload::record_keys(db, args),
+        },
+    }
+}
+
+/// Follows the rule by which Redis refuses commands when its memory is used up, with some differences. `RENAME`
+/// and `MOVE` may grow, because they write everything that they move. Parts of long values grow, and so do the commands that set
+/// them. Paged commands never grow: those that write only remove. Nor does a script by itself: each command that it
+/// calls is looked at.
+fn may_grow(args: &[Bytes]) -> bool {
+    let Some(name) = args.first() else {
+        return false;
+    };
+    if spec::only_reads(args) {
+        return false;
+    }
+    if name[..] == *exec::EXEC {
+        let commands = exec::commands(args).unwrap_or_default();
+        return commands.iter().any(|command| may_grow(&command.args));
+    }
+    if name[..] == *functions::FUNCTION {
+        let subcommand = args.get(1).map(|name| name.to_ascii_lowercase());
+        return subcommand.is_some_and(|name| matches!(&name[..], b"load" | b"restore"));
+    }
+    if name[..] == *parcel::PUT || name[..] == *upload::UPLOAD || upload::parse_name(name).is_some()
+    {
+        return true;
+    }
+    spec::lookup(name).is_some_and(|spec| match spec.name {
+        "move" | "rename" | "renamenx" => true,
+        "xgroup" => {
+            let subcommand = args.get(1).map(|name| name.to_ascii_lowercase());
+            subcommand.is_some_and(|name| name.starts_with(b"create"))
+        }
+        _ => spec.flags.contains(Flags::DENYOOM),
+    })
+}
+
+/// Whether a command, or one of those in a transaction, is a page of a walk through all keys.
+fn walks(args: &[Bytes]) -> bool {
+    match args.first().map(|name| &name[..]) {
+        Some(exec::EXEC | exec::LOOK) => {
+            let commands = exec::commands(args).unwrap_or_default();
+            commands.iter().any(|command| walks(&command.args))
+        }
+        Some(paging::KEYS | paging::COUNT | paging::FLUSH | paging::RANDOM) => true,
+        _ => false,
+    }
+}
+
+/// The bytes that one command may write, keys and values together. Every replica holds them in memory until it
+/// has the last one, so that they become visible at once. A `RENAME` of a list of a million short elements stays
+/// below this bound.
+const WRITTEN_BYTES_MAX: usize = 256 << 20;
+/// Commands that write no more records than this are not bounded in bytes: their request bounds what they write.
+const WRITTEN_RECORDS_FREE: usize = 1000;
+
+/// The result of a command.
+struct Ran {
+    reply: Bytes,
+    /// A key lies outside this range, and the command has no effect.
+    misrouted: bool,
+    /// A pattern of a `SORT` names keys outside this range, and the command has no effect.
+    scattered: bool,
+}
+
+fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
+    let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
+    let has_events = call.txn.wishes() & !(UNITS | events::CALLS) != 0;
+    if has_events && remove_due_fields(&mut call) {
+        // The command's events follow from what it changes. The fields that have expired are no part of that.
+        let mut part = txn.part();
+        let ran = run(context, command, &mut part);
+        let done = part.into_done();
+        txn.take_over(done);
+        if ran.misrouted || ran.scattered {
+            txn.clear();
+        }
+        return ran;
+    }
+    let outcome = dispatch(&mut call);
+    if !call.outside {
+        let reply = outcome.unwrap_or_else(|error| error.to_reply());
+        if has_events {
+            events::after(&mut call, &reply);
+        }
+        return Ran {
+            reply,
+            misrouted: false,
+            scattered: false,
+        };
+    }
+    let scattered = matches!(call.name, "sort" | "sort_ro");
+    call.txn.clear();
+    let error = if scattered {
+        CommandError::PatternOutsideRange
+    } else {
+        CommandError::OutsideRange
+    };
+    Ran {
+        reply: error.to_reply(),
+        misrouted: !scattered,
+        scattered,
+    }
+}
+
+/// Removes the fields that are due in the hashes that a command names, if it may write to hashes or to keys of any type.
+/// Returns whether it has written.
+fn remove_due_fields(call: &mut Call<'_, '_>) -> bool {
+    let may_change = |spec: &&Spec| {
+        spec.flags.contains(Flags::WRITE)
+            && matches!(spec.group, Group::Hash | Group::Generic)
+            && spec.accepts(call.args.len())
+    };
+    let Some(spec) = spec::lookup(&call.args[0]).filter(may_change) else {
+        return false;
+    };
+    let (now_ms, mut has_written) = (call.context.now_ms, false);
+    let Context { start, end, .. } = *call.context;
+    let is_inside = |key: &Bytes| **key >= *start && (end.is_empty() || **key < *end);
+    for key in spec::record_keys(spec, call.db, call.args)
+        .into_iter()
+        .filter(is_inside)
+    {
+        let value = call.txn.get(&key).map(Value::parse);
+        if let Some(hash) =
+            value.filter(|value| !value.is_expired(now_ms) && hash_expiry::is_due(value, now_ms))
+        {
+            hash_expiry::remove_due(call, &key, &hash, usize::MAX);
+            has_written = true;
+        }
+    }
+    has_written
+}
+
+fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
+    let name = &call.args[0];
+    if name.first() == Some(&0) {
+        return download::evaluate(call).unwrap_or_else(|| paging::evaluate(call));
+    }
+    let Some(spec) = spec::lookup(name) else {
+        return Err(CommandError::unknown_command(call.args));
+    };
+    if !spec.accepts(call.args.len()) {
+        return Err(CommandError::Arity(spec.name.to_owned()));
+    }
+    call.name = spec.name;
+    call.writes = spec.flags.contains(spec::Flags::WRITE);
+    (spec.evaluate)(call)
+}
+
+/// What a visitor of records returns if it goes on only under a condition.
+fn continue_if(goes_on: bool) -> ControlFlow<()> {
+    if goes_on {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(())
+    }
+}
+
+/// Where to cut `[start, end)` (`end` empty = the end of the keyspace) close to `near`. The cut is
+/// at the start of a slot if one lies strictly inside, so that slots stay whole as long as possible.
+/// Within a single slot it is at or after `near`, but never among the records of one user key.
+fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
+    let inside = |key: &[u8]| key > start && (end.is_empty() || key < end);
+    let slot = keys::slot_at(near);
+    let slots = [slot, slot.saturating_add(1), slot];
+    let after = slots[..2]
+        .iter()
+        .map(|&slot| keys::slot_start(slot.min(keys::SLOTS)));
+    if let Some(boundary) = after.filter(|key| &key[..] >= near).find(|key| inside(key)) {
+        return Some(boundary);
+    }
+    let before = keys::slot_start(slots[2]);
+    if inside(&before) {
+        return Some(before);
+    }
+    match keys::user_key_prefix(near) {
+        // A range may also hold records of other models.
+        None if near.first() != Some(&keys::TAG) => None,
+        Some(prefix) if prefix.len() < near.len() => {
+            let (own, next) = (Bytes::copy_from_slice(prefix), keys::after_user_key(prefix));
+            [next, own].into_iter().find(|key| inside(key))
+        }
+        _ => Some(Bytes::copy_from_slice(near)).filter(|key| inside(key)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use harness::Keyspace;
+    use internal::sweep;
+    use proptest::prelude::*;
+
+    #[test]
+    fn get_reads_one_record_and_set_none() {
+        let mut keyspace = Keyspace::new();
+        for (line, reads, writes) in [
+            ("SET k v", 0, 1),
+            ("GET k", 1, 0),
+            ("SET k v EX 10", 0, 1),
+            ("SETEX k 10 v", 0, 1),
+            ("MSET k v l w", 0, 2),
+            ("INCR n", 1, 1),
+            ("MGET k l m", 3, 0),
+        ] {
+            keyspace.run(line);
+            assert_eq!((keyspace.reads, keyspace.writes), (reads, writes), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_footprint_has_the_keys_of_a_command_and_not_their_elements() {
+        let mut keyspace = Keyspace::new();
+        let members: String = (0..600).map(|n| format!(" {n} m{n}")).collect();
+        let mut uses_several = |line: &str| {
+            assert!(!keyspace.run(line).starts_with('-'), "{line}");
+            keyspace.footprint.has_several_keys()
+        };
+        for line in [
+            "SET k v",
+            "INCR n",
+            "SETRANGE long 3000000 x",
+            "RPUSH list a b c",
+            &format!("ZADD zset{members}"),
+            &format!("HSET hash{members}"),
+            "ZPOPMIN zset 300",
+            "XADD stream * a b",
+            "DEL hash",
+            "MGET k k",
+            "EVAL redis.call('incr','n')redis.call('incr','n') 0",
+        ] {
+            assert!(!uses_several(line), "{line}");
+        }
+        for line in [
+            "MSET k v l w",
+            "MGET k l",
+            "LMOVE list other LEFT LEFT",
+            "EVAL redis.call('get','k')redis.call('incr','n') 0",
+        ] {
+            assert!(uses_several(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn every_command_of_the_data_is_evaluated() {
+        for spec in spec::all() {
+            use spec::Scope::{Connection, Keyspace as Walk, Node};
+            let evaluated = !matches!(spec.scope, Connection | Node | Walk);
+            let argc = usize::from(spec.arity.unsigned_abs());
+            let args = vec![spec.name; argc].join(" ");
+            let reply = Keyspace::new().run(&args);
+            let refusal = match spec.scope {
+                // The router visits all ranges.
+                Walk => "outside the range",
+                _ => "not evaluated within a range",
+            };
+            let refused = reply.contains(refusal);
+            assert_eq!(evaluated, !refused, "{args}: {reply}");
+        }
+    }
+
+    /// On a full disk, only commands that make room are carried out.
+    #[test]
+    fn what_makes_room_is_told_from_what_may_grow() {
+        let encode = |line: &str| {
+            let args: Vec<Bytes> = line.split(' ').map(|w| w.to_owned().into()).collect();
+            codec::encode_command(codec::Protocol::Resp2, 0, &args)
+        };
+        let writes = spec::all()
+            .iter()
+            .filter(|spec| spec.flags.contains(Flags::WRITE));
+        let shrinking: Vec<&str> = writes
+            .map(|spec| spec.name)
+            .filter(|name| !RedisModel.may_grow(&encode(name)))
+            .collect();
+        assert_eq!(
+            shrinking.join(" "),
+            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del expire expireat flushall flushdb getdel getex hdel \
+             hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat lmpop lpop lrem ltrim migrate persist \
+             pexpire pexpireat rpop smove spop srem swapdb unlink xack xackdel xautoclaim xclaim xdel xdelex xgroup xreadgroup xtrim \
+             zmpop zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore"
+        );
+        let transaction = |lines: &[&str]| {
+            let commands = lines.iter().map(|line| encode(line)).collect();
+            let args = exec::arguments(&[], commands);
+            codec::encode_command(codec::Protocol::Resp2, 0, &args)
+        };
+        let start = Bytes::new();
+        let encode_args = |args: &[Bytes]| codec::encode_command(codec::Protocol::Resp2, 0, args);
+        let part = upload::part(&Bytes::from("k"), None, 0, Bytes::from("value"));
+        let set = upload::name_with(std::iter::once(2), "set");
+        let set = [set, Bytes::from("k"), Bytes::from_static(&[0; 16])];
+        for (command, expected) in [
+            (encode_args(&part), true),
+            (encode_args(&set), true),
+            (transaction(&["DEL a", "HDEL h f", "GET a", "PING"]), false),
+            (transaction(&["DEL a", "SET b c"]), true),
+            (sweep::command(&start, 10), false),
+            (encode("get a"), false),
+            (encode("XGROUP DESTROY a g"), false),
+            (encode("XGROUP CREATE a g $ MKSTREAM"), true),
+        ] {
+            assert_eq!(RedisModel.may_grow(&command), expected, "{command:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_before_any_key_is_looked_at() {
+        let mut keyspace = Keyspace::new();
+        for (line, expected) in [
+            ("GET", "-ERR wrong number of arguments for 'get' command "),
+            (
+                "gEt a b",
+                "-ERR wrong number of arguments for 'get' command ",
+            ),
+            (
+                "MSET a 1 b",
+                "-ERR wrong number of arguments for 'mset' command ",
+            ),
+            (
+                "FOO a b",
+                "-ERR unknown command 'FOO', with args beginning with: 'a' 'b'  ",
+            ),
+            ("SET k v EX 0", "-ERR invalid expire time in 'set' command "),
+        ] {
+            assert_eq!(keyspace.run(line), expected);
+        }
+        let args = [Bytes::from("GET")];
+        let mut short = codec::encode_command(codec::Protocol::Resp2, 0, &args).to_vec();
+        short.pop();
+        let view = std::collections::BTreeMap::new();
+        let context = Context {
+            now_ms: 0,
+            latest_ms: 0,
+            seed: 0,
+            start: b"",
+            end: b"",
+            cluster: rangekv_proto::ClusterVersion::CURRENT,
+        };
+        let reply = RedisModel.evaluate(&context, &short.into(), &mut Txn::new(&view));
+        assert!(reply.starts_with(b"-ERR malformed command"));
+    }
+
+    #[test]
+    fn keys_outside_the_range_are_refused_without_effect() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET foo 1");
+        keyspace.end = keys::slot_start(keys::slot(b"mykey"));
+        assert_eq!(keyspace.run("GET foo"), "$1 1 ");
+        for line in ["GET mykey", "MSET foo 2 mykey 2", "RENAME foo mykey"] {
+            assert!(keyspace.run(line).contains("outside the range"), "{line}");
+            assert_eq!(keyspace.writes, 0);
+        }
+    }
+
+    #[test]
+    fn splits_prefer_the_start_of_a_slot() {
+        let key = |key: &str| keys::record_key(0, key.as_bytes());
+        let slot = keys::slot_start;
+        let foo = keys::slot(b"foo");
+        let (start, end) = (slot(0), slot(keys::SLOTS));
+        for (start, end, near, expected) in [
+            // The whole keyspace: the next slot, or the one named.
+            (start.clone(), end.clone(), key("foo"), Some(slot(foo + 1))),
+            (start.clone(), end.clone(), slot(foo), Some(slot(foo))),
+            (Bytes::new(), Bytes::new(), key("foo"), Some(slot(foo + 1))),
+            // The last slot of the range: before it.
+            (start.clone(), slot(foo + 1), key("foo"), Some(slot(foo))),
+            // A single slot: at the key.
+            (slot(foo), slot(foo + 1), key("foo"), Some(key("foo"))),
+            (slot(foo), slot(foo + 1), slot(foo), None),
+            (key("foo"), slot(foo + 1), key("foo"), None),
+            // Outside of Redis.
+            (
+                Bytes::from("\x10"),
+                Bytes::new(),
+                Bytes::from("\x11"),
+                Some(slot(0)),
+            ),
+            (
+                slot(5),
+                Bytes::new(),
+                Bytes::from("\x40"),
+                Some(end.clone()),
+            ),
+            // Among the records of another model.
+            (end.clone(), Bytes::new(), Bytes::from("\x40\x01"), None),
+        ] {
+            assert_eq!(
+                RedisModel.split_key(&start, &end, &near),
+                expected,
+                "[{start:?}, {end:?}) near {near:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn splits_never_part_the_records_of_a_key() {
+        let foo = keys::slot(b"foo");
+        let (start, end) = (keys::slot_start(foo), keys::slot_start(foo + 1));
+        let record = keys::record_key(0, b"foo");
+        let after = keys::after_user_key(&record);
+        let element = Bytes::from([&record[..], b"element"].concat());
+        let split = |start: &[u8], end: &[u8]| RedisModel.split_key(start, end, &element);
+        assert_eq!(split(&start, &end), Some(after.clone()));
+        assert_eq!(split(&start, &after), Some(record.clone()));
+        assert_eq!(split(&record, &after), None);
+    }
+
+    proptest! {
+        #[test]
+        fn splits_lie_inside_and_beside_keys(
+            mut cuts in proptest::collection::vec("[a-c]{1,2}", 2),
+            near in "[a-c]{1,2}",
+            sub in proptest::collection::vec(any::<u8>(), 0..3),
+        ) {
+            // One slot, so that the cut has to be found among its keys.
+            cuts.sort();
+            let key = |name: &str| keys::record_key(0, format!("{{t}}{name}").as_bytes());
+            let (start, end) = (key(&cuts[0]), key(&cuts[1]));
+            let near = [&key(&near)[..], &sub].concat();
+            if let Some(cut) = RedisModel.split_key(&start, &end, &near) {
+                prop_assert!(start < cut && cut < end);
+                prop_assert_eq!(RedisModel.unit(&cut), &cut[..]);
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! What others hear of a script: the messages that it publishes, and for `MONITOR` the commands that it calls. All this
+//! travels with the reply to the router, which passes it on.
+//!
+//! ```text
+//! 1 | number of messages | message × number | reply
+//! 0 | length | channel | length | payload        a message of PUBLISH; 1 in the place of 0: of SPUBLISH
+//! 2 | length | command                           a called command, in the encoding of `codec`
+//! 3 | lack | length | name                       a command, key or channel that the script's user may not use
+//! 4                                              a turn of the session
+//! 5 | number + 1 | (length | key) × number       the keys that the script has read; 5 | 0: too many to name
+//! ```
+//!
+//! Numbers are varints. No other reply begins with the byte 1. A reply without messages is sent as it is. Commands are
+//! only sent to those who [wish](crate::events::CALLS) it, and keys to those who
+//! [track](crate::acl::carried::Caller::is_tracking) them. Turns never leave the router.
+
+use crate::acl::{Denial, Lack};
+use bytes::{Buf, Bytes};
+use rangekv_proto::varint;
+
+/// First byte of a reply with messages.
+const TAG: u8 = 1;
+
+/// Kind of a called command.
+const CALLED: u8 = 2;
+/// Kind of a denial. Only scripts that carry rights have any.
+const DENIED: u8 = 3;
+/// Kind of a turn.
+const TURN: u8 = 4;
+/// Kind of the keys that were read.
+const READ: u8 = 5;
+
+/// What others hear of a script.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Message {
+    /// A message to a channel.
+    Published {
+        /// `SPUBLISH`.
+        is_shard: bool,
+        /// Where it is published.
+        channel: Bytes,
+        /// What its subscribers get.
+        payload: Bytes,
+    },
+    /// The script has called this command.
+    Called(Bytes),
+    /// The script has called a command that its user may not run.
+    Denied(Denial),
+    /// Here a transaction has a command that the session answers. The messages behind it wait for that command.
+    Turn,
+    /// The script has read these keys; `None` = too many to name.
+    Read(Option<Vec<Bytes>>),
+}
+
+impl Message {
+    /// The message as it stands before a reply.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        match self {
+            Message::Published {
+                is_shard,
+                channel,
+                payload,
+            } => {
+                out.push((*is_shard).into());
+                put_text(&mut out, channel);
+                put_text(&mut out, payload);
+            }
+            Message::Denied(denial) => {
+                out.extend([DENIED, denial.lack as u8]);
+                put_text(&mut out, &denial.object);
+            }
+            Message::Called(command) => {
+                out.push(CALLED);
+                put_text(&mut out, command);
+            }
+            Message::Turn => out.push(TURN),
+            Message::Read(keys) => {
+                out.push(READ);
+                let count = keys.as_ref().map_or(0, |keys| keys.len() + 1);
+                varint::put(&mut out, count as u64);
+                keys.iter()
+                    .flatten()
+                    .for_each(|key| put_text(&mut out, key));
+            }
+        }
+        out.into()
+    }
+}
+
+/// Puts messages before a reply.
+pub fn wrap(messages: &[Message], reply: Bytes) -> Bytes {
+    let encoded: Vec<Bytes> = messages.iter().map(Message::encode).collect();
+    wrap_encoded(&encoded, reply)
+}
+
+/// As [`wrap`], for messages that are [encoded](Message::encode).
+pub(crate) fn wrap_encoded(messages: &[Bytes], reply: Bytes) -> Bytes {
+    if messages.is_empty() {
+        return reply;
+    }
+    let mut out = vec![TAG];
+    varint::put(&mut out, messages.len() as u64);
+    for part in messages.iter().chain([&reply]) {
+        out.extend_from_slice(part);
+    }
+    out.into()
+}
+
+/// Whether a reply has messages.
+pub fn has(reply: &[u8]) -> bool {
+    reply.first() == Some(&TAG)
+}
+
+/// Takes the messages off a reply. `None` if it is malformed.
+pub fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
+    if !has(&reply) {
+        return Some((Vec::new(), reply));
+    }
+    reply.advance(1);
+    let mut messages = Vec::new();
+    for _ in 0..take_number(&mut reply)? {
+        if reply.is_empty() {
+            return None;
+        }
+        messages.push(match reply.get_u8() {
+            kind @ (0 | 1) => Message::Published {
+                is_shard: kind == 1,
+                channel: take_text(&mut reply)?,
+                payload: take_text(&mut reply)?,
+            },
+            CALLED => Message::Called(take_text(&mut reply)?),
+            DENIED => Message::Denied(Denial {
+                lack: *Lack::ALL.get(take_number(&mut reply)? as usize)?,
+                object: take_text(&mut reply)?,
+            }),
+            TURN => Message::Turn,
+            READ => Message::Read(match take_number(&mut reply)? {
+                0 => None,
+                end => Some(
+                    (1..end)
+                        .map(|_| take_text(&mut reply))
+                        .collect::<Option<_>>()?,
+                ),
+            }),
+            _ => return None,
+        });
+    }
+    Some((messages, reply))
+}
+
+fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+    varint::put(out, text.len() as u64);
+    out.extend_from_slice(text);
+}
+
+fn take_number(reply: &mut Bytes) -> Option<u64> {
+    let (number, size) = varint::get(reply).ok()?;
+    reply.advance(size);
+    Some(number)
+}
+
+fn take_text(reply: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(take_number(reply)?).ok()?;
+    (length <= reply.len()).then(|| reply.split_to(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_come_back() {
+        let message = |is_shard, channel: &'static str| Message::Published {
+            is_shard,
+            channel: channel.into(),
+            payload: Bytes::from(vec![7; 300]),
+        };
+        let called = Message::Called("GET".into());
+        let all = vec![
+            message(false, "a"),
+            called,
+            Message::Turn,
+            Message::Read(None),
+            Message::Read(Some(vec!["a".into(), "".into()])),
+            message(true, ""),
+        ];
+        let reply = Bytes::from("+OK\r\n");
+        let wrapped = wrap(&all, reply.clone());
+        assert!(has(&wrapped));
+        assert_eq!(unwrap(wrapped.clone()), Some((all, reply.clone())));
+        for end in 1..wrapped.len() - reply.len() {
+            assert_eq!(unwrap(wrapped.slice(..end)), None, "{end}");
+        }
+        assert_eq!(wrap(&[], reply.clone()), reply);
+        assert_eq!(unwrap(reply.clone()), Some((Vec::new(), reply)));
+    }
+}

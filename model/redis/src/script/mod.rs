@@ -1,0 +1,875 @@
+//! `EVAL`: scripts in Lua 5.1, as Redis 7.4 runs them.
+//!
+//! A script is one evaluation, like an [`EXEC`](super::exec): its commands are evaluated one after the other, each on top
+//! of the writes of those before it, and all writes are one entry of the log. As in Redis, an error ends the script, and
+//! what it wrote before stays.
+//!
+//! The leader of the range that holds the script's keys runs it. If the script touches a key of another range, its
+//! evaluation has no effect, and the router runs the script itself, as a transaction across ranges: see
+//! `router/redis/src/cross_range/apart.rs`. It gives the commands to the ranges step by step.
+//!
+//! The router also runs a script that [asks about nodes](asks_nodes), since a range can't answer that.
+//!
+//! `FCALL` runs a function of a [library](super::functions) in the same way. The router puts the library's text behind the
+//! function's name ([`called`]). The library is loaded for each call.
+//!
+//! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
+//! [`allowlist`] has the functions that scripts can reach, and [`metered`] enforces their bounds. [`mod@kill`] ends long scripts.
+//! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
+//!
+//! Invariants:
+//! - A script is a function of its source, its arguments, the seed, the time, and the replies to its commands. So it can be
+//!   run again from the start.
+//! - Its messages (`PUBLISH`) travel with the reply ([`messages`]), and are sent once it has taken effect. So do the commands
+//!   that it calls, for `MONITOR`.
+
+mod allowlist;
+mod bits;
+mod convert;
+mod counts;
+mod fault;
+mod interpreter;
+mod json;
+mod kill;
+pub mod messages;
+mod metered;
+mod msgpack;
+mod packing;
+mod patterns;
+mod suspended;
+
+use super::acl::carried::{self, Caller};
+use super::call::{Call, Outcome};
+use super::codec::{encode_command, Args, Command, Protocol};
+use super::error::CommandError;
+use super::events::CALLS;
+use super::exec::COMMANDS_MAX;
+use super::number::parse_int;
+use super::reply::{self, Reply};
+use super::wait::Wanted;
+use crate::layout::keys::DATABASES;
+use crate::table::spec::{self, Flags, Group, Scope, Spec};
+use crate::table::subcommands;
+use bytes::Bytes;
+pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
+use interpreter::{Code, Ended, Host, Start};
+pub use kill::kill;
+use kill::{Long, Since};
+use messages::Message;
+use rangekv_model::eval::{Context, Txn, SEED_STEP};
+use rangekv_model::quarantine;
+use sha1::{Digest, Sha1};
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+pub use suspended::forget_ended;
+use suspended::{on_own_stack, Pause, Ticket, COMMANDS_FEW};
+
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
+const WRONG_ARITY: &str = "ERR Wrong number of args calling Redis command from script";
+const TOO_MANY: &str = "ERR a script may call 131072 commands on keys";
+
+/// A script's text.
+#[derive(Clone, Debug)]
+pub struct Source {
+    text: Bytes,
+    sha1: [u8; 20],
+    /// Bytes of the first line if that is a shebang.
+    shebang: usize,
+    /// The script has said that it writes nothing.
+    is_read_only: bool,
+    /// The name of the library if it is one.
+    library: Option<String>,
+}
+
+impl Source {
+    /// Reads the first line. The error is the reply to the client.
+    pub fn new(text: Bytes) -> Result<Source, Bytes> {
+        let mut source = Source {
+            sha1: Sha1::digest(&text).into(),
+            text,
+            shebang: 0,
+            is_read_only: false,
+            library: None,
+        };
+        if !source.text.starts_with(b"#!") {
+            return Ok(source);
+        }
+        let refuse = |why: String| Err(reply::error(&why));
+        let Some(end) = source.text.iter().position(|byte| *byte == b'\n') else {
+            return refuse("ERR Invalid script shebang".into());
+        };
+        source.shebang = end;
+        let line = String::from_utf8_lossy(&source.text[..end]).into_owned();
+        let mut words = line.split_whitespace();
+        let engine = words.next().unwrap_or_default();
+        if engine != "#!lua" {
+            return refuse(format!("ERR Unexpected engine in script shebang: {engine}"));
+        }
+        for option in words {
+            let Some(flags) = option.strip_prefix("flags=") else {
+                return refuse(format!("ERR Unknown lua shebang option: {option}"));
+            };
+            for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
+                match flag {
+                    "no-writes" => source.is_read_only = true,
+                    "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                    _ => return refuse(format!("ERR Unexpected flag in script shebang: {flag}")),
+                }
+            }
+        }
+        Ok(source)
+    }
+
+    /// Reads the first line of a library of functions. The error is the reply to the client.
+    pub fn of_library(text: Bytes) -> Result<Source, Bytes> {
+        let refuse = |why: String| Err(reply::error(&format!("ERR {why}")));
+        if !text.starts_with(b"#!") {
+            return refuse("Missing library metadata".into());
+        }
+        let Some(shebang) = text.iter().position(|byte| *byte == b'\n') else {
+            return refuse("Invalid library metadata".into());
+        };
+        let line = String::from_utf8_lossy(&text[2..shebang]).into_owned();
+        let starts_with_engine = !line.starts_with(char::is_whitespace);
+        let mut words = line.split_whitespace();
+        let engine = words.next().filter(|_| starts_with_engine);
+        let engine = engine.unwrap_or_default();
+        let options = line
+            .split_whitespace()
+            .skip(usize::from(starts_with_engine));
+        let mut library = None;
+        for option in options {
+            let (name, value) = option.split_at_checked(5).unwrap_or_default();
+            if !name.eq_ignore_ascii_case("name=") {
+                return refuse(format!("Invalid metadata value given: {option}"));
+            }
+            if library.replace(value.to_owned()).is_some() {
+                let why = "Invalid metadata value, name argument was given multiple times";
+                return refuse(why.into());
+            }
+        }
+        let Some(name) = &library else {
+            return refuse("Library name was not given".into());
+        };
+        let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        if name.is_empty() || !name.bytes().all(fits) {
+            return refuse(
+                "Library names can only contain letters, numbers, or underscores(_) and must be at \
+                 least one character long"
+                    .into(),
+            );
+        }
+        if !engine.eq_ignore_ascii_case("lua") {
+            return refuse(format!("Engine '{engine}' not found"));
+        }
+        Ok(Source {
+            sha1: Sha1::digest(&text).into(),
+            text,
+            shebang,
+            is_read_only: false,
+            library,
+        })
+    }
+
+    /// Whether the first line has the flag `no-writes`.
+    pub fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    /// The name of the library; empty if it is none.
+    pub fn library_name(&self) -> &str {
+        self.library.as_deref().unwrap_or_default()
+    }
+
+    /// Loads a library; returns its functions. The error is the reply to the client.
+    pub(super) fn load(&self, steps: u64) -> Result<Vec<Registered>, Bytes> {
+        on_own_stack(|| interpreter::load(self, steps))
+    }
+
+    /// Checks that the script can be compiled. The error is the reply to the client.
+    pub fn check(&self) -> Result<(), Bytes> {
+        let compiled = quarantine::evaluating(&self.text, || interpreter::compile(self));
+        compiled.unwrap_or_else(|| Err(super::quarantined()))
+    }
+
+    /// The SHA-1 hash, by which clients name the script.
+    pub fn name(&self) -> String {
+        interpreter::hexadecimal(&self.sha1)
+    }
+
+    /// The whole text.
+    pub fn text(&self) -> &Bytes {
+        &self.text
+    }
+
+    /// What is compiled. A shebang leaves an empty line.
+    fn code(&self) -> &[u8] {
+        &self.text[self.shebang..]
+    }
+}
+
+/// The name of a function, with the text of its library, in the place of the name in an `FCALL`.
+pub fn called(function: &[u8], library: &[u8]) -> Bytes {
+    [function, &[0], library].concat().into()
+}
+
+/// The text, keys and other arguments of an `EVAL` or `FCALL`.
+struct Invocation<'a> {
+    source: Source,
+    /// What an `FCALL` calls.
+    function: Option<String>,
+    keys: &'a [Bytes],
+    args: &'a [Bytes],
+}
+
+impl Invocation<'_> {
+    fn code(&self, is_read_only: bool) -> Code<'_> {
+        Code {
+            source: &self.source,
+            function: self.function.as_deref(),
+            is_read_only,
+        }
+    }
+}
+
+/// Whether the command is `FCALL` or `FCALL_RO`.
+pub fn calls_function(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"fcall") || name.eq_ignore_ascii_case(b"fcall_ro")
+}
+
+/// Whether the router answers this command of a script. It only counts the receivers of a `PUBLISH`.
+pub fn asks_nodes(spec: &Spec) -> bool {
+    matches!(spec.name, "info" | "publish" | "pubsub" | "spublish")
+}
+
+/// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.
+fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
+    let args = carried::typed(args);
+    let calls_function = calls_function(&args[0]);
+    let zero = args[1].iter().position(|byte| *byte == 0);
+    let function = match zero.filter(|_| calls_function) {
+        Some(end) => Some((
+            String::from_utf8_lossy(&args[1][..end]).into_owned(),
+            args[1].slice(end + 1..),
+        )),
+        None if calls_function => return Err(reply::error("ERR Function not found")),
+        None => None,
+    };
+    let count = parse_int(&args[2]).ok_or_else(|| {
+        if calls_function {
+            reply::error("ERR Bad number of keys provided")
+        } else {
+            CommandError::NotInteger.to_reply()
+        }
+    })?;
+    let rest = &args[3..];
+    let refuse = |why| Err(reply::error(why));
+    let Ok(count) = usize::try_from(count) else {
+        return refuse("ERR Number of keys can't be negative");
+    };
+    let Some((keys, args_of)) = rest.split_at_checked(count) else {
+        return refuse("ERR Number of keys can't be greater than number of args");
+    };
+    let (source, function) = match function {
+        Some((name, library)) => (Source::of_library(library)?, Some(name)),
+        None => (Source::new(args[1].clone())?, None),
+    };
+    Ok(Invocation {
+        source,
+        function,
+        keys,
+        args: args_of,
+    })
+}
+
+/// So many bytes of the commands that a script calls are shown by `MONITOR`. They travel with the script's reply.
+const SHOWN_BYTES_MAX: usize = 1 << 20;
+
+/// So many bytes of the keys that a script reads are named to a client that tracks keys. Each counts 16 more than it has.
+const READ_BYTES_MAX: usize = 1 << 20;
+
+/// So many denials of one script are logged.
+const DENIALS_MAX: usize = 16;
+
+/// What every script can do without a range.
+struct Own {
+    /// `None` = the script may do everything.
+    caller: Option<Caller>,
+    denials: usize,
+    db: u8,
+    is_read_only: bool,
+    /// Microseconds since the Unix epoch.
+    now_us: u64,
+    code: Bytes,
+    /// Whether the script ignores what `PUBLISH` answers.
+    drops_counts: OnceCell<bool>,
+    messages: Vec<Message>,
+    /// How many more bytes of called commands are shown. 0 if nobody monitors the cluster.
+    shown_bytes: usize,
+    /// The keys that were read, if the caller tracks keys, and their bytes.
+    read: (BTreeSet<Bytes>, usize),
+}
+
+impl Own {
+    fn new(
+        args: &[Bytes],
+        source: &Source,
+        db: u8,
+        is_read_only: bool,
+        now_us: u64,
+        is_monitored: bool,
+    ) -> Self {
+        Own {
+            caller: carried::caller(args),
+            denials: 0,
+            db,
+            is_read_only,
+            now_us,
+            code: source.text.slice(source.shebang..),
+            drops_counts: OnceCell::new(),
+            messages: Vec::new(),
+            shown_bytes: if is_monitored { SHOWN_BYTES_MAX } else { 0 },
+            read: Default::default(),
+        }
+    }
+
+    fn is_tracking(&self) -> bool {
+        self.caller.as_ref().is_some_and(|it| it.is_tracking)
+    }
+
+    /// Notes the keys of a command that only reads.
+    fn note_read(&mut self, spec: &Spec, args: &[Bytes]) {
+        let (keys, bytes) = &mut self.read;
+        for key in spec::keys(spec, args).map(|at| &args[at]) {
+            if *bytes <= READ_BYTES_MAX && keys.insert(key.clone()) {
+                *bytes += 16 + key.len();
+            }
+        }
+    }
+
+    /// What travels with the reply of a script that has ended.
+    fn into_messages(mut self) -> Vec<Message> {
+        if self.is_tracking() {
+            let (keys, bytes) = self.read;
+            let keys = (bytes <= READ_BYTES_MAX).then(|| keys.into_iter().collect());
+            self.messages.push(Message::Read(keys));
+        }
+        self.messages
+    }
+
+    /// Answers a command that needs no range, or that scripts may not call. `Err`: the command is for the range of its
+    /// keys, or it [`asks_nodes`].
+    fn answer(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, &'static Spec> {
+        let answered = self.answer_alone(args, protocol);
+        match answered {
+            Err(spec) if self.is_tracking() && spec.is_readonly() => self.note_read(spec, args),
+            _ => {}
+        }
+        let is_refused = answered
+            .as_ref()
+            .is_ok_and(|reply| reply.first() == Some(&b'-'));
+        if self.shown_bytes > 0 && !is_refused {
+            let bytes: usize = args.iter().map(Bytes::len).sum();
+            self.shown_bytes = self.shown_bytes.saturating_sub(bytes);
+            if self.shown_bytes > 0 {
+                let command = encode_command(protocol, self.db, args);
+                self.messages.push(Message::Called(command));
+            }
+        }
+        answered
+    }
+
+    fn answer_alone(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Bytes, &'static Spec> {
+        let refuse = |why| Ok(reply::error(why));
+        let Some(spec) = spec::lookup(&args[0]) else {
+            return refuse(UNKNOWN_COMMAND);
+        };
+        if !spec.accepts(args.len()) {
+            return refuse(WRONG_ARITY);
+        }
+        if let Some(error) = self.refusal(spec, args) {
+            return Ok(error);
+        }
+        // Redis counts these three as writes here, because it may replicate them.
+        let writes = || {
+            spec.flags.contains(Flags::WRITE) && !spec::only_reads(args)
+                || matches!(spec.name, "publish" | "spublish" | "pfcount")
+        };
+        if self.is_read_only && writes() {
+            return refuse("ERR Write commands are not allowed from read-only scripts.");
+        }
+        match spec.name {
+            "time" => Ok(self.time(protocol)),
+            "info" => Err(spec),
+            "pubsub" => match subcommands::check(spec, args) {
+                Ok(()) => Err(spec),
+                Err(CommandError::Arity(_)) => refuse(WRONG_ARITY),
+                Err(_) => refuse(UNKNOWN_COMMAND),
+            },
+            "select" => Ok(self.select(&args[1])),
+            "wait" | "waitaof" => Ok(wait(args, protocol)),
+            "ping" if args.len() == 1 => Ok(reply::simple("PONG")),
+            "ping" | "echo" => Ok(reply::bulk(&args[1])),
+            "publish" | "spublish" => {
+                self.messages.push(Message::Published {
+                    is_shard: spec.name == "spublish",
+                    channel: args[1].clone(),
+                    payload: args[2].clone(),
+                });
+                let are_dropped = || counts::are_dropped(&self.code);
+                if *self.drops_counts.get_or_init(are_dropped) {
+                    Ok(reply::int(0))
+                } else {
+                    Err(spec)
+                }
+            }
+            _ if spec.flags.contains(Flags::NOSCRIPT) || spec.group == Group::Transactions => {
+                refuse("ERR This Redis command is not allowed from script")
+            }
+            _ => match spec.scope {
+                Scope::Connection | Scope::Node => {
+                    refuse("ERR This Redis command is not allowed from script")
+                }
+                _ => Err(spec),
+            },
+        }
+    }
+
+    /// The error for a command that the script's user may not run.
+    fn refusal(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+        // What no script may call has an error of its own.
+        let is_callable = !spec.flags.contains(Flags::NOSCRIPT);
+        let Caller { name, rights, .. } = self.caller.as_ref().filter(|_| is_callable)?;
+        let Err(denial) = rights.check(spec, args) else {
+            return rights.sort_refusal(spec, args);
+        };
+        let text = format!("ERR ACL failure in script: {}", denial.text(name));
+        if self.denials < DENIALS_MAX {
+            self.denials += 1;
+            self.messages.push(Message::Denied(denial));
+        }
+        Some(reply::error(&text))
+    }
+
+    fn allows(&self, args: &[Bytes]) -> Option<bool> {
+        let spec = spec::lookup(&args[0])?;
+        let caller = self.caller.as_ref();
+        Some(caller.is_none_or(|caller| caller.rights.check(spec, args).is_ok()))
+    }
+
+    fn time(&self, protocol: Protocol) -> Bytes {
+        let (seconds, rest_us) = (self.now_us / 1_000_000, self.now_us % 1_000_000);
+        let mut time = Reply::new(protocol);
+        time.array(2).bulk(seconds.to_string().as_bytes());
+        time.bulk(rest_us.to_string().as_bytes());
+        time.finish()
+    }
+
+    fn select(&mut self, typed: &[u8]) -> Bytes {
+        let db = match parse_int(typed) {
+            Some(db) => db,
+            None => return reply::error("ERR invalid DB index"),
+        };
+        match u8::try_from(db).ok().filter(|db| *db < DATABASES) {
+            Some(db) => {
+                self.db = db;
+                reply::ok()
+            }
+            None => CommandError::DatabaseOutOfRange.to_reply(),
+        }
+    }
+}
+
+/// `WAIT` and `WAITAOF` answer at once, as in Redis. No disk has a script's writes before the script has ended.
+fn wait(args: &[Bytes], protocol: Protocol) -> Bytes {
+    let mut counts = Reply::new(protocol);
+    match Wanted::parse(args) {
+        Ok(Wanted { local: None, .. }) => counts.int(0),
+        Ok(_) => counts.array(2).int(0).int(0),
+        Err(error) => return error.to_reply(),
+    };
+    counts.finish()
+}
+
+fn protocol_of(resp3: bool) -> Protocol {
+    if resp3 {
+        Protocol::Resp3
+    } else {
+        Protocol::Resp2
+    }
+}
+
+/// A script at the leader of its range.
+struct InRange<'e, 'v> {
+    own: Own,
+    context: &'e Context<'e>,
+    txn: &'e mut Txn<'v>,
+    commands: u64,
+    /// The script has asked for a key of another range, or about nodes.
+    is_outside: bool,
+    /// The script has called a command that the disk has no room for.
+    is_refused: bool,
+}
+
+impl Host for InRange<'_, '_> {
+    fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes {
+        let protocol = protocol_of(resp3);
+        match self.own.answer(&args, protocol) {
+            Ok(reply) => return reply,
+            Err(spec) if asks_nodes(spec) => {
+                self.is_outside = true;
+                interpreter::abandon();
+            }
+            Err(_) => {}
+        }
+        self.commands += 1;
+        if self.commands > COMMANDS_MAX as u64 {
+            return reply::error(TOO_MANY);
+        }
+        // A short command such as `COPY` may write much, and all writes are kept until the script ends.
+        if self.txn.size().1 > super::WRITTEN_BYTES_MAX && super::may_grow(&args) {
+            return CommandError::TooMuch.to_reply();
+        }
+        if !self.txn.has_room() && super::may_grow(&args) {
+            self.is_refused = true;
+            interpreter::abandon();
+        }
+        let context = Context {
+            seed: self
+                .context
+                .seed
+                .wrapping_add(self.commands.wrapping_mul(SEED_STEP)),
+            ..*self.context
+        };
+        let command = Command {
+            protocol,
+            db: self.own.db,
+            args: Args::from(args),
+        };
+        let mut part = self.txn.part();
+        let ran = super::run(&context, &command, &mut part);
+        if ran.misrouted || ran.scattered {
+            self.is_outside = true;
+            interpreter::abandon();
+        }
+        let done = part.into_done();
+        self.txn.take_over(done);
+        ran.reply
+    }
+
+    fn allows(&self, args: &[Bytes]) -> Option<bool> {
+        self.own.allows(args)
+    }
+
+    fn forbid_writes(&mut self) {
+        self.own.is_read_only = true;
+    }
+}
+
+/// `EVAL`, `FCALL` and their `_RO` forms.
+pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
+    let asked = match asked(call.args) {
+        Ok(asked) => asked,
+        Err(refusal) => return Ok(refusal),
+    };
+    let steps = call.txn.steps_left();
+    let context = call.context;
+    let is_read_only = call.name.ends_with("_ro") || asked.source.is_read_only;
+    let is_monitored = call.txn.wishes() & CALLS != 0;
+    let mut host = InRange {
+        own: Own::new(
+            call.args,
+            &asked.source,
+            call.db,
+            is_read_only,
+            context.now_ms * 1_000 + call.txn.micros(),
+            is_monitored,
+        ),
+        context,
+        txn: &mut *call.txn,
+        commands: 0,
+        is_outside: false,
+        is_refused: false,
+    };
+    let long = (steps > u64::MAX / 2).then(Long::new);
+    let start = Start {
+        keys: asked.keys,
+        args: asked.args,
+        reply: Reply::new(call.protocol),
+        steps,
+        long: long.as_ref().map(|long| long.0),
+        seed: context.seed,
+    };
+    let code = asked.code(call.name.ends_with("_ro"));
+    let ended = on_own_stack(|| interpreter::run(code, start, &mut host));
+    let InRange {
+        own,
+        commands,
+        is_outside,
+        is_refused,
+        ..
+    } = host;
+    call.txn.take_seeds(1 + commands as u32);
+    match ended {
+        Ended::Replied(reply) => {
+            let messages = own.into_messages();
+            call.txn
+                .publish(messages.iter().map(Message::encode).collect());
+            Ok(reply)
+        }
+        Ended::Killed => {
+            call.txn.clear();
+            Err(CommandError::Of(KILLED))
+        }
+        Ended::Abandoned if is_refused => {
+            call.txn.clear();
+            Err(CommandError::Of(
+                "TRYAGAIN The disk is almost full, and the script was not carried out: it may only read and delete",
+            ))
+        }
+        Ended::Abandoned => {
+            debug_assert!(is_outside);
+            call.txn.clear();
+            call.outside = true;
+            Err(CommandError::OutsideRange)
+        }
+    }
+}
+
+/// `EVALSHA`, whose script the router did not know.
+pub(crate) fn unknown(_: &mut Call<'_, '_>) -> Outcome {
+    Err(CommandError::NoScript)
+}
+
+/// A script that the router runs, because its keys lie in several ranges. See [`Rerun::go_on`].
+#[derive(Clone, Debug)]
+pub struct Rerun {
+    protocol: Protocol,
+    db: u8,
+    args: Vec<Bytes>,
+    is_read_only: bool,
+    now_us: u64,
+    seed: u64,
+    is_monitored: bool,
+}
+
+/// One try of a [`Rerun`]: the replies to the commands that the script has called so far.
+#[derive(Debug, Default)]
+pub struct Replies {
+    all: Vec<Bytes>,
+    /// Of all of them.
+    bytes: usize,
+    ticket: Ticket,
+    long: OnceLock<Long>,
+}
+
+impl Replies {
+    /// Adds the reply to the command that the script has called last.
+    pub fn push(&mut self, reply: Bytes) {
+        self.bytes += reply.len();
+        self.all.push(reply);
+    }
+}
+
+/// How a script goes on that the router runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Progress {
+    /// It calls this command, whose keys may lie in several ranges, or which [`asks_nodes`].
+    Calls {
+        /// The script's protocol at this moment.
+        protocol: Protocol,
+        /// The database that the script has selected.
+        db: u8,
+        /// Name and arguments of the command.
+        args: Vec<Bytes>,
+    },
+    /// The reply to the client, with the script's [`messages`].
+    Replies(Bytes),
+    /// `SCRIPT KILL`: it must have no effect, and this is its reply.
+    Killed(Bytes),
+    /// It has passed a limit that Redis does not have. So nothing of its transaction may have an effect.
+    Exceeded(Bytes),
+    /// It computes for longer than a thread with other connections may.
+    TakesLong,
+}
+
+/// Steps of Lua that a script may take between two commands when the router runs it, while other connections wait,
+const STEPS_BESIDE_OTHERS: u64 = 20_000;
+/// and on a thread of its own: some seconds.
+const STEPS_AT_LEISURE: u64 = 20_000_000;
+/// The router keeps all replies until the script has ended, up to so many bytes.
+const REPLIES_BYTES_MAX: usize = 256 << 20;
+/// `SCRIPT KILL` ends a script over several ranges that has called more commands.
+const COMMANDS_LONG: usize = 256;
+
+impl Rerun {
+    /// The script of an `EVAL`, whose arguments these are. `now_us` counts from the Unix epoch.
+    pub fn new(protocol: Protocol, db: u8, args: Vec<Bytes>, now_us: u64, seed: u64) -> Self {
+        Rerun {
+            protocol,
+            db,
+            is_read_only: args[0].to_ascii_lowercase().ends_with(b"_ro"),
+            args,
+            now_us,
+            seed,
+            is_monitored: false,
+        }
+    }
+
+    /// Says whether somebody sees all commands. Then those that the script calls come with its reply.
+    pub fn monitored(self, is_monitored: bool) -> Self {
+        Rerun {
+            is_monitored,
+            ..self
+        }
+    }
+
+    /// Runs the script up to the first command that has no reply yet. `at_leisure`: nobody waits for this thread.
+    pub fn go_on(&self, replies: &Replies, at_leisure: bool) -> Progress {
+        let progress = quarantine::evaluating(&self.args[1], || self.advance(replies, at_leisure));
+        progress.unwrap_or_else(|| Progress::Exceeded(super::quarantined()))
+    }
+
+    fn advance(&self, replies: &Replies, at_leisure: bool) -> Progress {
+        let Replies {
+            all,
+            bytes,
+            ticket,
+            long,
+        } = replies;
+        let is_long = at_leisure || all.len() > COMMANDS_LONG;
+        let long = is_long.then(|| long.get_or_init(Long::new).0);
+        if long.is_some_and(Since::is_killed) {
+            return Progress::Killed(reply::error(KILLED));
+        }
+        if all.len() > COMMANDS_MAX {
+            return Progress::Exceeded(reply::error(TOO_MANY));
+        }
+        if *bytes > REPLIES_BYTES_MAX {
+            return Progress::Exceeded(reply::error(
+                "ERR a script may read 256 MiB from keys of several ranges; use a {hash tag}",
+            ));
+        }
+        // Many scripts may queue for the keys of their first command. They would take all places.
+        if all.is_empty() {
+            return self.run(all, at_leisure, long, None);
+        }
+        let script = || {
+            let (script, replies) = (self.clone(), all.clone());
+            move |pause: &Pause| script.run(&replies, at_leisure, long, Some(pause))
+        };
+        match ticket
+            .resume(all)
+            .or_else(|| ticket.start(all.len(), script))
+        {
+            Some(progress) => progress,
+            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, long, None),
+            None => Progress::TakesLong,
+        }
+    }
+
+    /// Runs the script from the start. At a command beyond `replies` it makes a `pause`, or else it ends.
+    fn run(
+        &self,
+        replies: &[Bytes],
+        at_leisure: bool,
+        long: Option<Since>,
+        pause: Option<&Pause>,
+    ) -> Progress {
+        let asked = match asked(&self.args) {
+            Ok(asked) => asked,
+            Err(refusal) => return Progress::Replies(refusal),
+        };
+        let steps = if at_leisure {
+            STEPS_AT_LEISURE
+        } else {
+            STEPS_BESIDE_OTHERS
+        };
+        let is_read_only = self.is_read_only || asked.source.is_read_only;
+        let mut host = Replayed {
+            own: Own::new(
+                &self.args,
+                &asked.source,
+                self.db,
+                is_read_only,
+                self.now_us,
+                self.is_monitored,
+            ),
+            replies: replies.iter(),
+            pause,
+            steps,
+            next: None,
+        };
+        let start = Start {
+            keys: asked.keys,
+            args: asked.args,
+            reply: Reply::new(self.protocol),
+            steps,
+            long,
+            seed: self.seed,
+        };
+        let code = asked.code(self.is_read_only);
+        let run = || rangekv_model::eval::attempt(|| interpreter::run(code, start, &mut host));
+        let ran = match pause {
+            Some(_) => run(),
+            None => on_own_stack(run),
+        };
+        match (ran, host.next) {
+            (Some(Ended::Replied(reply)), _) => {
+                Progress::Replies(messages::wrap(&host.own.into_messages(), reply))
+            }
+            (Some(Ended::Abandoned), Some(next)) => next,
+            (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),
+            (Some(Ended::Abandoned), None) => unreachable!("it was abandoned at a command"),
+            (None, _) if !at_leisure => Progress::TakesLong,
+            (None, _) => Progress::Exceeded(reply::error(
+                "ERR the script computes for too long over keys of several ranges; use a {hash tag}",
+            )),
+        }
+    }
+}
+
+struct Replayed<'a> {
+    own: Own,
+    replies: std::slice::Iter<'a, Bytes>,
+    pause: Option<&'a Pause>,
+    /// What the script may take between two commands on keys.
+    steps: u64,
+    next: Option<Progress>,
+}
+
+impl Host for Replayed<'_> {
+    fn call(&mut self, args: Vec<Bytes>, resp3: bool) -> Bytes {
+        let protocol = protocol_of(resp3);
+        if let Ok(reply) = self.own.answer(&args, protocol) {
+            return reply;
+        }
+        interpreter::allow(self.steps);
+        if let Some(reply) = self.replies.next() {
+            return reply.clone();
+        }
+        let db = self.own.db;
+        let next = Progress::Calls { protocol, db, args };
+        let wait = |pause: &Pause| interpreter::wait(|| pause.suspend(next.clone()));
+        if let Some(reply) = self.pause.and_then(wait) {
+            return reply;
+        }
+        self.next = Some(next);
+        interpreter::abandon()
+    }
+
+    fn allows(&self, args: &[Bytes]) -> Option<bool> {
+        self.own.allows(args)
+    }
+
+    fn forbid_writes(&mut self) {
+        self.own.is_read_only = true;
+    }
+}
+
+#[cfg(test)]
+mod hostile_tests;
+#[cfg(test)]
+mod tests;

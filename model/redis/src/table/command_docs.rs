@@ -1,0 +1,577 @@
+//! `COMMAND` and its subcommands, generated from the tables of [commands](spec) and [`subcommands`].
+//!
+//! The shape of the replies is documented under `COMMAND`, `COMMAND INFO` and `COMMAND DOCS`.
+//! Left out on purpose: tips, and the grammar of arguments.
+
+use super::key_specs::{self, Begin, Find, KeySpec};
+use super::spec::{self, Flags, Group, Spec};
+use super::subcommands::{self, Subcommand};
+use crate::call::Outcome;
+use crate::codec::Protocol;
+use crate::error::{printable, CommandError};
+use crate::glob;
+use crate::number::parse_int;
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+const HELP: &[&str] = &[
+    "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "(no subcommand)",
+    "    Describes all commands.",
+    "COUNT",
+    "    Answers how many commands there are.",
+    "DOCS [<command-name> ...]",
+    "    Answers the documentation of the named commands, or of all.",
+    "GETKEYS <full-command>",
+    "    Answers the keys of a command.",
+    "GETKEYSANDFLAGS <full-command>",
+    "    Answers the keys of a command, and how it uses them.",
+    "INFO [<command-name> ...]",
+    "    Describes the named commands, or all.",
+    "LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]",
+    "    Answers the names of commands.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// The reply to `COMMAND …`; `args` begins with `COMMAND`, and has passed [`subcommands::check`].
+pub fn command(args: &[Bytes], protocol: Protocol) -> Bytes {
+    let outcome = match args {
+        [] | [_] => Ok(describe_all(protocol)),
+        [_, subcommand, rest @ ..] => dispatch(subcommand, rest, protocol),
+    };
+    outcome.unwrap_or_else(|error| error.to_reply())
+}
+
+fn dispatch(subcommand: &Bytes, rest: &[Bytes], protocol: Protocol) -> Outcome {
+    let lower = subcommand.to_ascii_lowercase();
+    match &lower[..] {
+        b"count" => Ok(reply::int(spec::all().len() as i64)),
+        b"docs" => Ok(docs(rest, protocol)),
+        b"getkeys" | b"getkeysandflags" => getkeys(rest, protocol, lower.ends_with(b"flags")),
+        b"info" if rest.is_empty() => Ok(describe_all(protocol)),
+        b"info" => {
+            let mut reply = Reply::new(protocol);
+            reply.array(rest.len());
+            for name in rest {
+                match Named::find(name) {
+                    Some(Named::Command(spec)) => describe(&mut reply, spec),
+                    Some(Named::Subcommand(spec, sub)) => describe_sub(&mut reply, spec, sub),
+                    None => {
+                        reply.nil();
+                    }
+                }
+            }
+            Ok(reply.finish())
+        }
+        b"list" => list(rest, protocol),
+        b"help" => Ok(reply::lines(protocol, HELP)),
+        _ => Err(CommandError::UnknownSubcommand {
+            command: "COMMAND",
+            subcommand: printable(subcommand),
+        }),
+    }
+}
+
+/// What a name stands for.
+enum Named {
+    Command(&'static Spec),
+    Subcommand(&'static Spec, &'static Subcommand),
+}
+
+impl Named {
+    fn find(name: &[u8]) -> Option<Named> {
+        let Some(bar) = name.iter().position(|b| *b == b'|') else {
+            return spec::lookup(name).map(Named::Command);
+        };
+        let spec = spec::lookup(&name[..bar])?;
+        subcommands::lookup(name).map(|sub| Named::Subcommand(spec, sub))
+    }
+
+    /// All commands, each followed by its subcommands.
+    fn all() -> impl Iterator<Item = Named> {
+        spec::all().iter().flat_map(|spec| {
+            let subs = subcommands::all_of(spec).iter();
+            std::iter::once(Named::Command(spec))
+                .chain(subs.map(|sub| Named::Subcommand(spec, sub)))
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Named::Command(spec) => spec.name,
+            Named::Subcommand(_, sub) => sub.name,
+        }
+    }
+
+    fn categories(&self) -> Vec<&'static str> {
+        match self {
+            Named::Command(spec) => categories(spec, shown_flags(spec)),
+            Named::Subcommand(spec, sub) => categories(spec, sub.flags),
+        }
+    }
+}
+
+/// The categories of commands, for `ACL CAT`.
+pub const CATEGORIES: &[&str] = &[
+    "keyspace",
+    "read",
+    "write",
+    "set",
+    "sortedset",
+    "list",
+    "hash",
+    "string",
+    "bitmap",
+    "hyperloglog",
+    "geo",
+    "stream",
+    "pubsub",
+    "admin",
+    "fast",
+    "slow",
+    "blocking",
+    "dangerous",
+    "connection",
+    "transaction",
+    "scripting",
+];
+
+/// The names of the commands and subcommands in a category.
+pub fn in_category(category: &[u8]) -> Vec<&'static str> {
+    let is_in = |named: &Named| {
+        let categories = named.categories();
+        let mut categories = categories.iter();
+        categories.any(|c| category.eq_ignore_ascii_case(c.as_bytes()))
+    };
+    let found = Named::all().filter(is_in);
+    found.map(|named| named.name()).collect()
+}
+
+/// Whether a command or subcommand is in the category with this index in [`CATEGORIES`].
+pub(crate) fn is_in_category(name: &str, index: usize) -> bool {
+    static MEMBERS: LazyLock<Vec<BTreeSet<&str>>> = LazyLock::new(|| {
+        let members = |category: &&str| in_category(category.as_bytes()).into_iter().collect();
+        CATEGORIES.iter().map(members).collect()
+    });
+    MEMBERS[index].contains(name)
+}
+
+fn describe_all(protocol: Protocol) -> Bytes {
+    let mut reply = Reply::with_capacity(protocol, 64 * 1024);
+    reply.array(spec::all().len());
+    for spec in spec::all() {
+        describe(&mut reply, spec);
+    }
+    reply.finish()
+}
+
+/// The flags of a command. Those of a container are its subcommands' affair.
+fn shown_flags(spec: &Spec) -> Flags {
+    match spec.name {
+        "command" | "debug" => spec.flags,
+        _ if spec.flags.contains(Flags::CONTAINER) => Flags::NONE,
+        // Both keys of MOVE have the same name.
+        "move" => Flags::WRITE.and(Flags::FAST),
+        _ => spec.flags,
+    }
+}
+
+fn describe(reply: &mut Reply, spec: &Spec) {
+    let flags = shown_flags(spec);
+    begin_description(reply, spec.name, spec.arity, flags);
+    let is_container = spec.flags.contains(Flags::CONTAINER);
+    if is_container {
+        reply.int(0).int(0).int(0);
+    } else {
+        reply
+            .int(i64::from(spec.first_key))
+            .int(i64::from(spec.last_key));
+        reply.int(i64::from(spec.key_step));
+    }
+    describe_categories(reply, spec, flags);
+    let keys = if is_container {
+        Vec::new()
+    } else {
+        key_specs::of(spec)
+    };
+    describe_keys(reply, &keys);
+    let subs = subcommands::all_of(spec);
+    reply.set(subs.len());
+    for sub in subs {
+        describe_sub(reply, spec, sub);
+    }
+}
+
+fn describe_sub(reply: &mut Reply, spec: &Spec, sub: &Subcommand) {
+    begin_description(reply, sub.name, sub.arity, sub.flags);
+    let keys = if sub.has_key() {
+        reply.int(2).int(2).int(1);
+        vec![KeySpec {
+            uses: key_specs::of_subcommand(sub),
+            begin: Begin::Index(2),
+            find: key_specs::ONE,
+        }]
+    } else {
+        reply.int(0).int(0).int(0);
+        Vec::new()
+    };
+    describe_categories(reply, spec, sub.flags);
+    describe_keys(reply, &keys);
+    reply.set(0);
+}
+
+fn begin_description(reply: &mut Reply, name: &str, arity: i8, flags: Flags) {
+    reply.array(10).bulk(name.as_bytes()).int(i64::from(arity));
+    let flags: Vec<_> = Flags::NAMES
+        .iter()
+        .filter(|(flag, _)| flags.contains(*flag))
+        .collect();
+    reply.set(flags.len());
+    for (_, name) in flags {
+        reply.simple(name);
+    }
+}
+
+/// The categories, and no tips: a command on the whole keyspace needs no more than one node.
+fn describe_categories(reply: &mut Reply, spec: &Spec, flags: Flags) {
+    let categories = categories(spec, flags);
+    reply.set(categories.len());
+    for category in categories {
+        reply.simple(&format!("@{category}"));
+    }
+    reply.set(0);
+}
+
+/// Where keys begin, and how to find the others.
+fn describe_keys(reply: &mut Reply, keys: &[KeySpec]) {
+    reply.set(keys.len());
+    for KeySpec { uses, begin, find } in keys {
+        reply.map(3).bulk(b"flags");
+        words(reply, uses);
+        reply.bulk(b"begin_search").map(2).bulk(b"type");
+        match begin {
+            Begin::Index(index) => {
+                reply.bulk(b"index").bulk(b"spec").map(1);
+                reply.bulk(b"index").int(i64::from(*index));
+            }
+            Begin::Keyword(word, from) => {
+                reply.bulk(b"keyword").bulk(b"spec").map(2);
+                reply.bulk(b"keyword").bulk(word.as_bytes());
+                reply.bulk(b"startfrom").int(*from);
+            }
+            Begin::Unknown => {
+                reply.bulk(b"unknown").bulk(b"spec").map(0);
+            }
+        }
+        reply.bulk(b"find_keys").map(2).bulk(b"type");
+        match find {
+            Find::Range { last, step, limit } => {
+                reply.bulk(b"range").bulk(b"spec").map(3);
+                reply.bulk(b"lastkey").int(*last);
+                reply.bulk(b"keystep").int(i64::from(*step));
+                reply.bulk(b"limit").int(*limit);
+            }
+            Find::Counted => {
+                reply.bulk(b"keynum").bulk(b"spec").map(3);
+                reply.bulk(b"keynumidx").int(0);
+                reply.bulk(b"firstkey").int(1).bulk(b"keystep").int(1);
+            }
+            Find::Unknown => {
+                reply.bulk(b"unknown").bulk(b"spec").map(0);
+            }
+        }
+    }
+}
+
+fn words(reply: &mut Reply, text: &str) {
+    reply.set(text.split(' ').count());
+    for word in text.split(' ') {
+        reply.simple(word);
+    }
+}
+
+/// The categories of a command or subcommand with these flags.
+fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
+    let has = |flag| flags.contains(flag);
+    let is_parent = spec.flags.contains(Flags::CONTAINER) && flags == Flags::NONE;
+    let mut categories = Vec::new();
+    // What `EVAL_RO` and its kin read depends on the script.
+    let runs_code = spec.group == Group::Scripting && spec.count_at > 0;
+    let on_all_keys = matches!(spec.name, "flushall" | "flushdb" | "dbsize" | "swapdb");
+    let of_connection = matches!(
+        spec.name,
+        "asking" | "readonly" | "readwrite" | "wait" | "waitaof" | "command"
+    );
+    match spec.group {
+        _ if is_parent || spec.is_sort() => {}
+        Group::Generic if !of_connection => categories.push("keyspace"),
+        Group::Server if on_all_keys => categories.push("keyspace"),
+        _ => {}
+    }
+    for (flag, category) in [
+        (Flags::WRITE, "write"),
+        (Flags::READONLY, if runs_code { "" } else { "read" }),
+        (Flags::ADMIN, "admin"),
+        (Flags::PUBSUB, "pubsub"),
+    ] {
+        if has(flag) && !category.is_empty() {
+            categories.push(category);
+        }
+    }
+    if matches!(spec.name, "lastsave" | "role") {
+        categories.push("admin");
+    }
+    match spec.group {
+        _ if is_parent => {}
+        _ if spec.is_sort() => categories.extend(["set", "sortedset", "list"]),
+        Group::String => categories.push("string"),
+        Group::Hash => categories.push("hash"),
+        Group::List => categories.push("list"),
+        Group::Set => categories.push("set"),
+        Group::SortedSet => categories.push("sortedset"),
+        Group::Geo => categories.push("geo"),
+        Group::Bitmap => categories.push("bitmap"),
+        Group::HyperLogLog => categories.push("hyperloglog"),
+        Group::Stream => categories.push("stream"),
+        _ => {}
+    }
+    categories.push(if has(Flags::FAST) { "fast" } else { "slow" });
+    if has(Flags::BLOCKING) {
+        categories.push("blocking");
+    }
+    if has(Flags::DANGEROUS) || has(Flags::ADMIN) || spec.is_sort() {
+        categories.push("dangerous");
+    }
+    match spec.group {
+        _ if is_parent => {}
+        Group::Connection => categories.push("connection"),
+        Group::Transactions => categories.push("transaction"),
+        Group::Scripting => categories.push("scripting"),
+        _ if of_connection => categories.push("connection"),
+        _ => {}
+    }
+    categories
+}
+
+fn docs(names: &[Bytes], protocol: Protocol) -> Bytes {
+    let found: Vec<Named> = match names {
+        [] => spec::all().iter().map(Named::Command).collect(),
+        names => names.iter().filter_map(|name| Named::find(name)).collect(),
+    };
+    let mut reply = Reply::with_capacity(protocol, found.len() * 160 + 16);
+    reply.map(found.len());
+    for named in found {
+        match named {
+            Named::Command(spec) => {
+                let subs = subcommands::all_of(spec);
+                let text = (spec.name, spec.summary, spec.since);
+                describe_text(&mut reply, text, spec.group, !subs.is_empty());
+                if !subs.is_empty() {
+                    reply.bulk(b"subcommands").map(subs.len());
+                }
+                for sub in subs {
+                    let text = (sub.name, sub.summary, sub.since);
+                    describe_text(&mut reply, text, spec.group, false);
+                }
+            }
+            Named::Subcommand(spec, sub) => {
+                let text = (sub.name, sub.summary, sub.since);
+                describe_text(&mut reply, text, spec.group, false);
+            }
+        }
+    }
+    reply.finish()
+}
+
+/// A name and its documentation, which may go on with subcommands.
+fn describe_text(reply: &mut Reply, text: (&str, &str, &str), group: Group, goes_on: bool) {
+    let (name, summary, since) = text;
+    reply.bulk(name.as_bytes()).map(3 + usize::from(goes_on));
+    reply.bulk(b"summary").bulk(summary.as_bytes());
+    reply.bulk(b"since").bulk(since.as_bytes());
+    reply.bulk(b"group").bulk(group.name().as_bytes());
+}
+
+const GET_KEYS_INVALID: CommandError =
+    CommandError::Of("ERR Invalid arguments specified for command");
+
+/// `COMMAND GETKEYS command …`, `COMMAND GETKEYSANDFLAGS command …`.
+fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
+    let spec = spec::lookup(&args[0]).ok_or(CommandError::GetKeysUnknown)?;
+    let sub = subcommands::named(spec, args);
+    let has_subcommands = !subcommands::all_of(spec).is_empty();
+    if has_subcommands && args.len() > 1 && sub.is_none() {
+        return Err(CommandError::GetKeysUnknown);
+    }
+    let reads_streams = matches!(spec.name, "xread" | "xreadgroup");
+    let has_keys = spec.first_key > 0 || spec.count_at > 0 || reads_streams;
+    let is_keyless = spec.group == Group::PubSub || spec.name == "debug";
+    if !has_keys || is_keyless || sub.is_some_and(|sub| !sub.has_key()) {
+        return Err(CommandError::GetKeysNone);
+    }
+    if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
+        return Err(CommandError::GetKeysArity);
+    }
+    if let Some(count) = args
+        .get(usize::from(spec.count_at))
+        .filter(|_| spec.count_at > 0)
+    {
+        let room = args.len() - usize::from(spec.count_at) - 1;
+        let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
+        let least = usize::from(spec.group != Group::Scripting);
+        if count.is_none_or(|count| count < least || count > room) {
+            return Err(GET_KEYS_INVALID);
+        }
+    }
+    let mut indexes: Vec<usize> = spec::keys(spec, args).collect();
+    // MOVE has the same name twice, for two databases.
+    indexes.dedup();
+    let is_keys = |arg: &Bytes| arg.eq_ignore_ascii_case(b"keys");
+    if spec.name == "migrate" && args[3].is_empty() {
+        let word = args.iter().position(is_keys).unwrap_or(args.len());
+        indexes = (word + 1..args.len()).collect();
+    }
+    if indexes.is_empty() && reads_streams {
+        return Err(GET_KEYS_INVALID);
+    }
+    if indexes.is_empty() && spec.group != Group::Scripting {
+        return Err(CommandError::GetKeysNone);
+    }
+    let mut reply = Reply::new(protocol);
+    reply.array(indexes.len());
+    for (n, index) in indexes.into_iter().enumerate() {
+        if with_flags {
+            reply.array(2).bulk(&args[index]);
+            let uses = match sub {
+                Some(sub) => key_specs::of_subcommand(sub),
+                None => key_specs::use_of(spec, args, n),
+            };
+            words(&mut reply, uses);
+        } else {
+            reply.bulk(&args[index]);
+        }
+    }
+    Ok(reply.finish())
+}
+
+fn list(options: &[Bytes], protocol: Protocol) -> Outcome {
+    let names: Vec<&str> = match options {
+        [] => Named::all().map(|named| named.name()).collect(),
+        [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {
+            match &filter.to_ascii_lowercase()[..] {
+                // There are no modules, so no command comes from one.
+                b"module" => Vec::new(),
+                b"aclcat" => in_category(argument),
+                b"pattern" => {
+                    let pattern = argument.to_ascii_lowercase();
+                    let names = Named::all().map(|named| named.name());
+                    names
+                        .filter(|name| glob::matches(&pattern, name.as_bytes()))
+                        .collect()
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    let mut reply = Reply::new(protocol);
+    reply.array(names.len());
+    for name in names {
+        reply.bulk(name.as_bytes());
+    }
+    Ok(reply.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(line: &str) -> String {
+        let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+        String::from_utf8(command(&args, Protocol::Resp3).to_vec()).unwrap()
+    }
+
+    #[test]
+    fn get_is_described_as_redis_does() {
+        assert_eq!(
+            ask("COMMAND INFO get nosuch"),
+            "*2\r\n*10\r\n$3\r\nget\r\n:2\r\n~2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n\
+             ~3\r\n+@read\r\n+@string\r\n+@fast\r\n~0\r\n~1\r\n%3\r\n$5\r\nflags\r\n~2\r\n+RO\r\n\
+             +access\r\n$12\r\nbegin_search\r\n%2\r\n$4\r\ntype\r\n$5\r\nindex\r\n$4\r\nspec\r\n\
+             %1\r\n$5\r\nindex\r\n:1\r\n$9\r\nfind_keys\r\n%2\r\n$4\r\ntype\r\n$5\r\nrange\r\n\
+             $4\r\nspec\r\n%3\r\n$7\r\nlastkey\r\n:0\r\n$7\r\nkeystep\r\n:1\r\n$5\r\nlimit\r\n\
+             :0\r\n~0\r\n_\r\n"
+        );
+    }
+
+    #[test]
+    fn keys_of_streams_follow_a_word() {
+        assert_eq!(
+            ask("COMMAND INFO xreadgroup"),
+            "*1\r\n*10\r\n$10\r\nxreadgroup\r\n:-7\r\n~3\r\n+write\r\n+blocking\r\n+movablekeys\r\n:0\r\n:0\r\n\
+             :0\r\n~4\r\n+@write\r\n+@stream\r\n+@slow\r\n+@blocking\r\n~0\r\n~1\r\n%3\r\n$5\r\nflags\r\n~2\r\n\
+             +RO\r\n+access\r\n$12\r\nbegin_search\r\n%2\r\n$4\r\ntype\r\n$7\r\nkeyword\r\n$4\r\nspec\r\n%2\r\n\
+             $7\r\nkeyword\r\n$7\r\nSTREAMS\r\n$9\r\nstartfrom\r\n:4\r\n$9\r\nfind_keys\r\n%2\r\n$4\r\ntype\r\n\
+             $5\r\nrange\r\n$4\r\nspec\r\n%3\r\n$7\r\nlastkey\r\n:-1\r\n$7\r\nkeystep\r\n:1\r\n$5\r\nlimit\r\n\
+             :2\r\n~0\r\n"
+        );
+        let keys = |line: &str| ask(&format!("COMMAND GETKEYS {line}"));
+        let two = "*2\r\n$1\r\na\r\n$1\r\nb\r\n";
+        assert_eq!(keys("XREAD COUNT 5 STREAMS a b 0 0"), two);
+        assert_eq!(keys("XREADGROUP GROUP STREAMS c STREAMS a b > >"), two);
+        let invalid = "-ERR Invalid arguments specified for command\r\n";
+        assert_eq!(keys("XREAD COUNT 5 a 0"), invalid);
+    }
+
+    #[test]
+    fn subcommands() {
+        let count = spec::all().len();
+        assert_eq!(ask("COMMAND COUNT"), format!(":{count}\r\n"));
+        assert!(ask("COMMAND").starts_with(&format!("*{count}\r\n*10\r\n$3\r\nacl\r\n")));
+        assert_eq!(ask("COMMAND DOCS nosuch"), "%0\r\n");
+        assert!(ask("command docs GET").starts_with("%1\r\n$3\r\nget\r\n%3\r\n$7\r\nsummary\r\n"));
+        assert_eq!(
+            ask("COMMAND LIST FILTERBY PATTERN MG*"),
+            "*1\r\n$4\r\nmget\r\n"
+        );
+        assert_eq!(ask("COMMAND LIST FILTERBY MODULE x"), "*0\r\n");
+        assert_eq!(ask("COMMAND LIST FILTERBY ACLCAT nosuch"), "*0\r\n");
+        assert_eq!(ask("COMMAND LIST x"), "-ERR syntax error\r\n");
+        assert_eq!(
+            ask("COMMAND GETKEYS mset a 1 b 2"),
+            "*2\r\n$1\r\na\r\n$1\r\nb\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND GETKEYSANDFLAGS rename a b"),
+            "*2\r\n*2\r\n$1\r\na\r\n~3\r\n+RW\r\n+access\r\n+delete\r\n*2\r\n$1\r\nb\r\n~2\r\n+OW\r\n+update\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND GETKEYS migrate h 1  0 1 copy keys a b"),
+            "*2\r\n$1\r\na\r\n$1\r\nb\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND DOCS client|id"),
+            "%1\r\n$9\r\nclient|id\r\n%3\r\n$7\r\nsummary\r\n$28\r\nAnswers the connection's id.\r\n\
+             $5\r\nsince\r\n$5\r\n5.0.0\r\n$5\r\ngroup\r\n$10\r\nconnection\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND FOO"),
+            "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND GETKEYS ping x"),
+            "-ERR The command has no key arguments\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND GETKEYS foo x"),
+            "-ERR Invalid command specified\r\n"
+        );
+        assert_eq!(
+            ask("COMMAND GETKEYS get a b"),
+            "-ERR Invalid number of arguments specified for command\r\n"
+        );
+    }
+}

@@ -1,0 +1,9 @@
+//! The table of commands: a row for each, with all that is known about it before it is evaluated.
+//!
+//! The table imports the [types](crate::types). They and the [layout](crate::layout) never import the table.
+
+pub mod command_docs;
+pub(crate) mod commands;
+pub(crate) mod key_specs;
+pub mod spec;
+pub mod subcommands;

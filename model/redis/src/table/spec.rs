@@ -1,0 +1,456 @@
+//! The specification of each command. The router finds the command's keys by it, and `COMMAND` prints it.
+//!
+//! The commands themselves are in [`commands`](super::commands), a row for each.
+
+use super::commands::{Handler, TABLE};
+use crate::layout::keys;
+use crate::number;
+use bytes::Bytes;
+
+/// How much of the cluster a command concerns, and so which part of the system answers it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// The router itself, at once: the command concerns the connection or the front door, not the data.
+    Connection,
+    /// The router itself, in its turn: the answer may need other stores, or a walk through keys.
+    Node,
+    /// The leader of the one range in which all keys lie, in one evaluation.
+    SingleRange,
+    /// Several ranges, each for its own keys. The elements of their array replies are put back into
+    /// the order of the keys.
+    FanOutArray,
+    /// Several ranges, each for its own keys. Their integer replies are added.
+    FanOutSum,
+    /// As [`SingleRange`](Self::SingleRange) if both keys lie in one range. If not, the router
+    /// fetches both values with `GET` and calls `redis::lcs`.
+    Lcs,
+    /// As [`SingleRange`](Self::SingleRange) if all keys lie in one range. If not, the router
+    /// fetches their [`records`](crate::internal::records), and evaluates the command itself.
+    FanOutRecords,
+    /// The router walks all ranges with the paged commands of [`paging`](crate::internal::paging).
+    Keyspace,
+}
+
+/// The chapter of the documentation that a command belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Group {
+    /// Strings.
+    String,
+    /// Keys of any type.
+    Generic,
+    /// Hashes.
+    Hash,
+    /// Lists.
+    List,
+    /// Sets.
+    Set,
+    /// Sorted sets.
+    SortedSet,
+    /// Sorted sets of places.
+    Geo,
+    /// Bits of strings.
+    Bitmap,
+    /// HyperLogLogs.
+    HyperLogLog,
+    /// Streams.
+    Stream,
+    /// The connection.
+    Connection,
+    /// The server.
+    Server,
+    /// `MULTI` and what belongs to it.
+    Transactions,
+    /// Publish and subscribe.
+    PubSub,
+    /// Scripts.
+    Scripting,
+    /// The cluster.
+    Cluster,
+}
+
+impl Group {
+    /// The name in `COMMAND DOCS`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Group::String => "string",
+            Group::Generic => "generic",
+            Group::Hash => "hash",
+            Group::List => "list",
+            Group::Set => "set",
+            Group::SortedSet => "sorted-set",
+            Group::Geo => "geo",
+            Group::Bitmap => "bitmap",
+            Group::HyperLogLog => "hyperloglog",
+            Group::Stream => "stream",
+            Group::Connection => "connection",
+            Group::Server => "server",
+            Group::Transactions => "transactions",
+            Group::PubSub => "pubsub",
+            Group::Scripting => "scripting",
+            Group::Cluster => "cluster",
+        }
+    }
+}
+
+/// A set of command flags.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Flags(u16);
+
+impl Flags {
+    /// No flags.
+    pub const NONE: Flags = Flags(0);
+    /// May change data.
+    pub const WRITE: Flags = Flags(1);
+    /// Never changes data, except that it removes expired keys.
+    pub const READONLY: Flags = Flags(1 << 1);
+    /// Takes constant or logarithmic time.
+    pub const FAST: Flags = Flags(1 << 2);
+    /// May make the data larger.
+    pub const DENYOOM: Flags = Flags(1 << 3);
+    /// For administrators.
+    pub const ADMIN: Flags = Flags(1 << 4);
+    /// Allowed while data is loading.
+    pub const LOADING: Flags = Flags(1 << 5);
+    /// Allowed on a replica that lost its master.
+    pub const STALE: Flags = Flags(1 << 6);
+    /// Not allowed in scripts.
+    pub const NOSCRIPT: Flags = Flags(1 << 7);
+    /// Needs no authentication.
+    pub const NO_AUTH: Flags = Flags(1 << 8);
+    /// Allowed while a script is busy.
+    pub const ALLOW_BUSY: Flags = Flags(1 << 9);
+    /// Of the ACL category `@dangerous`; not shown as a flag.
+    pub const DANGEROUS: Flags = Flags(1 << 10);
+
+    /// Which arguments are keys depends on the arguments.
+    pub const MOVABLE_KEYS: Flags = Flags(1 << 11);
+    /// About publish and subscribe.
+    pub const PUBSUB: Flags = Flags(1 << 13);
+
+    /// Not allowed between `MULTI` and `EXEC`.
+    pub const NO_MULTI: Flags = Flags(1 << 12);
+    /// Waits if there is nothing to answer.
+    pub const BLOCKING: Flags = Flags(1 << 15);
+    /// Has subcommands, and is known by both names; not shown as a flag.
+    pub const CONTAINER: Flags = Flags(1 << 14);
+
+    /// Flags with their names, in the order in which `COMMAND INFO` lists them.
+    pub const NAMES: &'static [(Flags, &'static str)] = &[
+        (Flags::WRITE, "write"),
+        (Flags::READONLY, "readonly"),
+        (Flags::DENYOOM, "denyoom"),
+        (Flags::ADMIN, "admin"),
+        (Flags::PUBSUB, "pubsub"),
+        (Flags::NOSCRIPT, "noscript"),
+        (Flags::BLOCKING, "blocking"),
+        (Flags::LOADING, "loading"),
+        (Flags::STALE, "stale"),
+        (Flags::FAST, "fast"),
+        (Flags::NO_AUTH, "no_auth"),
+        (Flags::ALLOW_BUSY, "allow_busy"),
+        (Flags::NO_MULTI, "no_multi"),
+        (Flags::MOVABLE_KEYS, "movablekeys"),
+    ];
+
+    /// Both sets together.
+    pub const fn and(self, other: Flags) -> Flags {
+        Flags(self.0 | other.0)
+    }
+
+    /// Whether all of `other` are in this set.
+    pub const fn contains(self, other: Flags) -> bool {
+        self.0 & other.0 == other.0
+    }
+}
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Spec {
+    /// Lower case, as it stands in error messages.
+    pub name: &'static str,
+    /// Number of arguments, including the name. Negative: at least so many.
+    pub arity: i8,
+    /// What kind of command it is.
+    pub flags: Flags,
+    /// Index of the first key among the arguments (the name is 0); 0 = has no keys.
+    pub first_key: u8,
+    /// Index of the last key; negative counts from the end: -1 is the last argument.
+    pub last_key: i8,
+    /// Distance between keys; 0 = has no keys.
+    pub key_step: u8,
+    /// Index of the argument that gives the number of keys after it, in addition to the keys above; 0 = none.
+    pub count_at: u8,
+    /// Chapter of the documentation.
+    pub group: Group,
+    /// The first Redis version that had it.
+    pub since: &'static str,
+    /// Who answers it.
+    pub scope: Scope,
+    /// One sentence about it.
+    pub summary: &'static str,
+    /// Carries it out in a range. A command that the router answers is refused.
+    pub(crate) evaluate: Handler,
+}
+
+impl Spec {
+    /// Whether the command takes `argc` arguments, including the name.
+    pub fn accepts(&self, argc: usize) -> bool {
+        let wanted = usize::from(self.arity.unsigned_abs());
+        if self.arity < 0 {
+            argc >= wanted
+        } else {
+            argc == wanted
+        }
+    }
+
+    /// Whether the command may have several keys if it has `argc` arguments, including the name.
+    pub fn may_have_several_keys(&self, argc: usize) -> bool {
+        let (first, last) = (usize::from(self.first_key), i16::from(self.last_key));
+        let one = last == first as i16 || (last < 0 && argc == first + 1);
+        !one || self.flags.contains(Flags::MOVABLE_KEYS)
+    }
+
+    /// Whether it is `SORT` or `SORT_RO`. Not all of their keys are known beforehand.
+    pub fn is_sort(&self) -> bool {
+        self.group == Group::Generic && matches!(self.name, "sort" | "sort_ro")
+    }
+
+    /// Whether the request may be sent as read-only. This includes `WATCH`, which Redis does not flag.
+    pub fn is_readonly(&self) -> bool {
+        self.flags.contains(Flags::READONLY) || self.name == "watch"
+    }
+}
+
+/// The longest name in the table, in bytes.
+const NAME_BYTES_MAX: usize = 20;
+
+/// Where the names with each first letter begin in the table; the last entry is its length.
+static LETTERS: [usize; 27] = letters();
+
+const fn letters() -> [usize; 27] {
+    let (mut starts, mut letter, mut at) = ([0; 27], 0, 0);
+    while letter < 26 {
+        while at < TABLE.len() && TABLE[at].name.as_bytes()[0] < b'a' + letter as u8 {
+            at += 1;
+        }
+        starts[letter] = at;
+        letter += 1;
+    }
+    starts[26] = TABLE.len();
+    starts
+}
+
+/// The command called `name`, in any mixture of cases. Allocates nothing.
+pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
+    let mut buffer = [0u8; NAME_BYTES_MAX];
+    let lower = buffer.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    let lower = &*lower;
+    let letter = usize::from(lower.first()?.checked_sub(b'a')?);
+    let table = &TABLE[*LETTERS.get(letter)?..*LETTERS.get(letter + 1)?];
+    let found = table.binary_search_by(|spec| spec.name.as_bytes().cmp(lower));
+    found.ok().map(|index| &table[index])
+}
+
+/// All commands, sorted by name.
+pub fn all() -> &'static [Spec] {
+    TABLE
+}
+
+/// The indexes of a command's keys among its arguments (the name is 0). If the command has too few
+/// arguments, only the keys that are there.
+pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
+    let argc = args.len() as i64;
+    let last = match i64::from(spec.last_key) {
+        last if last < 0 => argc + last,
+        last => last.min(argc - 1),
+    };
+    let first = usize::from(spec.first_key);
+    let end = if first == 0 {
+        0
+    } else {
+        (last + 1).max(0) as usize
+    };
+    let counted = match usize::from(spec.count_at) {
+        0 => 0..0,
+        at => {
+            let count = args.get(at).and_then(|text| number::parse_int(text));
+            let count = count.map_or(0, |count| count.clamp(0, argc)) as usize;
+            at + 1..(at + 1 + count).min(args.len())
+        }
+    };
+    let stored = match spec.name {
+        "sort" => crate::types::generic::sort::destination_at(args),
+        "georadius" | "georadiusbymember" => crate::types::geo::destination_at(args),
+        // The same name, in another database.
+        "move" => (args.len() > 1).then_some(1),
+        _ => None,
+    };
+    let streams = match spec.name {
+        "xread" | "xreadgroup" => crate::types::stream::keys_of(args),
+        _ => 0..0,
+    };
+    let fixed = (first..end).step_by(usize::from(spec.key_step).max(1));
+    fixed.chain(counted).chain(stored).chain(streams)
+}
+
+/// The record keys that the leader will read or write for a command on database `db`. They decide
+/// where the command is sent. These are the keys of [`keys()`], each in its own database, because
+/// `COPY … DB` and `MOVE` name another one for their destination.
+pub fn record_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    if std::ptr::eq(spec, &crate::exec::READS) || std::ptr::eq(spec, &crate::exec::WRITES) {
+        return crate::exec::record_keys(args);
+    }
+    let destination = match spec.name {
+        "copy" => crate::types::generic::keyspace::copy_destination(args),
+        "move" => crate::types::generic::keyspace::move_destination(args),
+        _ => None,
+    };
+    keys(spec, args)
+        .enumerate()
+        .map(|(n, index)| {
+            let db = match destination {
+                Some(destination) if n == 1 => destination,
+                _ => db,
+            };
+            keys::record_key(db, &args[index])
+        })
+        .collect()
+}
+
+/// Whether these arguments let a command only read, although its [flags](Flags) say that it may write. True of `SORT`
+/// or `GEORADIUS` without `STORE`, and of `BITFIELD` with nothing but `GET`.
+pub(crate) fn only_reads(args: &[Bytes]) -> bool {
+    let [name, _key, ..] = args else {
+        return false;
+    };
+    match lookup(name).map(|spec| spec.name) {
+        Some("sort") => crate::types::generic::sort::destination_at(args).is_none(),
+        Some("georadius" | "georadiusbymember") => {
+            crate::types::geo::destination_at(args).is_none()
+        }
+        Some("bitfield") => {
+            let mut operations = args[2..].chunks(3);
+            operations.all(|operation| operation[0].eq_ignore_ascii_case(b"get"))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{encode_command, Protocol};
+    use crate::RedisModel;
+    use rangekv_model::eval::Evaluator;
+
+    #[test]
+    fn the_table_is_sorted_and_names_fit() {
+        for pair in TABLE.windows(2) {
+            assert!(
+                pair[0].name < pair[1].name,
+                "{} {}",
+                pair[0].name,
+                pair[1].name
+            );
+        }
+        for spec in TABLE {
+            assert!(spec.name.len() <= NAME_BYTES_MAX);
+            assert_eq!(spec.name, spec.name.to_ascii_lowercase());
+            assert_eq!(spec.first_key == 0, spec.key_step == 0, "{}", spec.name);
+            assert!(
+                !spec.flags.contains(Flags::WRITE.and(Flags::READONLY)),
+                "{}",
+                spec.name
+            );
+        }
+    }
+
+    #[test]
+    fn lookup_ignores_case() {
+        for spec in TABLE {
+            let upper = spec.name.to_ascii_uppercase();
+            assert!(std::ptr::eq(lookup(upper.as_bytes()).unwrap(), spec));
+            assert!(std::ptr::eq(lookup(spec.name.as_bytes()).unwrap(), spec));
+        }
+        for name in [
+            &b""[..],
+            b"nosuch",
+            b"a name longer than any in the table",
+            b"\0KEYS",
+        ] {
+            assert!(lookup(name).is_none());
+        }
+    }
+
+    #[test]
+    fn arity_is_exact_or_a_lower_bound() {
+        let get = lookup(b"get").unwrap();
+        assert_eq!([1, 2, 3].map(|n| get.accepts(n)), [false, true, false]);
+        let set = lookup(b"set").unwrap();
+        assert_eq!([2, 3, 9].map(|n| set.accepts(n)), [false, true, true]);
+    }
+
+    #[test]
+    fn keys_are_found_by_position() {
+        for (command, expected) in [
+            ("get k", &[1][..]),
+            ("get", &[]),
+            ("mget a b c", &[1, 2, 3]),
+            ("mset a 1 b 2", &[1, 3]),
+            ("mset a 1 b", &[1, 3]),
+            ("lcs a b idx", &[1, 2]),
+            ("lcs a", &[1]),
+            ("object encoding k", &[2]),
+            ("object help", &[]),
+            ("ping x", &[]),
+            ("zunion 2 a b weights 1 2", &[2, 3]),
+            ("zunion 9 a b", &[2, 3]),
+            ("zunion x a b", &[]),
+            ("sort k by w* store d", &[1, 5]),
+            ("zunionstore d 2 a b", &[1, 3, 4]),
+        ] {
+            let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+            let spec = lookup(&args[0]).unwrap();
+            assert_eq!(keys(spec, &args).collect::<Vec<_>>(), expected, "{command}");
+        }
+    }
+
+    /// On a full disk, reads are carried out.
+    #[test]
+    fn commands_that_only_read_may_not_grow() {
+        for (command, reads) in [
+            ("sort k by w* get # limit 0 5", true),
+            ("sort k", true),
+            ("sort k store d", false),
+            ("georadius k 1 1 1 m", true),
+            ("georadius k 1 1 1 m store d", false),
+            ("bitfield k", true),
+            ("bitfield k get u8 0 GET i4 #2", true),
+            ("bitfield k get u8 0 set u8 8 1", false),
+            ("bitfield k overflow sat incrby u8 8 1", false),
+            ("set k v", false),
+        ] {
+            let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+            assert_eq!(only_reads(&args), reads, "{command}");
+            let encoded = encode_command(Protocol::Resp2, 0, &args);
+            assert_eq!(RedisModel.may_grow(&encoded), !reads, "{command}");
+        }
+    }
+
+    #[test]
+    fn copy_is_routed_by_both_databases() {
+        let routed = |command: &'static str| {
+            let args: Vec<Bytes> = command.split(' ').map(Bytes::from).collect();
+            record_keys(lookup(b"copy").unwrap(), 3, &args)
+        };
+        let key = |db, key: &str| keys::record_key(db, key.as_bytes());
+        assert_eq!(routed("copy a b"), [key(3, "a"), key(3, "b")]);
+        let args = ["move", "a", "5"].map(Bytes::from);
+        let moved = record_keys(lookup(b"move").unwrap(), 3, &args);
+        assert_eq!(moved, [key(3, "a"), key(5, "a")]);
+        assert_eq!(routed("copy a b replace db 5"), [key(3, "a"), key(5, "b")]);
+        assert_eq!(routed("copy a b db 99"), [key(3, "a"), key(3, "b")]);
+    }
+}

@@ -1,0 +1,478 @@
+//! Subcommands: a row for each, as [`commands`](super::commands) has one for each command.
+//!
+//! Their names and numbers of arguments are checked here, before anything else is done. The functions that carry them out
+//! are those of their commands.
+//!
+//! Invariant: the rows are sorted by name, lower case.
+
+use super::spec::{Flags, Group, Scope, Spec};
+use crate::error::{printable, CommandError};
+use bytes::Bytes;
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Subcommand {
+    /// The command's name, a bar, and the subcommand's name, as in `client|list`.
+    pub name: &'static str,
+    /// Number of arguments, including both names. Negative: at least so many.
+    pub arity: i8,
+    /// What kind of command it is.
+    pub flags: Flags,
+    /// The first Redis version that had it.
+    pub since: &'static str,
+    /// One sentence about it.
+    pub summary: &'static str,
+}
+
+const fn of(
+    name: &'static str,
+    arity: i8,
+    flags: Flags,
+    since: &'static str,
+    summary: &'static str,
+) -> Subcommand {
+    Subcommand {
+        name,
+        arity,
+        flags,
+        since,
+        summary,
+    }
+}
+
+const HELP: Flags = Flags::LOADING.and(Flags::STALE);
+/// Flags of subcommands about the client's own connection.
+const OWN: Flags = HELP.and(Flags::NOSCRIPT);
+const ADMIN: Flags = OWN.and(Flags::ADMIN);
+const CLUSTER_ADMIN: Flags = Flags::ADMIN.and(Flags::STALE);
+const LIBRARY: Flags = Flags::WRITE.and(Flags::NOSCRIPT);
+const LOG: Flags = HELP.and(Flags::ADMIN);
+const MESSAGES: Flags = HELP.and(Flags::PUBSUB);
+
+#[rustfmt::skip]
+static TABLE: &[Subcommand] = &[
+    of("acl|cat", -2, OWN, "6.0.0",
+        "Answers the categories of commands, or the commands of one."),
+    of("acl|deluser", -3, ADMIN, "6.0.0",
+        "Deletes users, and closes their connections on all nodes."),
+    of("acl|dryrun", -4, ADMIN, "7.0.0",
+        "Answers whether a user may run a command, without running it."),
+    of("acl|genpass", -2, OWN, "6.0.0",
+        "Answers random bits that can serve as a password."),
+    of("acl|getuser", 3, ADMIN, "6.0.0",
+        "Describes a user."),
+    of("acl|help", 2, HELP, "6.0.0",
+        "Answers the subcommands."),
+    of("acl|list", 2, ADMIN, "6.0.0",
+        "Answers the users with their rights."),
+    of("acl|load", 2, ADMIN, "6.0.0",
+        "Refused: there is no file of users."),
+    of("acl|log", -2, ADMIN, "6.0.0",
+        "Answers refused commands and logins."),
+    of("acl|save", 2, ADMIN, "6.0.0",
+        "Refused: there is no file of users."),
+    of("acl|setuser", -3, ADMIN, "6.0.0",
+        "Creates or changes a user, on all nodes."),
+    of("acl|users", 2, ADMIN, "6.0.0",
+        "Answers the names of the users."),
+    of("acl|whoami", 2, OWN, "6.0.0",
+        "Answers the connection's user."),
+    of("client|caching", 3, OWN, "6.0.0",
+        "Says whether the keys of the next command are tracked."),
+    of("client|getname", 2, OWN, "2.6.9",
+        "Answers the connection's name."),
+    of("client|getredir", 2, OWN, "6.0.0",
+        "Answers the connection that gets this one's invalidations."),
+    of("client|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("client|id", 2, OWN, "5.0.0",
+        "Answers the connection's id."),
+    of("client|info", 2, OWN, "6.2.0",
+        "Describes the connection."),
+    of("client|kill", -3, ADMIN, "2.4.0",
+        "Closes connections to this node."),
+    of("client|list", -2, ADMIN, "2.4.0",
+        "Describes the connections to this node."),
+    of("client|no-evict", 3, ADMIN, "7.0.0",
+        "Protects the connection from being closed for its large buffers."),
+    of("client|no-touch", 3, OWN, "7.2.0",
+        "Sets whether commands of the connection count as uses of keys."),
+    of("client|pause", -3, ADMIN, "3.0.0",
+        "Lets commands wait, on all nodes."),
+    of("client|reply", 3, OWN, "3.2.0",
+        "Sets whether the connection gets replies."),
+    of("client|setinfo", 4, OWN, "7.2.0",
+        "Sets which library uses the connection."),
+    of("client|setname", 3, OWN, "2.6.9",
+        "Names the connection."),
+    of("client|tracking", -3, OWN, "6.0.0",
+        "Begins or ends the tracking of keys that the connection reads."),
+    of("client|trackinginfo", 2, OWN, "6.2.0",
+        "Describes how the connection's keys are tracked."),
+    of("client|unblock", -3, ADMIN, "5.0.0",
+        "Ends the blocking command of another connection."),
+    of("client|unpause", 2, ADMIN, "6.2.0",
+        "Ends a pause, on all nodes."),
+    of("cluster|addslots", -3, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|addslotsrange", -4, CLUSTER_ADMIN, "7.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|bumpepoch", 2, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|count-failure-reports", 3, CLUSTER_ADMIN, "3.0.0",
+        "Answers 0: nodes do not vote on failures."),
+    of("cluster|countkeysinslot", 3, Flags::STALE, "3.0.0",
+        "Counts the keys of a slot."),
+    of("cluster|delslots", -3, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|delslotsrange", -4, CLUSTER_ADMIN, "7.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|failover", -2, CLUSTER_ADMIN, "3.0.0",
+        "Makes this node's store the leader wherever it has a voter."),
+    of("cluster|flushslots", 2, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|forget", 3, CLUSTER_ADMIN, "3.0.0",
+        "Takes a store out of the cluster."),
+    of("cluster|getkeysinslot", 4, Flags::STALE, "3.0.0",
+        "Answers keys of a slot."),
+    of("cluster|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("cluster|info", 2, Flags::STALE, "3.0.0",
+        "Answers how the cluster is, as this node sees it."),
+    of("cluster|keyslot", 3, Flags::STALE, "3.0.0",
+        "Answers the slot of a key."),
+    of("cluster|links", 2, Flags::STALE, "7.0.0",
+        "Answers the links to other nodes that are up."),
+    of("cluster|meet", -4, CLUSTER_ADMIN, "3.0.0",
+        "Adds a store to the cluster."),
+    of("cluster|metaraft", -3, CLUSTER_ADMIN, "3.0.0",
+        "Describes or changes the placement driver's group."),
+    of("cluster|myid", 2, Flags::STALE, "3.0.0",
+        "Answers this node's id."),
+    of("cluster|myshardid", 2, Flags::STALE, "7.2.0",
+        "Answers the id of this node's shard."),
+    of("cluster|nodes", 2, Flags::STALE, "3.0.0",
+        "Answers all nodes with their slots."),
+    of("cluster|replicas", 3, CLUSTER_ADMIN, "5.0.0",
+        "Answers the nodes that replicate slots of a node."),
+    of("cluster|replicate", 3, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages replicas."),
+    of("cluster|reset", -2, Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE), "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|saveconfig", 2, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver keeps the configuration."),
+    of("cluster|set-config-epoch", 3, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|setslot", -4, CLUSTER_ADMIN, "3.0.0",
+        "Refused: the placement driver manages slots."),
+    of("cluster|shards", 2, HELP, "7.0.0",
+        "Answers the slots by owner and replicas."),
+    of("cluster|slaves", 3, CLUSTER_ADMIN, "3.0.0",
+        "Answers the nodes that replicate slots of a node; the older name of REPLICAS."),
+    of("cluster|slots", 2, HELP, "3.0.0",
+        "Answers ranges of slots with their owners and replicas."),
+    of("command|count", 2, HELP, "2.8.13",
+        "Counts the commands."),
+    of("command|docs", -2, HELP, "7.0.0",
+        "Answers the documentation of commands."),
+    of("command|getkeys", -3, HELP, "2.8.13",
+        "Answers the keys of a command."),
+    of("command|getkeysandflags", -3, HELP, "7.0.0",
+        "Answers the keys of a command, and how it uses them."),
+    of("command|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("command|info", -2, HELP, "2.8.13",
+        "Describes commands."),
+    of("command|list", -2, HELP, "7.0.0",
+        "Answers the names of commands."),
+    of("config|get", -3, ADMIN, "2.0.0",
+        "Answers parameters of this node."),
+    of("config|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("config|resetstat", 2, ADMIN, "2.0.0",
+        "Sets the counters of INFO to 0."),
+    of("config|rewrite", 2, ADMIN, "2.8.0",
+        "Refused: there is no configuration file."),
+    of("config|set", -4, ADMIN, "2.0.0",
+        "Sets parameters on all nodes, for good."),
+    of("function|delete", 3, LIBRARY, "7.0.0",
+        "Deletes a library."),
+    of("function|dump", 2, Flags::NOSCRIPT, "7.0.0",
+        "Answers all libraries in the format that RESTORE takes."),
+    of("function|flush", -2, LIBRARY, "7.0.0",
+        "Deletes all libraries."),
+    of("function|help", 2, HELP, "7.0.0",
+        "Answers the subcommands."),
+    of("function|kill", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), "7.0.0",
+        "Ends the functions that run for long."),
+    of("function|list", -2, Flags::NOSCRIPT, "7.0.0",
+        "Describes the libraries."),
+    of("function|load", -3, LIBRARY.and(Flags::DENYOOM), "7.0.0",
+        "Stores a library."),
+    of("function|restore", -3, LIBRARY.and(Flags::DENYOOM), "7.0.0",
+        "Stores the libraries that DUMP answered."),
+    of("function|stats", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), "7.0.0",
+        "Answers what runs, and how many functions there are."),
+    of("latency|doctor", 2, ADMIN, "2.8.13",
+        "Answers in words which commands were slow."),
+    of("latency|graph", 3, ADMIN, "2.8.13",
+        "Draws the latest times of an event."),
+    of("latency|help", 2, HELP, "2.8.13",
+        "Answers the subcommands."),
+    of("latency|histogram", -2, ADMIN, "7.0.0",
+        "Answers how long commands took, by name."),
+    of("latency|history", 3, ADMIN, "2.8.13",
+        "Answers the latest times of an event."),
+    of("latency|latest", 2, ADMIN, "2.8.13",
+        "Answers the last time of each event."),
+    of("latency|reset", -2, ADMIN, "2.8.13",
+        "Forgets events."),
+    of("memory|doctor", 2, Flags::NONE, "4.0.0",
+        "Answers in words whether memory is short."),
+    of("memory|help", 2, HELP, "4.0.0",
+        "Answers the subcommands."),
+    of("memory|malloc-stats", 2, Flags::NONE, "4.0.0",
+        "Answers what the allocator says of itself."),
+    of("memory|purge", 2, Flags::NONE, "4.0.0",
+        "Gives unused memory back to the system."),
+    of("memory|stats", 2, Flags::NONE, "4.0.0",
+        "Answers what this node's memory is used for."),
+    of("memory|usage", -3, Flags::READONLY, "4.0.0",
+        "Answers how many bytes the records of a key have."),
+    of("module|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("module|list", 2, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
+        "Answers the loaded modules. There are none."),
+    of("module|load", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
+        "Refused: there are no modules."),
+    of("module|loadex", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "7.0.0",
+        "Refused: there are no modules."),
+    of("module|unload", 3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
+        "Refused: there are no modules."),
+    of("object|encoding", 3, Flags::READONLY, "2.2.3",
+        "Answers how a value is represented."),
+    of("object|freq", 3, Flags::READONLY, "4.0.0",
+        "Answers how often a key is used, if that is recorded."),
+    of("object|help", 2, HELP, "6.2.0",
+        "Answers the subcommands."),
+    of("object|idletime", 3, Flags::READONLY, "2.2.3",
+        "Answers for how long a key was not used."),
+    of("object|refcount", 3, Flags::READONLY, "2.2.3",
+        "Answers how many references to a value there are."),
+    of("pubsub|channels", -2, MESSAGES, "2.8.0",
+        "Answers the channels that have subscribers."),
+    of("pubsub|help", 2, HELP, "6.2.0",
+        "Answers the subcommands."),
+    of("pubsub|numpat", 2, MESSAGES, "2.8.0",
+        "Counts the patterns that have subscribers."),
+    of("pubsub|numsub", -2, MESSAGES, "2.8.0",
+        "Counts the subscribers of channels."),
+    of("pubsub|shardchannels", -2, MESSAGES, "7.0.0",
+        "Answers the shard channels that have subscribers."),
+    of("pubsub|shardnumsub", -2, MESSAGES, "7.0.0",
+        "Counts the subscribers of shard channels."),
+    of("script|debug", 3, Flags::NOSCRIPT, "3.2.0",
+        "Refused: there is no debugger."),
+    of("script|exists", -3, Flags::NOSCRIPT, "2.6.0",
+        "Answers which scripts this node knows."),
+    of("script|flush", -2, Flags::NOSCRIPT, "2.6.0",
+        "Makes all nodes forget all scripts."),
+    of("script|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("script|kill", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), "2.6.0",
+        "Ends the scripts that run for long."),
+    of("script|load", 3, Flags::NOSCRIPT.and(Flags::STALE), "2.6.0",
+        "Makes a script known on all nodes."),
+    of("slowlog|get", -2, LOG, "2.2.12",
+        "Answers the latest slow commands."),
+    of("slowlog|help", 2, HELP, "6.2.0",
+        "Answers the subcommands."),
+    of("slowlog|len", 2, LOG, "2.2.12",
+        "Counts the entries of the slow log."),
+    of("slowlog|reset", 2, LOG, "2.2.12",
+        "Empties the slow log."),
+    of("xgroup|create", -5, Flags::WRITE.and(Flags::DENYOOM), "5.0.0",
+        "Creates a consumer group."),
+    of("xgroup|createconsumer", 5, Flags::WRITE.and(Flags::DENYOOM), "6.2.0",
+        "Creates a consumer."),
+    of("xgroup|delconsumer", 5, Flags::WRITE, "5.0.0",
+        "Deletes a consumer."),
+    of("xgroup|destroy", 4, Flags::WRITE, "5.0.0",
+        "Deletes a consumer group."),
+    of("xgroup|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("xgroup|setid", -5, Flags::WRITE, "5.0.0",
+        "Sets where a group goes on reading."),
+    of("xinfo|consumers", 4, Flags::READONLY, "5.0.0",
+        "Describes the consumers of a group."),
+    of("xinfo|groups", 3, Flags::READONLY, "5.0.0",
+        "Describes the groups of a stream."),
+    of("xinfo|help", 2, HELP, "5.0.0",
+        "Answers the subcommands."),
+    of("xinfo|stream", -3, Flags::READONLY, "5.0.0",
+        "Describes a stream."),
+];
+
+/// The longest name in the table, in bytes.
+const NAME_BYTES_MAX: usize = 29;
+
+impl Subcommand {
+    /// Whether it takes `argc` arguments, including both names.
+    fn accepts(&self, argc: usize) -> bool {
+        let wanted = usize::from(self.arity.unsigned_abs());
+        argc == wanted || self.arity < 0 && argc > wanted
+    }
+
+    /// Whether its first argument is a key.
+    pub fn has_key(&self) -> bool {
+        let data = ["memory|", "object|", "xgroup|", "xinfo|"];
+        let uses = self.flags.contains(Flags::READONLY) || self.flags.contains(Flags::WRITE);
+        uses && data.iter().any(|prefix| self.name.starts_with(prefix))
+    }
+}
+
+/// The subcommands of a command, sorted by name.
+pub fn all_of(spec: &Spec) -> &'static [Subcommand] {
+    let is_before = |s: &Subcommand| s.name.split('|').next() < Some(spec.name);
+    let start = TABLE.partition_point(is_before);
+    let count = TABLE[start..].partition_point(|s| s.name.split('|').next() == Some(spec.name));
+    &TABLE[start..start + count]
+}
+
+/// The subcommand with this name, in any mixture of cases, such as `client|list`.
+pub fn lookup(name: &[u8]) -> Option<&'static Subcommand> {
+    let mut buffer = [0u8; NAME_BYTES_MAX];
+    let lower = buffer.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    let lower = &*lower;
+    let found = TABLE.binary_search_by(|s| s.name.as_bytes().cmp(lower));
+    found.ok().map(|index| &TABLE[index])
+}
+
+/// The subcommand that a command with these arguments names; `None` if the command has no subcommands, or not this one.
+pub fn named(spec: &Spec, args: &[Bytes]) -> Option<&'static Subcommand> {
+    let sub = args.get(1).filter(|sub| sub.len() < NAME_BYTES_MAX)?;
+    lookup(&[spec.name.as_bytes(), b"|", sub].concat())
+}
+
+/// Refuses a command that names no subcommand, or has the wrong number of arguments for it. Other commands pass.
+pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
+    if !spec.flags.contains(Flags::CONTAINER) || args.len() < 2 || all_of(spec).is_empty() {
+        return Ok(());
+    }
+    match named(spec, args) {
+        Some(sub) if sub.accepts(args.len()) => Ok(()),
+        Some(sub) => Err(CommandError::Arity(sub.name.to_owned())),
+        None => Err(CommandError::UnknownSubcommand {
+            command: spec.name,
+            subcommand: printable(&args[1]),
+        }),
+    }
+}
+
+/// How the router treats a subcommand that another part of the system answers than the command's row says.
+const fn instead(name: &'static str, group: Group, scope: Scope) -> Spec {
+    Spec {
+        name,
+        arity: -2,
+        flags: Flags::CONTAINER,
+        first_key: 0,
+        last_key: 0,
+        key_step: 0,
+        count_at: 0,
+        group,
+        since: "",
+        scope,
+        summary: "",
+        evaluate: |call| Err(CommandError::NotEvaluated(call.name)),
+    }
+}
+
+static MEMORY_OF_NODE: Spec = instead("memory", Group::Server, Scope::Connection);
+static DEBUG_OF_NODE: Spec = instead("debug", Group::Server, Scope::Node);
+/// These two change users and settings, which are replicated.
+static ACL_OF_CLUSTER: Spec = instead("acl", Group::Server, Scope::Node);
+static CONFIG_OF_CLUSTER: Spec = instead("config", Group::Server, Scope::Node);
+/// All nodes are asked, as for a message.
+static CLIENT_OF_CLUSTER: Spec = instead("client", Group::PubSub, Scope::Connection);
+
+/// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.
+pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
+    if !spec.flags.contains(Flags::CONTAINER) {
+        return spec;
+    }
+    let is = |names: &[&str]| {
+        let sub = args.get(1);
+        sub.is_some_and(|sub| names.iter().any(|n| sub.eq_ignore_ascii_case(n.as_bytes())))
+    };
+    match spec.name {
+        "memory" if !is(&["usage", "help"]) => &MEMORY_OF_NODE,
+        "debug" if args.len() != 3 || !is(&["object"]) => &DEBUG_OF_NODE,
+        "client" if is(&["kill", "pause", "unblock", "unpause"]) => &CLIENT_OF_CLUSTER,
+        "acl" if is(&["setuser", "deluser"]) => &ACL_OF_CLUSTER,
+        "config" if is(&["set"]) => &CONFIG_OF_CLUSTER,
+        _ => spec,
+    }
+}
+
+/// The value that a `CONFIG SET` gives to `requirepass`.
+pub fn required_password(args: &[Bytes]) -> Option<&Bytes> {
+    let mut pairs = args.get(2..)?.chunks_exact(2);
+    let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(b"requirepass"))?;
+    Some(&pair[1])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::spec;
+    use super::*;
+
+    #[test]
+    fn the_table_is_sorted_and_belongs_to_commands() {
+        for pair in TABLE.windows(2) {
+            assert!(pair[0].name < pair[1].name, "{}", pair[1].name);
+        }
+        let mut found = 0;
+        for spec in spec::all() {
+            let subs = all_of(spec);
+            let is_container = spec.flags.contains(Flags::CONTAINER);
+            assert_eq!(
+                is_container && spec.name != "debug",
+                !subs.is_empty(),
+                "{}",
+                spec.name
+            );
+            found += subs.len();
+        }
+        assert_eq!(found, TABLE.len());
+        let longest = TABLE.iter().map(|s| s.name.len()).max();
+        assert_eq!(longest, Some(NAME_BYTES_MAX));
+    }
+
+    #[test]
+    fn what_is_wrong_is_said_as_redis_does() {
+        for (line, expected) in [
+            ("client id", ""),
+            ("CLIENT LIST TYPE normal", ""),
+            (
+                "CLIENT ID x",
+                "ERR wrong number of arguments for 'client|id' command",
+            ),
+            (
+                "XGROUP Create a b",
+                "ERR wrong number of arguments for 'xgroup|create' command",
+            ),
+            (
+                "config FOO x",
+                "ERR unknown subcommand 'FOO'. Try CONFIG HELP.",
+            ),
+            ("get x", ""),
+        ] {
+            let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+            let said = check(spec::lookup(&args[0]).unwrap(), &args);
+            let said = said.err().map_or(String::new(), |error| error.to_string());
+            assert_eq!(said, expected, "{line}");
+        }
+    }
+}

@@ -1,0 +1,578 @@
+//! `DUMP` and `RESTORE`: whole values in the [format](crate::rdb) of Redis's snapshots.
+//!
+//! Values that Redis has dumped can be restored here, and the other way round. When a key was last used, and how often,
+//! is not recorded: `IDLETIME` and `FREQ` are checked, and have no effect.
+
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::collection::Collection;
+use crate::layout::position;
+use crate::layout::position::End;
+use crate::layout::text::Text;
+use crate::layout::value::{Kind, Value};
+use crate::number::integer;
+use crate::rdb::{self, deadlines, kind, Content, Field, Writer};
+use crate::types::hash::{self, hash_expiry};
+use crate::types::stream::{dump as stream, Stream};
+use crate::types::{list, set, zset};
+use crate::{continue_if, reply};
+use bytes::Bytes;
+
+/// The most bytes of a dumped value. `RESTORE` could not take a larger one.
+const BYTES_MAX: usize = 64 << 20;
+
+const TOO_LARGE: CommandError = CommandError::Of("ERR a value of more than 64 MiB can't be dumped");
+
+/// For so many bytes, the checksum takes as long as a step.
+const BYTES_PER_STEP: usize = 256;
+
+/// `DUMP key`: a null if there is no such key.
+pub(crate) fn dump(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let Some(value) = call.read(&key) else {
+        return Ok(reply::nil(call.protocol));
+    };
+    let payload = payload(call, &key, value)?;
+    call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);
+    Ok(reply::bulk(&payload.finish()))
+}
+
+/// Bytes of a value in a snapshot, as `DEBUG OBJECT` answers them: without its type.
+pub(crate) fn serialized_length(
+    call: &Call<'_, '_>,
+    key: &Bytes,
+    value: Value<Bytes>,
+) -> Result<usize, CommandError> {
+    Ok(payload(call, key, value)?.len() - 1)
+}
+
+/// A value with its type, in the format of snapshots.
+fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writer, CommandError> {
+    if let Some(collection) = Collection::parse(key, &value) {
+        let payload = match earliest_deadline(call, &collection) {
+            Some(earliest_ms) => deadlines::write(&fields(call, &collection)?, earliest_ms),
+            None => elements(call, &collection),
+        };
+        return bounded(payload);
+    }
+    if value.kind == Kind::Stream {
+        let stream = Stream::parse(key, &value).ok_or(CommandError::WrongType)?;
+        return bounded(stream::dump(&stream, &*call.txn, BYTES_MAX));
+    }
+    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
+    if text.len() > BYTES_MAX as u64 {
+        return Err(TOO_LARGE);
+    }
+    let mut payload = Writer::new(kind::STRING);
+    payload.text(&text.all(&*call.txn));
+    Ok(payload)
+}
+
+fn bounded(payload: Writer) -> Result<Writer, CommandError> {
+    if payload.len() > BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    Ok(payload)
+}
+
+/// When the first field of a hash expires. The metadata may name an earlier time, even if no deadline is left.
+fn earliest_deadline(call: &Call<'_, '_>, from: &Collection) -> Option<u64> {
+    from.meta.next_deadline_ms?;
+    hash_expiry::next_deadline(from, &*call.txn)
+}
+
+/// The fields of a hash, with their deadlines.
+fn fields(call: &Call<'_, '_>, hash: &Collection) -> Result<Vec<Field>, CommandError> {
+    let (mut fields, mut bytes) = (Vec::new(), 0);
+    hash.members(&*call.txn, 0, &mut |_, name, value| {
+        bytes += name.len() + value.len();
+        fields.push(Field {
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+            deadline_ms: None,
+        });
+        continue_if(bytes <= BYTES_MAX)
+    });
+    if bytes > BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    for field in &mut fields {
+        field.deadline_ms = hash_expiry::deadline(hash, &*call.txn, &field.name);
+    }
+    Ok(fields)
+}
+
+/// Writes a collection without deadlines. The payload ends early if it has more than [`BYTES_MAX`].
+fn elements(call: &Call<'_, '_>, from: &Collection) -> Writer {
+    let view = &*call.txn;
+    let mut payload = Writer::new(match from.meta.kind {
+        Kind::List => kind::LIST,
+        Kind::Set => kind::SET,
+        Kind::Hash => kind::HASH,
+        _ => kind::SORTED_SET,
+    });
+    payload.length(from.len());
+    match from.meta.kind {
+        Kind::List => position::visit(from, view, false, &mut |_, element| {
+            payload.text(element);
+            continue_if(payload.len() <= BYTES_MAX)
+        }),
+        Kind::SortedSet => {
+            let all = (&[][..], zset::EVERYTHING);
+            zset::visit(from, view, all, false, &mut |member, score| {
+                payload.text(member).score(score);
+                continue_if(payload.len() <= BYTES_MAX)
+            });
+        }
+        kind => from.members(view, 0, &mut |_, member, value| {
+            payload.text(member);
+            if kind == Kind::Hash {
+                payload.text(value);
+            }
+            continue_if(payload.len() <= BYTES_MAX)
+        }),
+    }
+    payload
+}
+
+/// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
+pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
+    let RestoreOptions { replace, absolute } = RestoreOptions::parse(&call.args[4..])?;
+    let key = call.key(1);
+    let exists = call.read(&key).is_some();
+    if exists && !replace {
+        return Err(CommandError::Of("BUSYKEY Target key name already exists."));
+    }
+    let expiry = u64::try_from(integer(&call.args[2])?)
+        .map_err(|_| CommandError::Of("ERR Invalid TTL value, must be >= 0"))?;
+    let expires_at_ms = match expiry {
+        0 => None,
+        at if absolute => Some(at),
+        after => Some(call.context.now_ms.saturating_add(after)),
+    };
+    let payload = &call.args[3];
+    call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);
+    let spend = |bytes: usize| call.txn.spend((bytes / BYTES_PER_STEP) as u64);
+    let mut content = rdb::value(payload, &spend)?;
+    let now_ms = call.context.now_ms;
+    let mut has_expired = expires_at_ms.is_some_and(|at| at <= now_ms);
+    if let Content::Hash(fields) = &mut content {
+        fields.retain(|field| field.is_live(now_ms));
+        has_expired |= fields.is_empty();
+    }
+    if has_expired {
+        if exists {
+            call.delete(key);
+        }
+        return Ok(reply::ok());
+    }
+    let put = put(call, &key, expires_at_ms, content);
+    if put.is_err() {
+        // Some elements may be written already.
+        call.txn.clear();
+    }
+    put.map(|()| reply::ok())
+}
+
+struct RestoreOptions {
+    replace: bool,
+    /// The expiry is a Unix time.
+    absolute: bool,
+}
+
+impl RestoreOptions {
+    fn parse(args: &[Bytes]) -> Result<Self, CommandError> {
+        let mut options = RestoreOptions {
+            replace: false,
+            absolute: false,
+        };
+        let (mut idle, mut frequency) = (false, false);
+        let mut rest = args.iter();
+        while let Some(option) = rest.next() {
+            let more = rest.len() > 0;
+            match &option.to_ascii_lowercase()[..] {
+                b"replace" => options.replace = true,
+                b"absttl" => options.absolute = true,
+                b"idletime" if more && !frequency => {
+                    idle = true;
+                    if integer(rest.next().expect("there is more"))? < 0 {
+                        return Err(CommandError::Of("ERR Invalid IDLETIME value, must be >= 0"));
+                    }
+                }
+                b"freq" if more && !idle => {
+                    frequency = true;
+                    if !(0..=255).contains(&integer(rest.next().expect("there is more"))?) {
+                        return Err(CommandError::Of(
+                            "ERR Invalid FREQ value, must be >= 0 and <= 255",
+                        ));
+                    }
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Replaces whatever is at a key. Refuses members and fields that come twice.
+fn put(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+    expires_at_ms: Option<u64>,
+    content: Content,
+) -> Result<(), CommandError> {
+    const TWICE: CommandError = CommandError::Of("ERR Bad data format");
+    let kind = match content {
+        Content::String(text) => return call.put_string(key.clone(), expires_at_ms, &text),
+        Content::Stream(stream) => return stream.store(call, key, expires_at_ms),
+        Content::List(_) => Kind::List,
+        Content::Set(_) => Kind::Set,
+        Content::Hash(_) => Kind::Hash,
+        Content::SortedSet(_) => Kind::SortedSet,
+    };
+    let mut to = call.create(key, kind);
+    to.meta.expires_at_ms = expires_at_ms;
+    let mut is_new = true;
+    match content {
+        Content::String(_) | Content::Stream(_) => {}
+        Content::List(elements) => {
+            for element in &elements {
+                list::add(call, &mut to, End::Right, element);
+            }
+        }
+        Content::Set(members) => {
+            let mut members = members.iter();
+            is_new = members.all(|member| set::add(call, &mut to, member));
+        }
+        Content::Hash(fields) => {
+            is_new = fields.iter().all(|field| {
+                let is_new = hash::put(call, &mut to, &field.name, &field.value);
+                if field.deadline_ms.is_some() {
+                    hash_expiry::set_deadline(call, &mut to, &field.name, field.deadline_ms);
+                }
+                is_new
+            });
+        }
+        Content::SortedSet(members) => {
+            for (member, score) in &members {
+                is_new &= zset::score(&to, &*call.txn, member).is_none();
+                if !is_new {
+                    break;
+                }
+                zset::put(call, &mut to, member, None, *score);
+            }
+        }
+    }
+    if !is_new {
+        return Err(TWICE);
+    }
+    call.save(&to);
+    Ok(())
+}
+
+/// Whether two payloads hold the same value at `now_ms`, whichever servers wrote them. `false` if one can't be read.
+pub fn is_same_value(one: &Bytes, other: &Bytes, now_ms: u64) -> bool {
+    let ordered = |payload| {
+        let mut content = rdb::value(payload, &|_| {}).ok()?;
+        match &mut content {
+            Content::String(_) | Content::List(_) | Content::Stream(_) => {}
+            Content::Set(members) => members.sort_unstable(),
+            Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
+            Content::Hash(fields) => {
+                fields.retain(|field| field.is_live(now_ms));
+                fields.sort_unstable();
+            }
+        }
+        Some(content)
+    };
+    ordered(one).is_some_and(|one| Some(one) == ordered(other))
+}
+
+/// What `DUMP` has answered, in the form that Valkey takes. Only hashes with deadlines differ. One that is too large to be
+/// read stays as it is, and Valkey refuses it.
+pub fn for_valkey(payload: Bytes) -> Bytes {
+    if payload.first() != Some(&deadlines::KIND) {
+        return payload;
+    }
+    match rdb::value(&payload, &|_| {}) {
+        Ok(Content::Hash(fields)) => deadlines::write_valkey(&fields).finish().into(),
+        _ => payload,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+    use crate::random::Random;
+
+    /// Payloads that servers wrote, and the commands that made the values. The server is Redis 7.2.6 unless another is named.
+    const OF_REDIS: &str = include_str!("dump_tests.txt");
+
+    fn bytes_of(word: &str) -> Bytes {
+        let mut bytes = Vec::new();
+        let mut rest = word.as_bytes();
+        while let [first, after @ ..] = rest {
+            if *first == b'%' {
+                let digits = std::str::from_utf8(&after[..2]).unwrap();
+                bytes.push(u8::from_str_radix(digits, 16).unwrap());
+                rest = &after[2..];
+            } else {
+                bytes.push(*first);
+                rest = after;
+            }
+        }
+        bytes.into()
+    }
+
+    fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
+        let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        keyspace.run_args(&args)
+    }
+
+    fn dumped(keyspace: &mut Keyspace, key: &[u8]) -> Bytes {
+        let reply = run(keyspace, &[b"DUMP", key]);
+        let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+        reply.slice(start..reply.len() - 2)
+    }
+
+    /// All that a key holds. How a string is stored depends on how it was written.
+    fn shown(keyspace: &mut Keyspace, key: &str) -> Vec<String> {
+        let ask: &[&str] = match &keyspace.run(&format!("TYPE {key}"))[..] {
+            "+string " => &["GET @"],
+            "+list " => &["OBJECT ENCODING @", "LRANGE @ 0 -1"],
+            "+set " => &["OBJECT ENCODING @", "SORT @ ALPHA"],
+            "+hash " => &[
+                "OBJECT ENCODING @",
+                "HGETALL @",
+                "HPEXPIRETIME @ FIELDS 3 a b c",
+            ],
+            "+stream " => &["XINFO STREAM @", "XINFO GROUPS @", "XRANGE @ - +"],
+            _ => &["OBJECT ENCODING @", "ZRANGE @ 0 -1 WITHSCORES"],
+        };
+        let ask = ask.iter().map(|line| line.replace('@', key));
+        ask.map(|line| keyspace.run(&line)).collect()
+    }
+
+    #[test]
+    fn values_that_redis_dumped_are_restored() {
+        let mut tested = 0;
+        for value in OF_REDIS.split("\n\n") {
+            let mut keyspace = Keyspace::new();
+            let mut lines = value.lines().filter(|line| !line.starts_with('#'));
+            let payload = bytes_of(lines.next().unwrap());
+            for line in lines {
+                let args: Vec<Bytes> = line.split(' ').map(bytes_of).collect();
+                keyspace.run_args(&args);
+            }
+            let title = value.lines().next().unwrap();
+            let restored = run(&mut keyspace, &[b"RESTORE", b"from", b"0", &payload]);
+            assert_eq!(restored, "+OK\r\n", "{title}");
+            let expected = shown(&mut keyspace, "k");
+            assert_eq!(shown(&mut keyspace, "from"), expected, "{title}");
+            let ours = dumped(&mut keyspace, b"k");
+            run(&mut keyspace, &[b"RESTORE", b"own", b"0", &ours]);
+            assert_eq!(shown(&mut keyspace, "own"), expected, "{title}");
+            // Consumers have the times of their server.
+            if !value.contains("XREADGROUP") && !value.contains("CREATECONSUMER") {
+                assert!(is_same_value(&ours, &payload, 0), "{title}");
+            }
+            tested += 1;
+        }
+        assert!(tested > 20, "{tested}");
+    }
+
+    /// A value that the commands, separated by commas, make at `k`.
+    fn made(commands: &str) -> Keyspace {
+        let mut keyspace = Keyspace::new();
+        for line in commands.split(", ") {
+            let reply = keyspace.run(line);
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+        keyspace
+    }
+
+    /// Each line of the file has been checked with the real servers that it names.
+    #[test]
+    fn payloads_are_those_that_real_servers_take_and_write() {
+        let lines = include_str!("dump_exchange_tests.txt").lines();
+        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let [what, payload, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+                panic!("{line}");
+            };
+            let payload = bytes_of(payload);
+            match what {
+                "dump" => assert_eq!(dumped(&mut made(text), b"k"), payload, "{text}"),
+                "valkey" => assert_eq!(for_valkey(dumped(&mut made(text), b"k")), payload),
+                "refuse" => {
+                    let mut keyspace = made("SET k old");
+                    let reply = run(
+                        &mut keyspace,
+                        &[b"RESTORE", b"k", b"0", &payload, b"REPLACE"],
+                    );
+                    let reply = String::from_utf8_lossy(&reply);
+                    assert!(
+                        reply.starts_with("-ERR") && reply.ends_with(&format!("{text}\r\n")),
+                        "{text}: {reply}"
+                    );
+                    assert_eq!(keyspace.writes, 0, "{text}");
+                }
+                _ => panic!("{line}"),
+            }
+        }
+    }
+
+    #[test]
+    fn restored_fields_expire() {
+        let mut keyspace =
+            made("HSET k a 1 b 2, HPEXPIRE k 10 FIELDS 1 a, HPEXPIRE k 20 FIELDS 1 b");
+        let payload = dumped(&mut keyspace, b"k");
+        run(&mut keyspace, &[b"RESTORE", b"early", b"0", &payload]);
+        keyspace.now_ms += 10;
+        run(&mut keyspace, &[b"RESTORE", b"late", b"0", &payload]);
+        for key in ["early", "late"] {
+            assert_eq!(keyspace.run(&format!("HGETALL {key}")), "*2 $1 b $1 2 ");
+            assert!(is_same_value(
+                &dumped(&mut keyspace, key.as_bytes()),
+                &payload,
+                keyspace.now_ms
+            ));
+        }
+        keyspace.now_ms += 10;
+        keyspace.run("SET last old");
+        let restored = run(
+            &mut keyspace,
+            &[b"RESTORE", b"last", b"0", &payload, b"REPLACE"],
+        );
+        assert_eq!(restored, "+OK\r\n");
+        assert_eq!(keyspace.run("EXISTS early late last"), ":0 ");
+    }
+
+    #[test]
+    fn values_that_differ_in_anything_are_not_the_same() {
+        let payloads = [
+            "SET k a",
+            "SET k b",
+            "SADD k a b",
+            "RPUSH k a b",
+            "RPUSH k b a",
+            "ZADD k 1 a",
+            "ZADD k 2 a",
+            "HSET k a b",
+            "HSET k a c",
+            "HSET k a b, HEXPIRE k 5 FIELDS 1 a",
+            "HSET k a b, HEXPIRE k 6 FIELDS 1 a",
+            "XADD k 1 a b",
+            "XADD k 1 a b, XGROUP CREATE k g 0",
+        ]
+        .map(|commands| dumped(&mut made(commands), b"k"));
+        for one in &payloads {
+            for other in &payloads {
+                assert_eq!(
+                    is_same_value(one, other, 0),
+                    one == other,
+                    "{one:?} {other:?}"
+                );
+            }
+        }
+        assert!(!is_same_value(&Bytes::new(), &Bytes::new(), 0));
+    }
+
+    /// Whatever is changed in a payload, with a checksum that is right: a reply comes, and errors write nothing.
+    #[test]
+    fn damaged_payloads_are_refused_or_give_another_value() {
+        let mut random = Random::new(5);
+        for value in OF_REDIS.split("\n\n") {
+            let payload = value.lines().find(|line| !line.starts_with('#'));
+            let payload = bytes_of(payload.unwrap());
+            for _ in 0..300 {
+                let mut damaged = payload[..payload.len() - 10].to_vec();
+                for _ in 0..=random.below(3) {
+                    let at = random.below(damaged.len().min(200));
+                    match random.below(4) {
+                        0 => damaged.truncate(at + 1),
+                        1 => damaged[at] = 0xFF,
+                        _ => damaged[at] = random.below(256) as u8,
+                    }
+                }
+                let mut writer = Writer::new(damaged[0]);
+                writer.raw(&damaged[1..]);
+                let mut keyspace = Keyspace::new();
+                let reply = run(&mut keyspace, &[b"RESTORE", b"k", b"0", &writer.finish()]);
+                // A hash whose deadlines have all passed is restored as nothing.
+                let may_be_nothing = (22..=25).contains(&damaged[0]) && reply == "+OK\r\n";
+                assert!(
+                    may_be_nothing || reply.starts_with(b"-ERR") == (keyspace.writes == 0),
+                    "{reply:?}"
+                );
+                if keyspace.writes > 0 {
+                    assert!(!dumped(&mut keyspace, b"k").is_empty());
+                }
+            }
+        }
+    }
+
+    /// The expected replies are those of Redis 7.2.
+    #[test]
+    fn options_are_checked_in_the_order_of_redis() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET k 10");
+        let payload = dumped(&mut keyspace, b"k");
+        assert_eq!(&payload[..], b"\0\xC0\n\x06\0\xF8r?\xC5\xFB\xFB_(");
+        for (line, expected) in [
+            (
+                "RESTORE k x bad",
+                "-BUSYKEY Target key name already exists. ",
+            ),
+            ("RESTORE k 0 bad foo", "-ERR syntax error "),
+            (
+                "RESTORE k 0 bad IDLETIME -1",
+                "-ERR Invalid IDLETIME value, must be >= 0 ",
+            ),
+            (
+                "RESTORE k 0 bad FREQ 256",
+                "-ERR Invalid FREQ value, must be >= 0 and <= 255 ",
+            ),
+            ("RESTORE k 0 bad FREQ 1 IDLETIME 1", "-ERR syntax error "),
+            (
+                "RESTORE n x bad",
+                "-ERR value is not an integer or out of range ",
+            ),
+            ("RESTORE n -1 bad", "-ERR Invalid TTL value, must be >= 0 "),
+            (
+                "RESTORE n 0 bad",
+                "-ERR DUMP payload version or checksum are wrong ",
+            ),
+            ("DUMP n", "$-1 "),
+        ] {
+            assert_eq!(keyspace.run(line), expected, "{line}");
+        }
+        let restore: [&[u8]; 4] = [b"RESTORE", b"n", b"1000", &payload];
+        run(&mut keyspace, &restore);
+        assert_eq!(keyspace.run("PTTL n"), ":1000 ");
+        let past: [&[u8]; 6] = [b"RESTORE", b"n", b"5", &payload, b"ABSTTL", b"REPLACE"];
+        assert_eq!(run(&mut keyspace, &past), "+OK\r\n");
+        assert_eq!(keyspace.run("EXISTS n"), ":0 ");
+    }
+
+    #[test]
+    fn large_collections_are_dumped_and_restored() {
+        let mut keyspace = Keyspace::new();
+        for n in 0..3000 {
+            keyspace.run(&format!("HSET h field{n} {n}"));
+            keyspace.run(&format!("ZADD z {n}.5 m{n}"));
+        }
+        for key in ["h", "z"] {
+            let payload = dumped(&mut keyspace, key.as_bytes());
+            run(
+                &mut keyspace,
+                &[b"RESTORE", b"copy", b"0", &payload, b"REPLACE"],
+            );
+            let (mut copy, mut original) =
+                (shown(&mut keyspace, "copy"), shown(&mut keyspace, key));
+            assert_eq!(copy.pop().unwrap().len(), original.pop().unwrap().len());
+            assert_eq!(copy, original);
+        }
+        assert_eq!(keyspace.run("ZRANK copy m1234"), ":1234 ");
+    }
+}

@@ -1,0 +1,154 @@
+//! `OBJECT`, and `DEBUG OBJECT`: how a value is stored.
+//!
+//! Redis answers from its memory. Here the answers follow from the value alone, and say how Redis would have
+//! stored it. The time of a key's last use is not recorded, because writing it would turn every read into a write.
+
+use super::dump;
+use crate::call::{Call, Outcome};
+use crate::error::{printable, CommandError};
+use crate::layout::meta::Meta;
+use crate::layout::value::{Kind, Value, RAW, TEXT};
+use crate::number::parse_int;
+use crate::reply::{self, Reply};
+use crate::types::{hash, list, set, zset};
+use bytes::Bytes;
+
+/// Redis stores longer strings apart from their header (`OBJ_ENCODING_EMBSTR_SIZE_LIMIT`).
+const EMBEDDED_BYTES_MAX: usize = 44;
+/// Redis shares the integers from 0 up to here, and answers this reference count for them.
+const SHARED_INTEGERS: i64 = 10_000;
+const SHARED_REFERENCES: i64 = 2_147_483_647;
+
+/// The parameters of Redis that decide its encodings, with the values that `OBJECT ENCODING` follows. Those with
+/// `ziplist` are older names.
+pub const BOUNDS: [(&str, usize); 11] = [
+    ("hash-max-listpack-entries", hash::SMALL_ENTRIES_MAX),
+    ("hash-max-listpack-value", hash::SMALL_BYTES_MAX),
+    ("hash-max-ziplist-entries", hash::SMALL_ENTRIES_MAX),
+    ("hash-max-ziplist-value", hash::SMALL_BYTES_MAX),
+    ("set-max-intset-entries", set::INTEGERS_MAX),
+    ("set-max-listpack-entries", set::SMALL_ENTRIES_MAX),
+    ("set-max-listpack-value", set::SMALL_BYTES_MAX),
+    ("zset-max-listpack-entries", zset::SMALL_ENTRIES_MAX),
+    ("zset-max-listpack-value", zset::SMALL_BYTES_MAX),
+    ("zset-max-ziplist-entries", zset::SMALL_ENTRIES_MAX),
+    ("zset-max-ziplist-value", zset::SMALL_BYTES_MAX),
+];
+
+const HELP: &[&str] = &[
+    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Answers how the value of a key is represented.",
+    "FREQ <key>",
+    "    Answers how often a key is used, which is not recorded.",
+    "IDLETIME <key>",
+    "    Answers 0, since the time of the last use is not recorded.",
+    "REFCOUNT <key>",
+    "    Answers how many references to the value there would be.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key`, `OBJECT HELP`.
+pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+    let subcommand = call.args[1].to_ascii_lowercase();
+    let argc = match &subcommand[..] {
+        b"encoding" | b"freq" | b"idletime" | b"refcount" => 3,
+        b"help" => 2,
+        _ => {
+            return Err(CommandError::UnknownSubcommand {
+                command: "OBJECT",
+                subcommand: printable(&call.args[1]),
+            })
+        }
+    };
+    if call.args.len() != argc {
+        let name = String::from_utf8_lossy(&subcommand);
+        return Err(CommandError::Arity(format!("object|{name}")));
+    }
+    if &subcommand[..] == b"help" {
+        return Ok(reply::lines(call.protocol, HELP));
+    }
+    let key = call.key(2);
+    let Some(value) = call.read(&key) else {
+        return Ok(reply::nil(call.protocol));
+    };
+    match &subcommand[..] {
+        b"encoding" => Ok(reply::bulk(encoding(&value).as_bytes())),
+        b"refcount" => Ok(reply::int(references(&value))),
+        b"freq" => Err(CommandError::NoFrequency),
+        _ => Ok(reply::int(0)),
+    }
+}
+
+/// `DEBUG OBJECT key`. A value has no address, and its last use is not recorded: both are 0.
+pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
+    let is_object = call.args[1].eq_ignore_ascii_case(b"object");
+    if call.args.len() != 3 || !is_object {
+        return Err(CommandError::subcommand_syntax("DEBUG", &call.args[1]));
+    }
+    let key = call.key(2);
+    let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
+    let length = dump::serialized_length(call, &key, value.clone())?;
+    let (references, encoding) = (references(&value), encoding(&value));
+    let mut reply = Reply::new(call.protocol);
+    reply.simple(&format!(
+        "Value at:0x0 refcount:{references} encoding:{encoding} serializedlength:{length} lru:0 lru_seconds_idle:0"
+    ));
+    Ok(reply.finish())
+}
+
+fn encoding(value: &Value<Bytes>) -> &'static str {
+    let payload = value.payload();
+    if let Some(meta) = Meta::parse(value) {
+        return match meta.kind {
+            Kind::Hash => hash::encoding(&meta),
+            Kind::Set => set::encoding(meta.encoding),
+            Kind::SortedSet => zset::encoding(meta.encoding),
+            _ => list::encoding(meta.encoding),
+        };
+    }
+    match value.kind {
+        Kind::LongString => "raw",
+        Kind::Stream => "stream",
+        _ if value.kind != Kind::String => "unknown",
+        Kind::String if value.flags & RAW != 0 => "raw",
+        Kind::String if value.flags & TEXT == 0 && parse_int(payload).is_some() => "int",
+        Kind::String if payload.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        _ => "raw",
+    }
+}
+
+fn references(value: &Value<Bytes>) -> i64 {
+    match parse_int(value.payload()) {
+        _ if value.kind != Kind::String => 1,
+        Some(0..SHARED_INTEGERS) if encoding(value) == "int" => SHARED_REFERENCES,
+        _ => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::value;
+
+    #[test]
+    fn encodings_follow_from_the_value() {
+        let long = "x".repeat(45);
+        for (flags, text, expected, shared) in [
+            (0, "12", "int", true),
+            (0, "10000", "int", false),
+            (0, "-1", "int", false),
+            (0, "012", "embstr", false),
+            (0, "", "embstr", false),
+            (0, &long[1..], "embstr", false),
+            (0, &long, "raw", false),
+            (RAW, "12", "raw", false),
+            (TEXT, "12", "embstr", false),
+        ] {
+            let value = Value::parse(value::string(flags, None, &[text.as_bytes()]));
+            assert_eq!(encoding(&value), expected, "{text:?}");
+            assert_eq!(references(&value) > 1, shared, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,565 @@
+//! Geospatial indexes: `GEOADD GEODIST GEOHASH GEOPOS GEOSEARCH GEOSEARCHSTORE`, and the older `GEORADIUS`,
+//! `GEORADIUSBYMEMBER` with their `_RO` forms.
+//!
+//! An index is a sorted set whose scores are places ([`geohash`]). A search visits the members of at
+//! most nine ranges of scores, so its cost follows the area that it covers.
+
+pub(crate) mod geohash;
+
+use super::zset::zset_range;
+use super::zset::{self, AddOptions};
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::float;
+use crate::layout::collection::Collection;
+use crate::layout::keys;
+use crate::layout::value::Kind;
+use crate::number::integer;
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use geohash::{Place, Shape};
+use rangekv_model::eval::View;
+
+/// Meters in the unit that an argument names.
+fn unit(text: &[u8]) -> Result<f64, CommandError> {
+    match &text.to_ascii_lowercase()[..] {
+        b"m" => Ok(1.0),
+        b"km" => Ok(1000.0),
+        b"ft" => Ok(0.3048),
+        b"mi" => Ok(1609.34),
+        _ => Err(CommandError::Of(
+            "ERR unsupported unit provided. please use M, KM, FT, MI",
+        )),
+    }
+}
+
+/// The place that two arguments name.
+fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, CommandError> {
+    let number = |text| float::parse(text).ok_or(CommandError::NotFloat);
+    let (longitude, latitude) = (number(longitude)?, number(latitude)?);
+    Place::new(longitude, latitude)
+        .ok_or_else(|| CommandError::NoSuchPlace(format!("{longitude:.6},{latitude:.6}")))
+}
+
+/// `GEOADD key [NX | XX] [CH] longitude latitude member …`.
+pub(crate) fn geoadd(call: &mut Call<'_, '_>) -> Outcome {
+    let mut options = AddOptions::default();
+    let mut at = 2;
+    while let Some(option) = call.args.get(at) {
+        match &option.to_ascii_lowercase()[..] {
+            b"nx" => options.absent = true,
+            b"xx" => options.present = true,
+            b"ch" => options.changed = true,
+            _ => break,
+        }
+        at += 1;
+    }
+    let members = &call.args[at..];
+    let contradictory = options.absent && options.present;
+    if members.is_empty() || !members.len().is_multiple_of(3) || contradictory {
+        return Err(CommandError::Syntax);
+    }
+    let scored = members.chunks_exact(3).map(|member| {
+        let place = place(&member[0], &member[1])?;
+        Ok((place.score(), &member[2]))
+    });
+    let scored = scored.collect::<Result<Vec<_>, CommandError>>()?;
+    zset::add(call, options, &scored)
+}
+
+/// Where a member lies.
+fn place_of(set: &Collection, view: &dyn View, member: &[u8]) -> Option<Place> {
+    zset::score(set, view, member).map(Place::of_score)
+}
+
+/// `GEODIST key member member [M | KM | FT | MI]`.
+pub(crate) fn geodist(call: &mut Call<'_, '_>) -> Outcome {
+    let meters = match &call.args[4..] {
+        [] => 1.0,
+        [text] => unit(text)?,
+        _ => return Err(CommandError::Syntax),
+    };
+    let set = zset::open(call)?;
+    let places = set.and_then(|set| {
+        let place = |at: usize| place_of(&set, &*call.txn, &call.args[at]);
+        place(2).zip(place(3))
+    });
+    Ok(match places {
+        Some((one, other)) => reply::bulk(distance_text(one.distance(other) / meters).as_bytes()),
+        None => reply::nil(call.protocol),
+    })
+}
+
+/// A distance with four decimals.
+fn distance_text(distance: f64) -> String {
+    const SCALE: f64 = 10_000.0;
+    let scaled = (distance * SCALE).round_ties_even() as u64;
+    format!("{}.{:04}", scaled / SCALE as u64, scaled % SCALE as u64)
+}
+
+/// `GEOHASH key member …`.
+pub(crate) fn geohash(call: &mut Call<'_, '_>) -> Outcome {
+    of_members(call, |reply, place| {
+        match place {
+            Some(place) => reply.bulk(place.geohash().as_bytes()),
+            None => reply.nil(),
+        };
+    })
+}
+
+/// `GEOPOS key member …`.
+pub(crate) fn geopos(call: &mut Call<'_, '_>) -> Outcome {
+    of_members(call, |reply, place| {
+        match place {
+            Some(place) => push_place(reply, place),
+            None => reply.nil_array(),
+        };
+    })
+}
+
+fn of_members(call: &mut Call<'_, '_>, push: fn(&mut Reply, Option<Place>)) -> Outcome {
+    let set = zset::open(call)?;
+    let mut reply = Reply::new(call.protocol);
+    reply.array(call.args.len() - 2);
+    for member in &call.args[2..] {
+        let set = set.as_ref();
+        let place = set.and_then(|set| place_of(set, &*call.txn, member));
+        push(&mut reply, place);
+    }
+    Ok(reply.finish())
+}
+
+fn push_place(reply: &mut Reply, place: Place) -> &mut Reply {
+    reply.array(2);
+    for degrees in [place.longitude, place.latitude] {
+        let text = format!("{degrees:.17}");
+        let text = text.trim_end_matches('0').trim_end_matches('.');
+        reply.number(text);
+    }
+    reply
+}
+
+/// The commands that search. They read the same options, but not all of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Search {
+    /// `GEOSEARCH key …`.
+    Answered,
+    /// `GEOSEARCHSTORE destination key …`.
+    Stored,
+    /// `GEORADIUS key longitude latitude radius unit …`. The flag says whether it may store.
+    AroundPlace(bool),
+    /// `GEORADIUSBYMEMBER key member radius unit …`. Likewise.
+    AroundMember(bool),
+}
+
+impl Search {
+    /// Index of the first option.
+    fn options_at(self) -> usize {
+        match self {
+            Search::Answered => 2,
+            Search::Stored => 3,
+            Search::AroundPlace(_) => 6,
+            Search::AroundMember(_) => 5,
+        }
+    }
+
+    /// Whether the options say where to search.
+    fn is_new(self) -> bool {
+        matches!(self, Search::Answered | Search::Stored)
+    }
+
+    fn may_name_destination(self) -> bool {
+        matches!(self, Search::AroundPlace(true) | Search::AroundMember(true))
+    }
+}
+
+/// Where the destination of a `GEORADIUS` or `GEORADIUSBYMEMBER` stands among its arguments, if it has one.
+pub(crate) fn destination_at(args: &[Bytes]) -> Option<usize> {
+    let by_member = args[0].len() > "georadius".len();
+    let mut at = Search::AroundPlace(true).options_at() - usize::from(by_member);
+    let mut found = None;
+    while let Some(option) = args.get(at) {
+        at += match &option.to_ascii_lowercase()[..] {
+            b"store" | b"storedist" if at + 1 < args.len() => {
+                found = Some(at + 1);
+                2
+            }
+            b"count" => 2,
+            _ => 1,
+        };
+    }
+    found
+}
+
+/// What to search around.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Middle {
+    Place(Place),
+    /// A member. Its place is not known if there is no index.
+    Member(Option<Place>),
+}
+
+/// What to search, and what to answer.
+#[derive(Default)]
+struct Query {
+    middle: Option<Middle>,
+    shape: Option<Shape>,
+    /// The unit of all distances, in meters.
+    unit: f64,
+    with_distance: bool,
+    with_hash: bool,
+    with_place: bool,
+    /// The nearest members first, or the farthest.
+    ascending: Option<bool>,
+    count: usize,
+    /// Any members will do if there are more than `count`.
+    any: bool,
+    destination_at: Option<usize>,
+    /// The scores of the result are distances.
+    stores_distance: bool,
+}
+
+struct Found {
+    member: Bytes,
+    score: f64,
+    place: Place,
+    /// In meters.
+    distance: f64,
+}
+
+impl Query {
+    /// Parses the arguments of a command on `set`.
+    fn parse(
+        call: &Call<'_, '_>,
+        form: Search,
+        set: Option<&Collection>,
+    ) -> Result<Self, CommandError> {
+        let args = call.args;
+        let mut query = Query::default();
+        match form {
+            Search::AroundPlace(_) => {
+                query.middle = Some(Middle::Place(place(&args[2], &args[3])?));
+                query.set_radius(&args[4], &args[5])?;
+            }
+            // Without an index, Redis does not look at the radius.
+            Search::AroundMember(_) if set.is_some() => {
+                query.middle = Some(member(call, set, &args[2])?);
+                query.set_radius(&args[3], &args[4])?;
+            }
+            Search::Stored => query.destination_at = Some(1),
+            _ => {}
+        }
+        let mut rest = &args[form.options_at().min(args.len())..];
+        while let [option, after @ ..] = rest {
+            let taken = match (&option.to_ascii_lowercase()[..], after) {
+                (b"withdist", _) => {
+                    query.with_distance = true;
+                    0
+                }
+                (b"withhash", _) => {
+                    query.with_hash = true;
+                    0
+                }
+                (b"withcoord", _) => {
+                    query.with_place = true;
+                    0
+                }
+                (b"any", _) => {
+                    query.any = true;
+                    0
+                }
+                (b"asc", _) => {
+                    query.ascending = Some(true);
+                    0
+                }
+                (b"desc", _) => {
+                    query.ascending = Some(false);
+                    0
+                }
+                (b"count", [count, ..]) => {
+                    let count = usize::try_from(integer(count)?).unwrap_or(0);
+                    if count == 0 {
+                        return Err(CommandError::Of("ERR COUNT must be > 0"));
+                    }
+                    query.count = count;
+                    1
+                }
+                (store @ (b"store" | b"storedist"), [_, ..]) if form.may_name_destination() => {
+                    query.destination_at = Some(args.len() - after.len());
+                    query.stores_distance = store.len() > "store".len();
+                    1
+                }
+                (b"storedist", _) if form == Search::Stored => {
+                    query.stores_distance = true;
+                    0
+                }
+                (b"frommember", [name, ..])
+                    if form.is_new() && !matches!(query.middle, Some(Middle::Place(_))) =>
+                {
+                    query.middle = Some(member(call, set, name)?);
+                    1
+                }
+                (b"fromlonlat", [longitude, latitude, ..])
+                    if form.is_new() && !matches!(query.middle, Some(Middle::Member(_))) =>
+                {
+                    query.middle = Some(Middle::Place(place(longitude, latitude)?));
+                    2
+                }
+                (b"byradius", [radius, unit, ..])
+                    if form.is_new() && !matches!(query.shape, Some(Shape::Box { .. })) =>
+                {
+                    query.set_radius(radius, unit)?;
+                    2
+                }
+                (b"bybox", [width, height, unit, ..])
+                    if form.is_new() && !matches!(query.shape, Some(Shape::Circle { .. })) =>
+                {
+                    query.set_box(width, height, unit)?;
+                    3
+                }
+                _ => return Err(CommandError::Syntax),
+            };
+            rest = &after[taken..];
+        }
+        query.check(call, form)?;
+        Ok(query)
+    }
+
+    fn set_radius(&mut self, radius: &[u8], of: &[u8]) -> Result<(), CommandError> {
+        let radius = float::parse(radius).ok_or(CommandError::Of("ERR need numeric radius"))?;
+        if radius < 0.0 {
+            return Err(CommandError::Of("ERR radius cannot be negative"));
+        }
+        self.unit = unit(of)?;
+        let radius = radius * self.unit;
+        self.shape = Some(Shape::Circle { radius });
+        Ok(())
+    }
+
+    fn set_box(&mut self, width: &[u8], height: &[u8], of: &[u8]) -> Result<(), CommandError> {
+        let width = float::parse(width).ok_or(CommandError::Of("ERR need numeric width"))?;
+        let height = float::parse(height).ok_or(CommandError::Of("ERR need numeric height"))?;
+        if width < 0.0 || height < 0.0 {
+            return Err(CommandError::Of("ERR height or width cannot be negative"));
+        }
+        self.unit = unit(of)?;
+        let (width, height) = (width * self.unit, height * self.unit);
+        self.shape = Some(Shape::Box { width, height });
+        Ok(())
+    }
+
+    /// Refuses options that are missing, or contradict each other.
+    fn check(&self, call: &Call<'_, '_>, form: Search) -> Result<(), CommandError> {
+        if self.destination_at.is_some()
+            && (self.with_distance || self.with_hash || self.with_place)
+        {
+            return Err(CommandError::Of(match form {
+                Search::Stored => {
+                    "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                }
+                _ => {
+                    "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                }
+            }));
+        }
+        for (is_missing, options) in [
+            (self.middle.is_none(), "FROMMEMBER or FROMLONLAT"),
+            (self.shape.is_none(), "BYRADIUS and BYBOX"),
+        ] {
+            if is_missing && form.is_new() {
+                let command = crate::error::printable(&call.args[0]);
+                return Err(CommandError::ExactlyOneOf { options, command });
+            }
+        }
+        if self.any && self.count == 0 {
+            return Err(CommandError::Of(
+                "ERR the ANY argument requires COUNT argument",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The members that the shape covers, in the order of the reply.
+    fn find(&self, set: &Collection, view: &dyn View) -> Vec<Found> {
+        let middle = match self.middle {
+            Some(Middle::Place(place) | Middle::Member(Some(place))) => place,
+            _ => return Vec::new(),
+        };
+        let Some(shape) = self.shape else {
+            return Vec::new();
+        };
+        let most = if self.any { self.count } else { usize::MAX };
+        let mut found: Vec<Found> = Vec::new();
+        for scores in shape.scores(middle) {
+            if found.len() >= most {
+                break;
+            }
+            let (from, to) = (
+                keys::score_bytes(scores.start),
+                keys::score_bytes(scores.end),
+            );
+            zset::visit(set, view, (&from, &to), false, &mut |member, score| {
+                let place = Place::of_score(score);
+                if let Some(distance) = shape.distance_within(middle, place) {
+                    let member = Bytes::copy_from_slice(member);
+                    found.push(Found {
+                        member,
+                        score,
+                        place,
+                        distance,
+                    });
+                }
+                continue_if(found.len() < most)
+            });
+        }
+        // The nearest are wanted, unless the command says otherwise.
+        let ascending = self
+            .ascending
+            .or((self.count > 0 && !self.any).then_some(true));
+        match ascending {
+            Some(true) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
+            Some(false) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            None => {}
+        }
+        if self.count > 0 {
+            found.truncate(self.count);
+        }
+        found
+    }
+
+    fn reply(&self, call: &Call<'_, '_>, found: &[Found]) -> Bytes {
+        let more = [self.with_distance, self.with_hash, self.with_place];
+        let more = more.into_iter().filter(|with| *with).count();
+        let mut reply = Reply::new(call.protocol);
+        reply.array(found.len());
+        for one in found {
+            if more > 0 {
+                reply.array(1 + more);
+            }
+            reply.bulk(&one.member);
+            if self.with_distance {
+                reply.bulk(distance_text(one.distance / self.unit).as_bytes());
+            }
+            if self.with_hash {
+                reply.int(one.score as i64);
+            }
+            if self.with_place {
+                push_place(&mut reply, one.place);
+            }
+        }
+        reply.finish()
+    }
+}
+
+/// The place of a member that a search begins from.
+fn member(
+    call: &Call<'_, '_>,
+    set: Option<&Collection>,
+    name: &[u8],
+) -> Result<Middle, CommandError> {
+    let Some(set) = set else {
+        return Ok(Middle::Member(None));
+    };
+    let place = place_of(set, &*call.txn, name).ok_or(CommandError::Of(
+        "ERR could not decode requested zset member",
+    ))?;
+    Ok(Middle::Member(Some(place)))
+}
+
+/// Evaluates a command that searches.
+pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
+    let source = call.key(if form == Search::Stored { 2 } else { 1 });
+    let set = call.open(&source, Kind::SortedSet)?;
+    let query = Query::parse(call, form, set.as_ref())?;
+    let found = set.map_or(Vec::new(), |set| query.find(&set, &*call.txn));
+    let Some(at) = query.destination_at else {
+        return Ok(query.reply(call, &found));
+    };
+    let score = |one: &Found| {
+        if query.stores_distance {
+            one.distance / query.unit
+        } else {
+            one.score
+        }
+    };
+    let members: Vec<(Bytes, f64)> = found
+        .iter()
+        .map(|one| (one.member.clone(), score(one)))
+        .collect();
+    let destination = call.key(at);
+    Ok(zset_range::store(call, &destination, &members))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+
+    /// The expected replies are those of Redis 7.2.
+    #[test]
+    fn replies_are_those_of_redis() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SADD set x");
+        for (line, expected) in [
+            (
+                "GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania",
+                ":2 ",
+            ),
+            ("GEODIST g Palermo Catania", "$11 166274.1516 "),
+            ("GEODIST g Palermo Catania KM", "$8 166.2742 "),
+            ("GEODIST g Palermo x", "$-1 "),
+            ("GEOHASH g Palermo x", "*2 $11 sqc8b49rny0 $-1 "),
+            (
+                "GEOPOS g Palermo x",
+                "*2 *2 $20 13.36138933897018433 $20 38.11555639549629859 *-1 ",
+            ),
+            ("GEOPOS none x", "*1 *-1 "),
+            (
+                "GEOSEARCH g FROMLONLAT 15 37 BYRADIUS 200 km ASC WITHDIST WITHHASH COUNT 1",
+                "*1 *3 $7 Catania $7 56.4413 :3479447370796909 ",
+            ),
+            (
+                "GEOSEARCH g FROMMEMBER Palermo BYBOX 1 1 km",
+                "*1 $7 Palermo ",
+            ),
+            ("GEORADIUS g 15 37 200 km DESC", "*2 $7 Palermo $7 Catania "),
+            ("GEORADIUSBYMEMBER g Catania 100 km STOREDIST d", ":1 "),
+            ("ZSCORE d Catania", "$1 0 "),
+            ("GEOSEARCHSTORE d none FROMMEMBER x BYRADIUS 1 m", ":0 "),
+            ("EXISTS d", ":0 "),
+            ("GEORADIUSBYMEMBER none x foo bar", "*0 "),
+            (
+                "GEOADD g 200 1 x",
+                "-ERR invalid longitude,latitude pair 200.000000,1.000000 ",
+            ),
+            ("GEOADD g nx xx 1 1 x", "-ERR syntax error "),
+            (
+                "GEOSEARCH set FROMLONLAT a b foo bar",
+                "-WRONGTYPE Operation against a key holding the wrong kind of value ",
+            ),
+            (
+                "GeoSearch g BYRADIUS 1 m COUNT 1 ASC",
+                "-ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for GeoSearch ",
+            ),
+        ] {
+            assert_eq!(keyspace.run(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn destinations_are_found_among_the_options() {
+        for (line, expected) in [
+            ("georadius g 1 1 1 m", None),
+            ("georadius g 1 1 1 m store d", Some(7)),
+            ("georadius g 1 1 1 m count store storedist d", Some(9)),
+            ("georadius g 1 1 1 m store d storedist e", Some(9)),
+            ("georadius g 1 1 1 m store", None),
+            ("georadiusbymember g store 1 m store d", Some(6)),
+            ("georadius g", None),
+        ] {
+            let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+            assert_eq!(destination_at(&args), expected, "{line}");
+        }
+    }
+}

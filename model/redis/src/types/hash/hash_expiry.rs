@@ -1,0 +1,539 @@
+//! Fields of hashes that expire: `HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME HPERSIST
+//! HGETEX HSETEX HGETDEL`, as in Redis 8.
+//!
+//! A hash with such fields has a record per field. Two more records say when a field expires:
+//!
+//! ```text
+//! version, 8 bytes | 70 | hash, 6 bytes | field      milliseconds since the Unix epoch, 8 bytes big-endian
+//!                  | 71 | these 8 bytes | field      nothing
+//! ```
+//!
+//! The second one is for finding the fields that are due. No field expires before the time in the metadata. Whoever
+//! [reads](Call::read) a hash after that time removes the fields that are due first. So no command finds an expired
+//! field, and `HLEN` needs no counting. A hash without such fields pays nothing.
+
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::events::{self, Classes};
+use crate::layout::collection::Collection;
+use crate::layout::keys;
+use crate::layout::keys::{DEADLINES, DUE};
+use crate::layout::meta::Meta;
+use crate::layout::value::{Kind, Value};
+use crate::number::parse_int;
+use crate::reply::{self, Reply};
+use crate::types::generic::expire::{moment_ms, Origin, Unit};
+use crate::types::hash;
+use crate::types::string::set_options::expiry_option;
+use bytes::Bytes;
+use rangekv_model::eval::{Lookups, View};
+use std::ops::ControlFlow;
+
+/// Redis refuses later moments, in milliseconds since the Unix epoch.
+const DEADLINE_MAX: u64 = (1 << 46) - 1;
+
+fn deadline_key(hash: &Collection, field: &[u8]) -> Vec<u8> {
+    let place = keys::member_hash(field).to_be_bytes();
+    hash.sub_key(DEADLINES, &[&place[2..], field])
+}
+
+/// When a field expires.
+pub(crate) fn deadline(hash: &Collection, view: &dyn View, field: &[u8]) -> Option<u64> {
+    hash.meta.next_deadline_ms?;
+    let record = view.get(&deadline_key(hash, field))?;
+    Some(u64::from_be_bytes(*record.first_chunk()?))
+}
+
+/// Lets a field expire at another time, or never. The field exists.
+pub(crate) fn set_deadline(
+    call: &mut Call<'_, '_>,
+    hash: &mut Collection,
+    field: &[u8],
+    at_ms: Option<u64>,
+) {
+    if at_ms.is_some() {
+        hash.use_records(call);
+    }
+    let before = deadline(hash, &*call.txn, field);
+    if before == at_ms {
+        return;
+    }
+    if let Some(before) = before {
+        call.txn
+            .delete(hash.sub_key(DUE, &[&before.to_be_bytes(), field]));
+    }
+    // After a removal this may be too early. Then the next removal of fields that are due finds none.
+    let next = hash.meta.next_deadline_ms.into_iter().chain(at_ms).min();
+    hash.meta.next_deadline_ms = next;
+    match at_ms {
+        Some(at_ms) => {
+            let time = at_ms.to_be_bytes();
+            call.txn
+                .put(deadline_key(hash, field), Bytes::copy_from_slice(&time));
+            call.txn
+                .put(hash.sub_key(DUE, &[&time, field]), Bytes::new());
+        }
+        None => call.txn.delete(deadline_key(hash, field)),
+    }
+}
+
+/// A field is overwritten or removed: it no longer expires.
+pub(crate) fn forget(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8]) {
+    if hash.meta.next_deadline_ms.is_some() {
+        set_deadline(call, hash, field, None);
+    }
+}
+
+/// When the first field expires. The hash has a record per field.
+pub(crate) fn next_deadline(hash: &Collection, view: &dyn View) -> Option<u64> {
+    let (start, end) = (hash.sub_key(DUE, &[]), hash.sub_key(DUE + 1, &[]));
+    let mut next = None;
+    view.scan(&start, &end, &mut |key, _| {
+        next = hash
+            .tail(key)
+            .first_chunk()
+            .map(|at| u64::from_be_bytes(*at));
+        ControlFlow::Break(())
+    });
+    next
+}
+
+/// Whether fields of a hash are due.
+pub(crate) fn is_due<B: AsRef<[u8]>>(value: &Value<B>, now_ms: u64) -> bool {
+    let next = Meta::next_deadline_of(value);
+    next.is_some_and(|next| next <= now_ms)
+}
+
+/// Removes up to `most` fields that are due. Returns how many there were.
+pub(crate) fn remove_due(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+    value: &Value<Bytes>,
+    most: usize,
+) -> usize {
+    let Some(mut hash) = Collection::parse(key, value) else {
+        return 0;
+    };
+    let until = (call.context.now_ms + 1).to_be_bytes();
+    let (start, end) = (hash.sub_key(DUE, &[]), hash.sub_key(DUE, &[&until]));
+    let mut due = Vec::new();
+    call.txn.scan(&start, &end, &mut |key, _| {
+        due.push(Bytes::copy_from_slice(key));
+        continue_if(due.len() < most)
+    });
+    for key in &due {
+        let field = &hash.tail(key)[8..];
+        call.txn.delete(hash.member_key(field));
+        call.txn.delete(deadline_key(&hash, field));
+        call.txn.delete(key.clone());
+    }
+    hash.meta.size -= due.len() as u64;
+    hash.meta.next_deadline_ms = next_deadline(&hash, &*call.txn);
+    call.save(&hash);
+    if !due.is_empty() {
+        call.txn.count(Lookups {
+            expired_fields: due.len() as u32,
+            ..Lookups::default()
+        });
+        events::note(call.txn, Classes::HASH, "hexpired", key);
+        if hash.meta.size == 0 {
+            events::note(call.txn, Classes::GENERIC, "del", key);
+        }
+    }
+    due.len()
+}
+
+/// The moment that an argument names, in milliseconds since the Unix epoch.
+fn moment(
+    call: &Call<'_, '_>,
+    text: &[u8],
+    unit: Unit,
+    origin: Origin,
+) -> Result<u64, CommandError> {
+    let number = parse_int(text).ok_or(CommandError::NotInteger)?;
+    if number < 0 {
+        return Err(CommandError::Of("ERR invalid expire time, must be >= 0"));
+    }
+    moment_ms(call, number, unit, origin)
+        .and_then(|at| u64::try_from(at).ok())
+        .filter(|at| *at <= DEADLINE_MAX)
+        .ok_or(CommandError::InvalidExpire(call.name))
+}
+
+const MISPLACED: CommandError =
+    CommandError::Of("ERR Mandatory argument FIELDS is missing or not at the right position");
+
+/// The fields of `FIELDS count field …`, which are the last arguments. `wrong` is the error for the count.
+fn fields(args: &[Bytes], wrong: &'static str) -> Result<Vec<Bytes>, CommandError> {
+    let [word, count, fields @ ..] = args else {
+        return Err(MISPLACED);
+    };
+    if !word.eq_ignore_ascii_case(b"fields") {
+        return Err(MISPLACED);
+    }
+    let count = parse_int(count).filter(|count| *count > 0);
+    let count = count.ok_or(CommandError::Of(wrong))?;
+    if count != fields.len() as i64 {
+        return Err(CommandError::Of(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
+    }
+    Ok(fields.to_vec())
+}
+
+const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
+
+fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
+    let key = call.key(1);
+    call.open(&key, Kind::Hash)
+}
+
+/// An array with an integer for each field.
+fn integers(call: &Call<'_, '_>, numbers: &[i64]) -> Bytes {
+    let mut reply = Reply::new(call.protocol);
+    reply.array(numbers.len());
+    for number in numbers {
+        reply.int(*number);
+    }
+    reply.finish()
+}
+
+const NO_FIELD: i64 = -2;
+
+/// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS count field …` and its kin. For each field: -2 if there is none, 0 if
+/// the condition does not hold, 1 if the expiry was set, 2 if the field was deleted because the time has passed.
+pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
+    let hash = open(call)?;
+    let at = moment(call, &call.args[2], unit, origin)?;
+    let condition = call.args[3].to_ascii_lowercase();
+    let is_condition = matches!(&condition[..], b"nx" | b"xx" | b"gt" | b"lt");
+    let fields = fields(
+        &call.args[3 + usize::from(is_condition)..],
+        "ERR Parameter `numFields` should be greater than 0",
+    )?;
+    let Some(mut hash) = hash else {
+        return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
+    };
+    let mut done = Vec::with_capacity(fields.len());
+    for field in &fields {
+        if hash.member(&*call.txn, field).is_none() {
+            done.push(NO_FIELD);
+            continue;
+        }
+        let before = deadline(&hash, &*call.txn, field);
+        let holds = match &condition[..] {
+            b"nx" => before.is_none(),
+            b"xx" => before.is_some(),
+            b"gt" => before.is_some_and(|before| at > before),
+            b"lt" => before.is_none_or(|before| at < before),
+            _ => true,
+        };
+        done.push(if !holds {
+            0
+        } else if at <= call.context.now_ms {
+            hash.remove_member(call, field);
+            2
+        } else {
+            set_deadline(call, &mut hash, field, Some(at));
+            1
+        });
+    }
+    if done.iter().any(|done| *done > 0) {
+        call.save(&hash);
+    }
+    Ok(integers(call, &done))
+}
+
+/// `HTTL key FIELDS count field …` and its kin. For each field: -2 if there is none, -1 if it does not expire, else when.
+/// Seconds are rounded up.
+pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
+    let hash = open(call)?;
+    let fields = fields(&call.args[2..], NOT_POSITIVE)?;
+    let since_ms = match origin {
+        Origin::Now => call.context.now_ms,
+        Origin::Epoch => 0,
+    };
+    let left = |field: &Bytes| {
+        let hash = hash.as_ref()?;
+        hash.member(&*call.txn, field)?;
+        let Some(at) = deadline(hash, &*call.txn, field) else {
+            return Some(-1);
+        };
+        let left_ms = at.saturating_sub(since_ms);
+        Some(match unit {
+            Unit::Seconds => left_ms.div_ceil(1000) as i64,
+            Unit::Milliseconds => left_ms as i64,
+        })
+    };
+    let left: Vec<i64> = fields
+        .iter()
+        .map(|field| left(field).unwrap_or(NO_FIELD))
+        .collect();
+    Ok(integers(call, &left))
+}
+
+/// `HPERSIST key FIELDS count field …`. For each field: -2 if there is none, -1 if it does not expire anyway, else 1.
+pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
+    let hash = open(call)?;
+    let fields = fields(&call.args[2..], NOT_POSITIVE)?;
+    let Some(mut hash) = hash else {
+        return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
+    };
+    let mut done = Vec::with_capacity(fields.len());
+    for field in &fields {
+        done.push(match hash.member(&*call.txn, field) {
+            None => NO_FIELD,
+            Some(_) if deadline(&hash, &*call.txn, field).is_none() => -1,
+            Some(_) => {
+                set_deadline(call, &mut hash, field, None);
+                1
+            }
+        });
+    }
+    if done.contains(&1) {
+        call.save(&hash);
+    }
+    Ok(integers(call, &done))
+}
+
+/// An array with the value of each field, or a null.
+fn values(call: &Call<'_, '_>, values: &[Option<Bytes>]) -> Bytes {
+    let mut reply = Reply::new(call.protocol);
+    reply.array(values.len());
+    for value in values {
+        match value {
+            Some(value) => reply.bulk(value),
+            None => reply.nil(),
+        };
+    }
+    reply.finish()
+}
+
+/// `HGETDEL key FIELDS count field …`: answers fields and removes them.
+pub(crate) fn hgetdel(call: &mut Call<'_, '_>) -> Outcome {
+    let hash = open(call)?;
+    let fields = fields(&call.args[2..], NOT_POSITIVE)?;
+    let Some(mut hash) = hash else {
+        return Ok(values(call, &vec![None; fields.len()]));
+    };
+    let mut found = Vec::with_capacity(fields.len());
+    for field in &fields {
+        let value = hash.member(&*call.txn, field);
+        if value.is_some() {
+            hash.remove_member(call, field);
+        }
+        found.push(value);
+    }
+    if found.iter().any(Option::is_some) {
+        call.save(&hash);
+    }
+    Ok(values(call, &found))
+}
+
+/// `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …`: answers fields and changes when they
+/// expire.
+pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
+    let hash = open(call)?;
+    let option = call.args[2].to_ascii_lowercase();
+    // `Some(None)`: never.
+    let (change, taken) = match expiry_option(&option) {
+        Some((unit, origin)) => (Some(Some(moment(call, &call.args[3], unit, origin)?)), 2),
+        None if option == b"persist" => (Some(None), 1),
+        None => (None, 0),
+    };
+    let fields = fields(&call.args[2 + taken..], NOT_POSITIVE)?;
+    let Some(mut hash) = hash else {
+        return Ok(values(call, &vec![None; fields.len()]));
+    };
+    let (mut found, mut event) = (Vec::with_capacity(fields.len()), None);
+    for field in &fields {
+        let value = hash.member(&*call.txn, field);
+        match change.filter(|_| value.is_some()) {
+            Some(Some(at)) if at <= call.context.now_ms => {
+                hash.remove_member(call, field);
+                event = Some("hdel");
+            }
+            Some(Some(at)) => {
+                set_deadline(call, &mut hash, field, Some(at));
+                event = Some("hexpire");
+            }
+            Some(None) if deadline(&hash, &*call.txn, field).is_some() => {
+                set_deadline(call, &mut hash, field, None);
+                event = Some("hpersist");
+            }
+            _ => {}
+        }
+        found.push(value);
+    }
+    if let Some(event) = event {
+        call.save(&hash);
+        events::note(call.txn, Classes::HASH, event, &hash.key);
+    }
+    Ok(values(call, &found))
+}
+
+/// The options of `HSETEX`.
+#[derive(Default)]
+struct SetOptions {
+    /// `FNX` (false): none of the fields exists. `FXX` (true): all exist.
+    exist: Option<bool>,
+    expiry: Option<u64>,
+    keeps_expiry: bool,
+    /// Fields, each followed by its value.
+    pairs: Vec<Bytes>,
+}
+
+impl SetOptions {
+    fn parse(call: &Call<'_, '_>) -> Result<Self, CommandError> {
+        let mut options = SetOptions::default();
+        let mut rest = &call.args[2..];
+        while let [option, after @ ..] = rest {
+            let lower = option.to_ascii_lowercase();
+            rest = after;
+            if let (Some((unit, origin)), [text, after @ ..]) = (expiry_option(&lower), after) {
+                options.check_expiry()?;
+                options.expiry = Some(moment(call, text, unit, origin)?);
+                rest = after;
+                continue;
+            }
+            match &lower[..] {
+                b"fnx" | b"fxx" => {
+                    if options.exist.replace(lower[1] == b'x').is_some() {
+                        return Err(CommandError::Of(
+                            "ERR Only one of FXX or FNX arguments can be specified",
+                        ));
+                    }
+                }
+                b"keepttl" => {
+                    options.check_expiry()?;
+                    options.keeps_expiry = true;
+                }
+                b"fields" => {
+                    let count = after.first().and_then(|count| parse_int(count));
+                    let count = count
+                        .and_then(|count| i32::try_from(count).ok())
+                        .filter(|count| *count > 0)
+                        .ok_or(CommandError::Of("ERR invalid number of fields"))?;
+                    let pairs = &after[1..];
+                    if pairs.len() != 2 * count as usize {
+                        break;
+                    }
+                    options.pairs = pairs.to_vec();
+                    return Ok(options);
+                }
+                _ => {
+                    let option = crate::error::printable(option);
+                    return Err(CommandError::UnknownArgument(option));
+                }
+            }
+        }
+        Err(CommandError::Arity(call.name.to_owned()))
+    }
+
+    fn check_expiry(&self) -> Result<(), CommandError> {
+        if self.expiry.is_none() && !self.keeps_expiry {
+            return Ok(());
+        }
+        Err(CommandError::Of(
+            "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
+        ))
+    }
+}
+
+/// The event that follows the `hset` of an `HSETEX`, if it has given its fields a time.
+pub(crate) fn event_of_hsetex(call: &Call<'_, '_>) -> Option<&'static str> {
+    let is_over = SetOptions::parse(call).ok()?.expiry? <= call.context.now_ms;
+    Some(if is_over { "hdel" } else { "hexpire" })
+}
+
+/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
+pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
+    let options = SetOptions::parse(call)?;
+    let key = call.key(1);
+    let mut hash = call.open_or_create(&key, Kind::Hash)?;
+    let mut fields = options.pairs.iter().step_by(2);
+    let exists = |field: &Bytes| hash.member(&*call.txn, field).is_some();
+    let wanted = options.exist;
+    if wanted.is_some_and(|wanted| !fields.all(|field| exists(field) == wanted)) {
+        return Ok(reply::int(0));
+    }
+    for pair in options.pairs.chunks_exact(2) {
+        let (field, value) = (&pair[0], &pair[1]);
+        if options.expiry.is_some_and(|at| at <= call.context.now_ms) {
+            hash.remove_member(call, field);
+            continue;
+        }
+        hash::put(call, &mut hash, field, value);
+        if !options.keeps_expiry {
+            match options.expiry {
+                Some(at) => set_deadline(call, &mut hash, field, Some(at)),
+                None => forget(call, &mut hash, field),
+            }
+        }
+    }
+    call.save(&hash);
+    Ok(reply::int(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::harness::Keyspace;
+
+    /// The expected replies are those of Redis 8.2.
+    #[test]
+    fn replies_are_those_of_redis() {
+        let mut keyspace = Keyspace::new();
+        for line in include_str!("hash_expiry_tests.txt").lines() {
+            // A new part begins with a `DEL`, whose reply does not matter.
+            let (command, expected) = line.split_once(" => ").unwrap_or((line, ""));
+            let reply = keyspace.run(command);
+            if !expected.is_empty() {
+                assert_eq!(reply.trim_end(), expected, "{command}");
+            }
+        }
+    }
+
+    #[test]
+    fn fields_expire_in_their_order_and_leave_nothing() {
+        let mut keyspace = Keyspace::new();
+        for n in 0..1000 {
+            keyspace.run(&format!("HSET h f{n} {n}"));
+            keyspace.run(&format!("HPEXPIRE h {} FIELDS 1 f{n}", 1 + n * 7919 % 1000));
+        }
+        for passed in [1, 400, 999] {
+            keyspace.now_ms = 1_000_000 + passed;
+            assert_eq!(keyspace.run("HLEN h"), format!(":{} ", 1000 - passed));
+            assert!(keyspace
+                .run("HGETALL h")
+                .starts_with(&format!("*{} ", 2 * (1000 - passed))));
+        }
+        // Metadata, the field, and two records about its expiry.
+        assert_eq!(keyspace.records.len(), 4);
+        keyspace.now_ms += 1;
+        assert_eq!(keyspace.run("EXISTS h"), ":0 ");
+        assert!(keyspace.records.is_empty());
+    }
+
+    /// Without a command on the hash, the sweep removes them.
+    #[test]
+    fn fields_expire_while_nobody_looks() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("HSET h a 1 b 2 c 3");
+        keyspace.run("HPEXPIRE h 10 FIELDS 2 a b");
+        assert_eq!(keyspace.run("OBJECT ENCODING h"), "$10 listpackex ");
+        let sweep = |keyspace: &mut Keyspace| {
+            let sweep = [crate::internal::paging::SWEEP, b"", b"1000"];
+            let reply = keyspace.run_args(&sweep.map(bytes::Bytes::copy_from_slice));
+            crate::internal::sweep::Page::parse(&reply).unwrap()
+        };
+        assert_eq!(sweep(&mut keyspace).earliest_ms, Some(1_000_010));
+        keyspace.now_ms += 10;
+        assert_eq!(sweep(&mut keyspace).earliest_ms, None);
+        assert_eq!(keyspace.records.len(), 2);
+        assert_eq!(keyspace.run("HGETALL h"), "*2 $1 c $1 3 ");
+        // The hash is one record again when it changes.
+        keyspace.run("HSET h d 4");
+        assert_eq!(keyspace.writes, 1);
+    }
+}

@@ -1,0 +1,110 @@
+//! HyperLogLogs: `PFADD PFCOUNT PFMERGE`, over the encoding in [`registers`].
+//!
+//! They are strings with exactly the bytes that Redis would store, so `GET` and `SET` can copy them
+//! from one to the other. As in Redis, `PFCOUNT` of one key stores its result until the next
+//! change. The first `PFCOUNT` after a change is therefore a write.
+
+pub(crate) mod registers;
+
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::value::{self, RAW};
+use crate::reply;
+use bytes::Bytes;
+use registers::Sketch;
+
+/// The sketch at a key, with its expiry.
+fn open(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+) -> Result<Option<(Sketch, Option<u64>)>, CommandError> {
+    let Some(text) = call.read_string(key)? else {
+        return Ok(None);
+    };
+    let sketch = Sketch::parse(text.all(&*call.txn)).ok_or(CommandError::Of(
+        "WRONGTYPE Key is not a valid HyperLogLog string value.",
+    ))?;
+    Ok(Some((sketch, text.expires_at_ms())))
+}
+
+fn save(call: &mut Call<'_, '_>, key: Bytes, sketch: &Sketch, expires_at_ms: Option<u64>) {
+    call.put(key, value::string(RAW, expires_at_ms, &[sketch.bytes()]));
+}
+
+const CORRUPTED: CommandError = CommandError::Of("INVALIDOBJ Corrupted HLL object detected");
+
+/// `PFADD key element …`: 1 if the estimate may have changed.
+pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let found = open(call, &key)?;
+    let mut changed = found.is_none();
+    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (Sketch::new(), None));
+    for element in &call.args[2..] {
+        let (index, count) = registers::place_of(element);
+        changed |= sketch.raise(index, count).ok_or(CORRUPTED)?;
+    }
+    if changed {
+        sketch.forget_count();
+        save(call, key, &sketch, expires_at_ms);
+    }
+    Ok(reply::int(i64::from(changed)))
+}
+
+/// `PFCOUNT key …`: the estimated size of the union.
+pub(crate) fn pfcount(call: &mut Call<'_, '_>) -> Outcome {
+    if call.args.len() == 2 {
+        let key = call.key(1);
+        let Some((mut sketch, expires_at_ms)) = open(call, &key)? else {
+            return Ok(reply::int(0));
+        };
+        if let Some(count) = sketch.remembered_count() {
+            return Ok(reply::int(count as i64));
+        }
+        let registers = sketch.registers().ok_or(CORRUPTED)?;
+        let count = registers::estimate(&registers);
+        sketch.remember_count(count);
+        save(call, key, &sketch, expires_at_ms);
+        return Ok(reply::int(count as i64));
+    }
+    let (max, _) = union(call, 1)?;
+    Ok(reply::int(registers::estimate(&max) as i64))
+}
+
+/// The greatest value of each register over the keys from an argument on, and whether any sketch is dense.
+fn union(call: &mut Call<'_, '_>, from: usize) -> Result<(Vec<u8>, bool), CommandError> {
+    let mut max = vec![0; registers::COUNT];
+    let mut dense = false;
+    for index in from..call.args.len() {
+        let key = call.key(index);
+        let Some((sketch, _)) = open(call, &key)? else {
+            continue;
+        };
+        dense |= sketch.is_dense();
+        let registers = sketch.registers().ok_or(CORRUPTED)?;
+        for (max, register) in max.iter_mut().zip(registers) {
+            *max = register.max(*max);
+        }
+    }
+    Ok((max, dense))
+}
+
+/// `PFMERGE destination source …`: stores the union, which includes the destination's own elements.
+pub(crate) fn pfmerge(call: &mut Call<'_, '_>) -> Outcome {
+    let (max, dense) = union(call, 1)?;
+    let key = call.key(1);
+    let found = open(call, &key)?;
+    let (mut sketch, expires_at_ms) = found.unwrap_or_else(|| (Sketch::new(), None));
+    if dense {
+        sketch.make_dense().ok_or(CORRUPTED)?;
+    }
+    for (index, register) in max
+        .iter()
+        .enumerate()
+        .filter(|(_, register)| **register > 0)
+    {
+        sketch.raise(index, *register).ok_or(CORRUPTED)?;
+    }
+    sketch.forget_count();
+    save(call, key, &sketch, expires_at_ms);
+    Ok(reply::ok())
+}

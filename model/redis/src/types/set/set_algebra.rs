@@ -1,0 +1,197 @@
+//! Several sets at once: `SINTER SUNION SDIFF`, the same with `STORE`, and `SINTERCARD`.
+//!
+//! With `STORE`, all keys lie in one range: the router refuses the command otherwise. Without it,
+//! the router evaluates the command over [`records`](crate::internal::records) if the keys lie in several
+//! ranges. Intersections read the smallest set and look its members up in the others.
+
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::layout::collection::Collection;
+use crate::layout::meta::Encoding;
+use crate::layout::value::Kind;
+use crate::number::parse_int;
+use crate::reply::{self, Reply};
+use crate::types::set;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SetOperation {
+    Intersection,
+    Union,
+    Difference,
+}
+
+/// `SINTER key …`, `SUNION key …`, `SDIFF key …`.
+pub(crate) fn evaluate(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome {
+    let sets = open_all(call, 1..call.args.len())?;
+    let found = combine(call, operation, &sets, usize::MAX);
+    let mut reply = Reply::new(call.protocol);
+    reply.set(found.len());
+    for member in &found {
+        reply.bulk(member);
+    }
+    Ok(reply.finish())
+}
+
+/// The same with `STORE`: returns how many members the destination then has.
+pub(crate) fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome {
+    let sets = open_all(call, 2..call.args.len())?;
+    let found = combine(call, operation, &sets, usize::MAX);
+    let destination = call.key(1);
+    let mut result = call.create(&destination, Kind::Set);
+    for member in &found {
+        set::add(call, &mut result, member);
+    }
+    call.save(&result);
+    Ok(reply::int(found.len() as i64))
+}
+
+/// `SINTERCARD numkeys key … [LIMIT limit]`.
+pub(crate) fn intercard(call: &mut Call<'_, '_>) -> Outcome {
+    let (keys, limit) = parse_card(call.args)?;
+    let sets = open_all(call, keys)?;
+    let found = combine(call, SetOperation::Intersection, &sets, limit);
+    Ok(reply::int(found.len() as i64))
+}
+
+/// The arguments of `SINTERCARD` and `ZINTERCARD`: where the keys are, and the limit.
+pub(crate) fn parse_card(args: &[Bytes]) -> Result<(std::ops::Range<usize>, usize), CommandError> {
+    let keys = parse_int(&args[1])
+        .filter(|count| *count > 0)
+        .ok_or(CommandError::Of("ERR numkeys should be greater than 0"))?;
+    if keys > args.len() as i64 - 2 {
+        return Err(CommandError::Of(
+            "ERR Number of keys can't be greater than number of args",
+        ));
+    }
+    let end = 2 + keys as usize;
+    let mut limit = 0;
+    let mut rest = args[end..].iter();
+    while let Some(option) = rest.next() {
+        if !option.eq_ignore_ascii_case(b"limit") {
+            return Err(CommandError::Syntax);
+        }
+        let number = rest.next().ok_or(CommandError::Syntax)?;
+        limit = parse_int(number)
+            .filter(|limit| *limit >= 0)
+            .ok_or(CommandError::Of("ERR LIMIT can't be negative"))?;
+    }
+    let limit = match limit {
+        0 => usize::MAX,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
+    };
+    Ok((2..end, limit))
+}
+
+fn open_all(
+    call: &mut Call<'_, '_>,
+    indexes: std::ops::Range<usize>,
+) -> Result<Vec<Option<Collection>>, CommandError> {
+    indexes
+        .map(|index| {
+            let key = call.key(index);
+            call.open(&key, Kind::Set)
+        })
+        .collect()
+}
+
+/// Visiting a record is so many times faster than looking it up.
+const VISITS_PER_LOOKUP: usize = 8;
+
+/// A set in which members are looked up.
+enum Members<'a> {
+    /// Looks members up one by one.
+    Each(&'a Collection, &'a dyn View),
+    /// All members, sorted. They are read at once if many are looked up.
+    All(Vec<Bytes>),
+}
+
+impl<'a> Members<'a> {
+    fn of(set: &'a Collection, view: &'a dyn View, lookups: usize) -> Self {
+        if set.packed().is_some() || set.len() / VISITS_PER_LOOKUP > lookups {
+            return Members::Each(set, view);
+        }
+        let mut all: Vec<Bytes> = set
+            .all_members(view)
+            .into_iter()
+            .map(|(member, _)| member)
+            .collect();
+        all.sort_unstable();
+        Members::All(all)
+    }
+
+    fn contains(&self, member: &[u8]) -> bool {
+        match self {
+            Members::Each(set, view) => set.member(*view, member).is_some(),
+            Members::All(all) => all.binary_search_by(|other| other[..].cmp(member)).is_ok(),
+        }
+    }
+}
+
+/// The members of the result. If the sets are small, they are in Redis's order: the order in which
+/// they are met, or ascending if all are integers.
+fn combine(
+    call: &Call<'_, '_>,
+    operation: SetOperation,
+    sets: &[Option<Collection>],
+    limit: usize,
+) -> Vec<Bytes> {
+    let view: &dyn View = &*call.txn;
+    let mut found = Vec::new();
+    let mut collect = |from: &Collection, wanted: &dyn Fn(&[u8]) -> bool| {
+        from.members(view, 0, &mut |_, member, _| {
+            if wanted(member) {
+                found.push(Bytes::copy_from_slice(member));
+            }
+            continue_if(found.len() < limit)
+        });
+    };
+    match operation {
+        SetOperation::Union => {
+            let seen = RefCell::new(BTreeSet::new());
+            for set in sets.iter().flatten() {
+                collect(set, &|member| {
+                    seen.borrow_mut().insert(Bytes::copy_from_slice(member))
+                });
+            }
+        }
+        SetOperation::Intersection => {
+            let present: Option<Vec<&Collection>> = sets.iter().map(Option::as_ref).collect();
+            // A set that does not exist has no members.
+            let Some(mut present) = present else {
+                return found;
+            };
+            present.sort_by_key(|set| set.meta.size);
+            let (smallest, others) = present.split_first().expect("a command has a key");
+            let lookups = smallest.len().min(limit);
+            let others: Vec<Members> = others
+                .iter()
+                .map(|set| Members::of(set, view, lookups))
+                .collect();
+            collect(smallest, &|member| {
+                others.iter().all(|set| set.contains(member))
+            });
+        }
+        SetOperation::Difference => {
+            let Some(Some(first)) = sets.first() else {
+                return found;
+            };
+            let others = sets[1..].iter().flatten();
+            let others: Vec<Members> = others
+                .map(|set| Members::of(set, view, first.len()))
+                .collect();
+            collect(first, &|member| {
+                !others.iter().any(|set| set.contains(member))
+            });
+        }
+    }
+    let mut sets = sets.iter().flatten();
+    if sets.all(|set| set.meta.encoding == Encoding::Integers) {
+        found.sort_by_key(|member| parse_int(member));
+    }
+    found
+}

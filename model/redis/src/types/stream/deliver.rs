@@ -1,0 +1,285 @@
+//! `XREADGROUP` and `XACK`.
+//!
+//! `>` delivers the entries after the group's last one, and notes them as pending. Any other id asks for the consumer's
+//! own pending entries after it.
+
+use super::group::{Group, Pending};
+use super::read::{reply_streams, Found, Reading};
+use super::{Id, Stream};
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::{printable, CommandError};
+use crate::events::{self, Classes};
+use crate::reply;
+use bytes::Bytes;
+
+/// That a consumer has asked, and got nothing, is written at most once in so many milliseconds.
+const SEEN_AGAIN_MS: u64 = 1000;
+
+/// What to deliver from a stream.
+#[derive(Clone, Copy)]
+pub(super) enum From {
+    New,
+    /// The consumer's pending entries after this one.
+    Own(Id),
+}
+
+impl From {
+    pub fn parse(text: &[u8]) -> Result<From, CommandError> {
+        match text {
+            b">" => Ok(From::New),
+            b"$" => Err(CommandError::Of(
+                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+                 by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
+                 result set.",
+            )),
+            b"+" => Err(CommandError::Of(
+                "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+                 by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty \
+                 result set.",
+            )),
+            text => Id::parse(text, 0).map(|id| match id {
+                // Redis knows `>` by this id.
+                Id::MAX => From::New,
+                id => From::Own(id),
+            }),
+        }
+    }
+}
+
+/// The error for a key that does not exist, or has no such group.
+pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (printable(key), printable(group));
+    CommandError::NoGroup(format!(
+        "No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
+    ))
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key … id …`.
+pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
+    let reading = Reading::parse(call.args, call.name)?;
+    let (name, consumer) = reading.group.ok_or(CommandError::Syntax)?;
+    let count = reading.keys.len();
+    let mut asked = Vec::with_capacity(count);
+    for index in reading.keys.clone() {
+        let key = call.key(index);
+        let stream = call.stream(&key)?;
+        if stream
+            .and_then(|stream| stream.group(&*call.txn, name))
+            .is_none()
+        {
+            return Err(no_group_to_read(&call.args[index], name));
+        }
+        let from = From::parse(&call.args[index + count])?;
+        asked.push((index, from));
+    }
+    let mut replies = Vec::new();
+    for (index, from) in asked {
+        // Opened again, since a stream may be named twice.
+        let key = call.key(index);
+        let Some(stream) = call.stream(&key)? else {
+            continue;
+        };
+        let Some(mut group) = stream.group(&*call.txn, name) else {
+            continue;
+        };
+        let mut found = Found::new(call);
+        let is_answered = match from {
+            From::New => {
+                deliver(call, &stream, &mut group, consumer, &reading, &mut found);
+                found.count() > 0
+            }
+            From::Own(after) => {
+                repeat(
+                    call,
+                    &stream,
+                    &mut group,
+                    consumer,
+                    after,
+                    reading.limit,
+                    &mut found,
+                );
+                true
+            }
+        };
+        if is_answered {
+            replies.push((call.args[index].clone(), found.finish()));
+        }
+    }
+    Ok(reply_streams(call.protocol, &replies))
+}
+
+/// Notes that a consumer has asked; returns whether that has to be written.
+pub(super) fn see(
+    call: &mut Call<'_, '_>,
+    stream: &Stream,
+    group: &mut Group,
+    name: &Bytes,
+) -> bool {
+    let now_ms = call.context.now_ms;
+    if group.add_consumer(&*call.txn, stream, name, now_ms) {
+        let event = "xgroup-createconsumer";
+        events::note(call.txn, Classes::STREAM, event, &stream.key);
+        return true;
+    }
+    let Some(consumer) = group.consumer(&*call.txn, stream, name) else {
+        return false;
+    };
+    let is_old = now_ms.abs_diff(consumer.seen_ms) >= SEEN_AGAIN_MS;
+    consumer.seen_ms = now_ms;
+    is_old
+}
+
+/// Delivers new entries.
+fn deliver(
+    call: &mut Call<'_, '_>,
+    stream: &Stream,
+    group: &mut Group,
+    name: &Bytes,
+    reading: &Reading<'_>,
+    found: &mut Found,
+) {
+    let mut ids = Vec::new();
+    if let Some(from) = group.last.next() {
+        stream.entries(&*call.txn, from, Id::MAX, false, &mut |id, record| {
+            found.push(id, record);
+            ids.push(id);
+            continue_if((ids.len() as u64) < reading.limit)
+        });
+    }
+    let is_old = see(call, stream, group, name);
+    if ids.is_empty() {
+        if is_old {
+            group.save(call, stream);
+        }
+        return;
+    }
+    for id in ids {
+        group.read = stream.read_after(group, id);
+        group.last = id;
+        if !reading.without_ack {
+            let before = group.pending_at(&*call.txn, stream, id);
+            let now = Pending {
+                delivered_ms: call.context.now_ms,
+                deliveries: 1,
+                consumer: name.clone(),
+            };
+            group.give(call, stream, id, before.as_ref(), &now);
+        }
+    }
+    if !reading.without_ack {
+        let now_ms = call.context.now_ms;
+        if let Some(consumer) = group.consumer(&*call.txn, stream, name) {
+            consumer.active_ms = Some(now_ms);
+        }
+    }
+    group.save(call, stream);
+    if group.last < stream.last {
+        // Entries are left: this write wakes the next consumer that waits.
+        call.save_stream(stream);
+    }
+}
+
+/// Delivers the consumer's pending entries once more.
+fn repeat(
+    call: &mut Call<'_, '_>,
+    stream: &Stream,
+    group: &mut Group,
+    name: &Bytes,
+    after: Id,
+    limit: u64,
+    found: &mut Found,
+) {
+    let is_old = see(call, stream, group, name);
+    let ids = match after.next() {
+        Some(from) => group.owned_from(&*call.txn, stream, name, from, Id::MAX, limit),
+        None => Vec::new(),
+    };
+    for id in &ids {
+        let Some(record) = stream.entry(&*call.txn, *id) else {
+            found.push_deleted(*id);
+            continue;
+        };
+        found.push(*id, &record);
+        if let Some(before) = group.pending_at(&*call.txn, stream, *id) {
+            let now = Pending {
+                delivered_ms: call.context.now_ms,
+                deliveries: before.deliveries.saturating_add(1),
+                consumer: name.clone(),
+            };
+            group.give(call, stream, *id, Some(&before), &now);
+        }
+    }
+    if is_old || !ids.is_empty() {
+        group.save(call, stream);
+    }
+}
+
+impl Stream {
+    /// Whether an entry from `from` on may have been deleted by `XDEL`.
+    fn has_gaps(&self, from: Id) -> bool {
+        self.length > 0 && self.max_deleted >= self.first && self.max_deleted >= from
+    }
+
+    /// How many entries the stream has had up to `id`, if that can be said. It can't if some were deleted between others.
+    pub(super) fn count_up_to(&self, id: Id) -> Option<u64> {
+        if self.added == 0 {
+            return Some(0);
+        }
+        if self.length == 0 && id <= self.last || id == self.last {
+            return Some(self.added);
+        }
+        if id > self.last || self.has_gaps(Id::ZERO) || id > self.first {
+            return None;
+        }
+        let before_first = self.added.saturating_sub(self.length);
+        Some(before_first + u64::from(id == self.first))
+    }
+
+    /// How many entries a group has read when it is given the one at `id`, which follows its last one.
+    fn read_after(&self, group: &Group, id: Id) -> Option<u64> {
+        match group.read {
+            Some(read) if group.last >= self.first && !self.has_gaps(group.last) => {
+                Some(read.saturating_add(1))
+            }
+            _ => self.count_up_to(id),
+        }
+    }
+
+    /// How many entries a group has still to read, if that can be said.
+    pub(super) fn lag(&self, group: &Group) -> Option<i64> {
+        if self.length == 0 {
+            return Some(0);
+        }
+        let read = match group.read {
+            _ if self.has_gaps(group.last) => self.count_up_to(group.last)?,
+            _ if group.last < self.first => return Some(self.length as i64),
+            Some(read) => read,
+            None => self.count_up_to(group.last)?,
+        };
+        Some((self.added as i64).wrapping_sub(read as i64))
+    }
+}
+
+/// `XACK key group id …`: how many of the entries were pending.
+pub(crate) fn xack(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let Some(stream) = call.stream(&key)? else {
+        return Ok(reply::int(0));
+    };
+    let Some(mut group) = stream.group(&*call.txn, &call.args[2]) else {
+        return Ok(reply::int(0));
+    };
+    let ids = call.args[3..].iter().map(|text| Id::parse(text, 0));
+    let mut count = 0;
+    for id in ids.collect::<Result<Vec<Id>, CommandError>>()? {
+        if let Some(pending) = group.pending_at(&*call.txn, &stream, id) {
+            group.take(call, &stream, id, &pending);
+            count += 1;
+        }
+    }
+    if count > 0 {
+        group.save(call, &stream);
+    }
+    Ok(reply::int(count))
+}

@@ -1,0 +1,452 @@
+//! Streams in Redis's format, for `DUMP` and `RESTORE`.
+//!
+//! ```text
+//! number of nodes | (first id, 16 bytes | listpack) × number
+//! length | last id | first id | greatest deleted id | entries added | number of groups | group × number
+//! group       name | last delivered id | entries read | number pending | (id, 16 | delivered, 8 | deliveries) × number
+//!             | number of consumers | consumer × number
+//! consumer    name | seen, 8 | active, 8 | number pending | (id, 16) × number
+//! ```
+//!
+//! Redis 5.0 has no first id, greatest deleted id, entries added and entries read. Redis 7.0 has no time `active`. Later
+//! versions add what RangeKV does not have. Their streams are taken only if they make no use of it:
+//!
+//! ```text
+//! 8.6, after the groups    IDMP-DURATION | IDMP-MAXSIZE | number of producers | producer × number | two counters
+//!      producer            name | number | (idempotent id | id) × number
+//! 8.8, after each group    number of entries that XNACK has released | (id, 16) × number
+//! ```
+//!
+//! The `listpack` of a node has the fields of its first entry once:
+//!
+//! ```text
+//! entries | deleted entries | number of fields | field × number | 0
+//! (flags | milliseconds and sequence number since the first id | fields and values | number of elements) × entries
+//! ```
+//!
+//! If an entry has the same fields as the first one, only its values are there.
+
+use super::group::{Group, Pending};
+use super::id::ID_BYTES;
+use super::write::NODE_ENTRIES;
+use super::{entry_record, fields, Id, Stream};
+use crate::call::Call;
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::number::parse_int;
+use crate::rdb::{Listpack, Reader, Writer, BAD};
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Type bytes, by the version of Redis that first wrote them. Each has all that the one before it has.
+pub(crate) const KIND_5_0: u8 = 15;
+const KIND_7_0: u8 = 19;
+pub(crate) const KIND_7_2: u8 = 21;
+const KIND_8_6: u8 = 26;
+const KIND_8_8: u8 = 27;
+
+/// Redis's defaults of `IDMP-DURATION` and `IDMP-MAXSIZE`.
+const IDMP_DEFAULTS: (u64, u64) = (100, 100);
+
+const IDEMPOTENT: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold a stream with idempotent ids (XADD IDMP) or their settings (XCFGSET)",
+);
+const RELEASED: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold a stream with pending entries that have no consumer (XNACK)",
+);
+
+const DELETED: i64 = 1;
+const SAME_FIELDS: i64 = 2;
+/// What Redis writes for a number that is not known.
+const UNKNOWN: u64 = u64::MAX;
+
+type Read<T> = Result<T, CommandError>;
+
+// ---- Writing
+
+/// Writes a stream. The payload may end early if it has more than `bytes_max`.
+pub(crate) fn dump(stream: &Stream, view: &dyn View, bytes_max: usize) -> Writer {
+    let groups = stream.all_groups(view);
+    let kind = oldest_kind(stream, view, &groups);
+    let mut payload = Writer::new(kind);
+    payload.length(stream.length.div_ceil(NODE_ENTRIES) as usize);
+    let mut node = Node::default();
+    stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
+        node.add(id, &fields(record));
+        if node.entries == NODE_ENTRIES {
+            std::mem::take(&mut node).finish(&mut payload);
+        }
+        continue_if(payload.len() <= bytes_max)
+    });
+    if node.entries > 0 {
+        node.finish(&mut payload);
+    }
+    payload.number(stream.length);
+    write_id(&mut payload, stream.last);
+    if kind >= KIND_7_0 {
+        write_id(&mut payload, stream.first);
+        write_id(&mut payload, stream.max_deleted);
+        payload.number(stream.added);
+    }
+    payload.number(stream.groups);
+    for group in groups {
+        if payload.len() > bytes_max {
+            break;
+        }
+        dump_group(&mut payload, kind, stream, view, &group);
+    }
+    payload
+}
+
+/// The oldest type that loses nothing of a stream.
+fn oldest_kind(stream: &Stream, view: &dyn View, groups: &[Group]) -> u8 {
+    let mut consumers = groups
+        .iter()
+        .flat_map(|group| group.all_consumers(view, stream));
+    let is_whole = stream.added == stream.length && stream.max_deleted == Id::ZERO;
+    if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
+        KIND_7_2
+    } else if groups.is_empty() && is_whole && stream.length > 0 {
+        KIND_5_0
+    } else {
+        KIND_7_0
+    }
+}
+
+fn write_id(payload: &mut Writer, id: Id) {
+    payload.number(id.ms).number(id.seq);
+}
+
+/// `kind` is that of Redis 7.0 or 7.2.
+fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, group: &Group) {
+    payload.text(&group.name);
+    write_id(payload, group.last);
+    payload
+        .number(group.read.unwrap_or(UNKNOWN))
+        .number(group.pending);
+    let mut owned: BTreeMap<Bytes, Vec<Id>> = BTreeMap::new();
+    group.pending_from(
+        view,
+        stream,
+        Id::ZERO,
+        Id::MAX,
+        false,
+        &mut |id, pending| {
+            payload
+                .raw(&id.to_bytes())
+                .raw(&pending.delivered_ms.to_le_bytes());
+            payload.number(pending.deliveries);
+            owned.entry(pending.consumer).or_default().push(id);
+            continue_if(true)
+        },
+    );
+    let consumers = group.all_consumers(view, stream);
+    payload.length(consumers.len());
+    for (name, consumer) in consumers {
+        payload.text(&name).raw(&consumer.seen_ms.to_le_bytes());
+        if kind >= KIND_7_2 {
+            payload.raw(&consumer.active_ms.unwrap_or(UNKNOWN).to_le_bytes());
+        }
+        let ids = owned.remove(&name).unwrap_or_default();
+        payload.length(ids.len());
+        for id in ids {
+            payload.raw(&id.to_bytes());
+        }
+    }
+}
+
+/// A node that is being written.
+#[derive(Default)]
+struct Node {
+    first: Id,
+    /// The fields of the first entry.
+    fields: Vec<Vec<u8>>,
+    entries: u64,
+    elements: Listpack,
+}
+
+impl Node {
+    fn add(&mut self, id: Id, fields: &[&[u8]]) {
+        let names = fields.iter().step_by(2);
+        if self.entries == 0 {
+            self.first = id;
+            self.fields = names.clone().map(|name| name.to_vec()).collect();
+        }
+        let is_same = names.eq(self.fields.iter());
+        let before = self.elements.count();
+        self.elements.number(if is_same { SAME_FIELDS } else { 0 });
+        self.elements
+            .number(id.ms.wrapping_sub(self.first.ms) as i64);
+        self.elements
+            .number(id.seq.wrapping_sub(self.first.seq) as i64);
+        if is_same {
+            fields
+                .iter()
+                .skip(1)
+                .step_by(2)
+                .for_each(|value| self.elements.text(value));
+        } else {
+            self.elements.number(fields.len() as i64 / 2);
+            fields.iter().for_each(|text| self.elements.text(text));
+        }
+        let elements = self.elements.count() - before;
+        self.elements.number(elements as i64);
+        self.entries += 1;
+    }
+
+    fn finish(self, payload: &mut Writer) {
+        let mut all = Listpack::default();
+        all.number(self.entries as i64);
+        all.number(0);
+        all.number(self.fields.len() as i64);
+        self.fields.iter().for_each(|field| all.text(field));
+        all.number(0);
+        all.append(self.elements);
+        payload.text(&self.first.to_bytes()).text(&all.finish());
+    }
+}
+
+// ---- Reading
+
+/// A stream that was read. The ids of its entries ascend.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub(crate) struct Saved {
+    /// Each with its fields and values.
+    entries: Vec<(Id, Vec<Bytes>)>,
+    last: Id,
+    max_deleted: Id,
+    added: u64,
+    groups: Vec<SavedGroup>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+struct SavedGroup {
+    name: Bytes,
+    last: Id,
+    read: Option<u64>,
+    consumers: Vec<SavedConsumer>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+struct SavedConsumer {
+    name: Bytes,
+    seen_ms: u64,
+    active_ms: Option<u64>,
+    /// When an entry was delivered, and how often.
+    pending: Vec<(Id, u64, u64)>,
+}
+
+/// Reads the stream after the type byte `kind`.
+pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
+    let mut saved = Saved::default();
+    for _ in 0..reader.length()? {
+        let first = id_of(&reader.text()?)?;
+        let elements = reader.listpack()?;
+        saved.add_node(first, &elements)?;
+    }
+    if saved.entries.len() as u64 != reader.number()? {
+        return Err(BAD);
+    }
+    let top = saved.last;
+    saved.last = read_id(reader)?;
+    saved.added = saved.entries.len() as u64;
+    if kind != KIND_5_0 {
+        // The first id follows from the entries.
+        read_id(reader)?;
+        saved.max_deleted = read_id(reader)?;
+        saved.added = reader.number()?;
+    }
+    if saved.last < top {
+        return Err(BAD);
+    }
+    for _ in 0..reader.length()? {
+        reader.note_element()?;
+        let group = read_group(kind, reader)?;
+        if saved.groups.iter().any(|other| other.name == group.name) {
+            return Err(BAD);
+        }
+        saved.groups.push(group);
+    }
+    if kind >= KIND_8_6 {
+        read_idempotency(reader)?;
+    }
+    Ok(saved)
+}
+
+fn read_idempotency(reader: &mut Reader<'_>) -> Read<()> {
+    if (reader.number()?, reader.number()?) != IDMP_DEFAULTS {
+        return Err(IDEMPOTENT);
+    }
+    for _ in 0..reader.length()? {
+        reader.note_element()?;
+        reader.text()?;
+        if reader.length()? > 0 {
+            return Err(IDEMPOTENT);
+        }
+    }
+    // Statistics: how many idempotent ids there have been, and how many duplicates.
+    reader.number()?;
+    reader.number()?;
+    Ok(())
+}
+
+fn id_of(bytes: &[u8]) -> Read<Id> {
+    bytes.try_into().map(Id::of_bytes).map_err(|_| BAD)
+}
+
+fn read_id(reader: &mut Reader<'_>) -> Read<Id> {
+    Ok(Id {
+        ms: reader.number()?,
+        seq: reader.number()?,
+    })
+}
+
+/// Elements of a node that are still to be read.
+struct Items<'a>(std::slice::Iter<'a, Bytes>);
+
+impl Items<'_> {
+    fn text(&mut self) -> Read<Bytes> {
+        self.0.next().cloned().ok_or(BAD)
+    }
+
+    fn number(&mut self) -> Read<i64> {
+        parse_int(&self.text()?).ok_or(BAD)
+    }
+
+    fn texts(&mut self, count: i64) -> Read<Vec<Bytes>> {
+        let count = usize::try_from(count).ok();
+        let count = count.filter(|count| *count <= self.0.len()).ok_or(BAD)?;
+        Ok(self.0.by_ref().take(count).cloned().collect())
+    }
+}
+
+impl Saved {
+    /// Adds the entries of a node.
+    fn add_node(&mut self, first: Id, elements: &[Bytes]) -> Read<()> {
+        let mut items = Items(elements.iter());
+        let (live, deleted, width) = (items.number()?, items.number()?, items.number()?);
+        let names = items.texts(width)?;
+        // The end of the fields.
+        items.text()?;
+        for _ in 0..live.checked_add(deleted).ok_or(BAD)? {
+            let (flags, ms, seq) = (items.number()?, items.number()?, items.number()?);
+            let id = Id {
+                ms: first.ms.wrapping_add(ms as u64),
+                seq: first.seq.wrapping_add(seq as u64),
+            };
+            let pairs: Vec<Bytes> = if flags & SAME_FIELDS != 0 {
+                let pairs = names.iter().cloned().zip(items.texts(width)?);
+                pairs.flat_map(|(name, value)| [name, value]).collect()
+            } else {
+                let count = items.number()?.checked_mul(2).ok_or(BAD)?;
+                items.texts(count)?
+            };
+            // The number of elements, for reading backwards.
+            items.text()?;
+            if flags & DELETED != 0 {
+                continue;
+            }
+            if id <= self.last || pairs.is_empty() {
+                return Err(BAD);
+            }
+            self.last = id;
+            self.entries.push((id, pairs));
+        }
+        Ok(())
+    }
+
+    /// Stores the stream at a key, in the place of anything there.
+    pub fn store(
+        self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        expires_at_ms: Option<u64>,
+    ) -> Read<()> {
+        let mut stream = call.new_stream(key);
+        stream.expires_at_ms = expires_at_ms;
+        stream.length = self.entries.len() as u64;
+        stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
+        stream.groups = self.groups.len() as u64;
+        (stream.last, stream.max_deleted, stream.added) = (self.last, self.max_deleted, self.added);
+        for (id, pairs) in &self.entries {
+            call.txn.put(stream.entry_key(*id), entry_record(pairs));
+        }
+        for (number, group) in (1..).zip(self.groups) {
+            group.store(call, &stream, number);
+        }
+        call.save_stream(&stream);
+        Ok(())
+    }
+}
+
+fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
+    let (name, last) = (reader.text()?, read_id(reader)?);
+    let read = match kind {
+        KIND_5_0 => None,
+        _ => Some(reader.number()?).filter(|read| *read != UNKNOWN),
+    };
+    let mut pending = BTreeMap::new();
+    for _ in 0..reader.length()? {
+        reader.note_element()?;
+        let id = id_of(&reader.take(ID_BYTES)?)?;
+        pending.insert(id, (reader.time()?, reader.number()?));
+    }
+    let mut consumers: Vec<SavedConsumer> = Vec::new();
+    for _ in 0..reader.length()? {
+        reader.note_element()?;
+        let (name, seen_ms) = (reader.text()?, reader.time()?);
+        let active_ms = match kind {
+            KIND_7_2.. => Some(reader.time()?).filter(|active| *active != UNKNOWN),
+            _ => Some(seen_ms),
+        };
+        let mut own = Vec::new();
+        for _ in 0..reader.length()? {
+            let id = id_of(&reader.take(ID_BYTES)?)?;
+            let (delivered_ms, deliveries) = pending.remove(&id).ok_or(BAD)?;
+            own.push((id, delivered_ms, deliveries));
+        }
+        consumers.push(SavedConsumer {
+            name,
+            seen_ms,
+            active_ms,
+            pending: own,
+        });
+    }
+    if kind >= KIND_8_8 && reader.length()? > 0 {
+        return Err(RELEASED);
+    }
+    let names: BTreeSet<&Bytes> = consumers.iter().map(|consumer| &consumer.name).collect();
+    // Each pending entry has a consumer.
+    if !pending.is_empty() || names.len() < consumers.len() {
+        return Err(BAD);
+    }
+    Ok(SavedGroup {
+        name,
+        last,
+        read,
+        consumers,
+    })
+}
+
+impl SavedGroup {
+    fn store(self, call: &mut Call<'_, '_>, stream: &Stream, number: u64) {
+        let mut group = Group::begin(call, stream, self.name, number, self.last, self.read);
+        for consumer in self.consumers {
+            let name = consumer.name;
+            group.add_consumer(&*call.txn, stream, &name, consumer.seen_ms);
+            if let Some(new) = group.consumer(&*call.txn, stream, &name) {
+                new.active_ms = consumer.active_ms;
+            }
+            for (id, delivered_ms, deliveries) in consumer.pending {
+                let now = Pending {
+                    delivered_ms,
+                    deliveries,
+                    consumer: name.clone(),
+                };
+                group.give(call, stream, id, None, &now);
+            }
+        }
+        group.save(call, stream);
+    }
+}

@@ -1,0 +1,167 @@
+//! How the router waits for new entries, when an `XREAD` or `XREADGROUP` with `BLOCK` has found none.
+//!
+//! ```text
+//! \0ENDS | record key × any number                  the last id of each stream, 0-0 if there is none
+//! \0FOLLOW | name | waited ms | group | (record key | id) × number
+//!                                                   1 if the command might get something else than a null now
+//! ```
+//!
+//! `\0ENDS` says what `$` means, before the command is sent for the first time. All tries then ask for what comes after
+//! that, so they miss nothing that is written in between.
+//!
+//! `\0FOLLOW` answers later if there is nothing, as `\0AWAIT` does for lists: see [`Parking`](rangekv_model::eval::Parking).
+//! The group is empty for an `XREAD`, else it is `+` and the name, and the ids don't matter. Of the consumers that wait in
+//! one group, each write wakes one. Readers without a group are all woken.
+
+use super::deliver::{no_group_to_read, From};
+use super::read::Reading;
+use super::{Id, Stream};
+use crate::blocking;
+use crate::call::{Call, Outcome};
+use crate::codec::{encode_command, Protocol};
+use crate::layout::keys;
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use rangekv_model::eval::Line;
+
+/// The name of the command that answers where streams end.
+pub const ENDS: &[u8] = b"\0ENDS";
+/// The name of the command that waits for entries.
+pub const FOLLOW: &[u8] = b"\0FOLLOW";
+
+/// The command that waits for entries of streams: their record keys, and the ids after which entries are wanted. `name`
+/// and `waited_ms` are those of a [wait](rangekv_model::eval::Parking::Wait).
+pub fn follow_command(
+    name: &Bytes,
+    waited_ms: u64,
+    group: &Bytes,
+    streams: impl Iterator<Item = (Bytes, Bytes)>,
+) -> Bytes {
+    let command = Bytes::from_static(FOLLOW);
+    let mut args = vec![
+        command,
+        name.clone(),
+        waited_ms.to_string().into(),
+        group.clone(),
+    ];
+    args.extend(streams.flat_map(|(key, id)| [key, id]));
+    encode_command(Protocol::Resp2, 0, &args)
+}
+
+/// The arguments of an `XREAD` or `XREADGROUP` with `BLOCK`, as far as waiting needs them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Follow {
+    /// What [`FOLLOW`] gets as its group.
+    pub group: Bytes,
+    /// Indexes of the keys among the arguments.
+    pub keys: std::ops::Range<usize>,
+}
+
+impl Follow {
+    /// `None` if the command does not wait, or is wrong.
+    pub fn parse(args: &[Bytes]) -> Option<Follow> {
+        let name = match &args.first()?.to_ascii_lowercase()[..] {
+            b"xread" => "xread",
+            b"xreadgroup" => "xreadgroup",
+            _ => return None,
+        };
+        let reading = Reading::parse(args, name).ok()?;
+        reading.block_ms?;
+        let group = reading.group.map(|(group, _)| [b"+", &group[..]].concat());
+        Some(Follow {
+            group: group.unwrap_or_default().into(),
+            keys: reading.keys,
+        })
+    }
+
+    /// Index of the id that belongs to the key at this index.
+    pub fn id_of(&self, key: usize) -> usize {
+        key + self.keys.len()
+    }
+
+    /// The id after which an entry ends the wait for the key at this index. `+` waits for any entry.
+    pub fn after(&self, args: &[Bytes], key: usize) -> Bytes {
+        match &args[self.id_of(key)] {
+            id if id == "+" => Bytes::from_static(b"0"),
+            id => id.clone(),
+        }
+    }
+
+    /// Whether an id is still `$`.
+    pub fn has_open_end(&self, args: &[Bytes]) -> bool {
+        self.group.is_empty() && self.keys.clone().any(|key| args[self.id_of(key)] == "$")
+    }
+}
+
+// ---- `XREADGROUP` over several ranges
+
+/// The group of an `XREADGROUP` whose arguments are right.
+pub fn group_of(args: &[Bytes]) -> Bytes {
+    let group = Reading::parse(args, "xreadgroup")
+        .ok()
+        .and_then(|r| r.group);
+    group.map_or(Bytes::new(), |(group, _)| group.clone())
+}
+
+/// The arguments with which `XPENDING` answers an empty array, or what is wrong with a key or its group.
+pub fn nothing_of(group: &Bytes) -> [Bytes; 4] {
+    let [from, to, count] = ["-", "+", "0"].map(Bytes::from);
+    [group.clone(), from, to, count]
+}
+
+/// The error of an `XREADGROUP` about the key at one of its arguments, of `count` keys. `found` is what `XPENDING` has
+/// answered.
+pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) -> Option<Bytes> {
+    let error = if found.starts_with(b"-NOGROUP") {
+        no_group_to_read(&args[key], &group_of(args))
+    } else if found.starts_with(b"-") {
+        return Some(Bytes::copy_from_slice(found));
+    } else {
+        From::parse(&args[key + count]).err()?
+    };
+    Some(error.to_reply())
+}
+
+/// `\0ENDS record-key …`.
+pub(crate) fn ends(call: &mut Call<'_, '_>) -> Outcome {
+    let mut reply = Reply::new(call.protocol);
+    reply.array(call.args.len() - 1);
+    for key in &call.args[1..] {
+        let value = call.read(key);
+        let stream = value.and_then(|value| Stream::parse(key, &value));
+        let last = stream.map_or(Id::ZERO, |stream| stream.last);
+        reply.bulk(last.to_string().as_bytes());
+    }
+    Ok(reply.finish())
+}
+
+/// `\0FOLLOW group (record-key id) …`.
+pub(crate) fn follow(call: &mut Call<'_, '_>) -> Outcome {
+    let [_, _, _, group, streams @ ..] = call.args else {
+        return Ok(reply::int(1));
+    };
+    let name = group.strip_prefix(b"+").map(|name| group.slice_ref(name));
+    for pair in streams.chunks_exact(2) {
+        let value = call.read(&pair[0]);
+        let stream = value.as_ref().map(|value| Stream::parse(&pair[0], value));
+        let after = match (stream, &name) {
+            (None | Some(None), None) => continue,
+            (Some(Some(stream)), None) => Id::parse(&pair[1], 0).ok().map(|after| (stream, after)),
+            (Some(Some(stream)), Some(name)) => {
+                let group = stream.group(&*call.txn, name);
+                group.map(|group| (stream, group.last))
+            }
+            // The command will answer an error.
+            _ => None,
+        };
+        let Some((stream, after)) = after else {
+            return Ok(reply::int(1));
+        };
+        let next = after.next();
+        if next.is_some_and(|next| stream.nearest(&*call.txn, next, false).is_some()) {
+            return Ok(reply::int(1));
+        }
+    }
+    let line = name.map_or(Line::All, |name| Line::One(keys::member_hash(&name)));
+    blocking::park(call, line)
+}

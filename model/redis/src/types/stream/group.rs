@@ -1,0 +1,644 @@
+//! Consumer groups: how they are stored, and `XGROUP`.
+//!
+//! ```text
+//! 61 | group                                  number, 8 bytes | consumers, 8 | pending, 8 | entries read + 1, 8; 0 = unknown
+//!                                             | last delivered id, 16 | first and last pending id, 16 each
+//! 62 | number, 8 | nothing                    the mark: the group exists
+//!                | 01 | consumer              seen, 8 | active, 8; 0 = never | pending, 8 | first pending id, 16
+//!                | 02 | id, 16                delivered, 8 | deliveries, 8 | consumer
+//!                | 03 | length, 4 | consumer | id, 16       nothing
+//! ```
+//!
+//! Times are in milliseconds since the Unix epoch. A pending entry has a record by its id and one by its consumer.
+//!
+//! Invariants:
+//! - The number was never used before in this stream. So to destroy a group is to remove its record and its mark, whatever
+//!   is pending. The sweep collects the records behind a mark that is gone.
+//! - No pending entry lies before the first pending id of its group, or of its consumer. So a group whose entries are
+//!   acknowledged in their order never steps over those that are gone.
+//! - No command but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's own record. Requests that
+//!   wait for entries are woken by writes of that record.
+
+use super::id::{Id, ID_BYTES};
+use super::Stream;
+use crate::call::{Call, Outcome};
+use crate::error::{printable, CommandError};
+use crate::events::{self, Classes};
+use crate::layout::keys;
+use crate::number::integer;
+use crate::reply;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Sub-keys behind a group's number.
+const CONSUMERS: u8 = 0x01;
+const PENDING: u8 = 0x02;
+const OWNED: u8 = 0x03;
+
+const NUMBER_BYTES: usize = 8;
+
+/// Whether what follows the version in a key is that of a group's mark.
+pub(super) fn is_mark(sub_key: &[u8]) -> bool {
+    sub_key.len() == 1 + NUMBER_BYTES && sub_key[0] == keys::GROUP
+}
+
+/// The first possible key after all records of the group with this mark; `None` if it is the last possible number.
+pub(super) fn after(mark: &[u8]) -> Option<Bytes> {
+    let (before, number) = mark.split_last_chunk::<NUMBER_BYTES>()?;
+    let next = u64::from_be_bytes(*number).checked_add(1)?;
+    Some([before, &next.to_be_bytes()].concat().into())
+}
+
+/// An opened group. Changes take effect with [`save`](Self::save).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Group {
+    pub name: Bytes,
+    pub number: u64,
+    pub consumers: u64,
+    /// Number of pending entries.
+    pub pending: u64,
+    /// How many entries of the stream come before the next one to deliver, if that is known.
+    pub read: Option<u64>,
+    /// `>` means the entries after this one.
+    pub last: Id,
+    /// The id of the first pending entry; 0-0 if there is none.
+    pub first: Id,
+    /// No pending entry has a greater id.
+    pub top: Id,
+    /// The first pending entry is gone, and [`save`](Self::save) is to find the next.
+    is_first_gone: bool,
+    /// The consumers that the command uses.
+    opened: BTreeMap<Bytes, Consumer>,
+}
+
+/// A member of a group, with the entries that it has not acknowledged.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(super) struct Consumer {
+    /// When it last tried to get entries.
+    pub seen_ms: u64,
+    /// When it last got some.
+    pub active_ms: Option<u64>,
+    /// Number of its pending entries.
+    pub pending: u64,
+    /// The id of the first of them; 0-0 if there is none.
+    pub first: Id,
+    /// As in [`Group`].
+    is_first_gone: bool,
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Pending {
+    pub delivered_ms: u64,
+    pub deliveries: u64,
+    pub consumer: Bytes,
+}
+
+/// Called with the id and state of a pending entry, until it breaks.
+type PendingVisitor<'a> = &'a mut dyn FnMut(Id, Pending) -> ControlFlow<()>;
+
+/// Reads numbers and ids one after another.
+struct Fields<'r>(&'r [u8]);
+
+impl Fields<'_> {
+    fn number(&mut self) -> Option<u64> {
+        let (number, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(u64::from_be_bytes(*number))
+    }
+
+    fn id(&mut self) -> Option<Id> {
+        let (id, rest) = self.0.split_first_chunk::<ID_BYTES>()?;
+        self.0 = rest;
+        Some(Id::of_bytes(*id))
+    }
+}
+
+impl Consumer {
+    fn parse(record: &[u8]) -> Option<Consumer> {
+        let mut fields = Fields(record);
+        Some(Consumer {
+            seen_ms: fields.number()?,
+            active_ms: fields.number().filter(|ms| *ms > 0),
+            pending: fields.number()?,
+            first: fields.id()?,
+            is_first_gone: false,
+        })
+    }
+
+    fn record(&self) -> Vec<u8> {
+        let numbers = [self.seen_ms, self.active_ms.unwrap_or(0), self.pending];
+        let numbers = numbers.map(u64::to_be_bytes).concat();
+        [&numbers[..], &self.first.to_bytes()].concat()
+    }
+}
+
+impl Pending {
+    fn parse(record: &[u8]) -> Option<Pending> {
+        let mut fields = Fields(record);
+        Some(Pending {
+            delivered_ms: fields.number()?,
+            deliveries: fields.number()?,
+            consumer: Bytes::copy_from_slice(fields.0),
+        })
+    }
+
+    fn record(&self) -> Vec<u8> {
+        let numbers = [self.delivered_ms, self.deliveries].map(u64::to_be_bytes);
+        [&numbers.concat()[..], &self.consumer].concat()
+    }
+}
+
+impl Group {
+    fn parse(name: Bytes, record: &[u8]) -> Option<Group> {
+        let mut fields = Fields(record);
+        Some(Group {
+            name,
+            number: fields.number()?,
+            consumers: fields.number()?,
+            pending: fields.number()?,
+            read: fields.number()?.checked_sub(1),
+            last: fields.id()?,
+            first: fields.id()?,
+            top: fields.id()?,
+            is_first_gone: false,
+            opened: BTreeMap::new(),
+        })
+    }
+
+    fn record(&self) -> Vec<u8> {
+        let read = self.read.map_or(0, |read| read.saturating_add(1));
+        let numbers = [self.number, self.consumers, self.pending, read];
+        let ids = [self.last, self.first, self.top].map(Id::to_bytes);
+        [numbers.map(u64::to_be_bytes).concat(), ids.concat()].concat()
+    }
+
+    /// A group without consumers, whose number is new in the stream. It is not saved yet.
+    pub fn begin(
+        call: &mut Call<'_, '_>,
+        stream: &Stream,
+        name: Bytes,
+        number: u64,
+        last: Id,
+        read: Option<u64>,
+    ) -> Group {
+        let mark = stream.sub_key(keys::GROUP, &[&number.to_be_bytes()]);
+        call.txn.put(mark, Bytes::new());
+        Group {
+            name,
+            number,
+            consumers: 0,
+            pending: 0,
+            read,
+            last,
+            first: Id::ZERO,
+            top: Id::ZERO,
+            is_first_gone: false,
+            opened: BTreeMap::new(),
+        }
+    }
+
+    /// A key behind the group's number.
+    fn key(&self, stream: &Stream, space: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let mut key = stream.sub_key(keys::GROUP, &[&self.number.to_be_bytes(), &[space]]);
+        parts.iter().for_each(|part| key.extend_from_slice(part));
+        key
+    }
+
+    fn pending_key(&self, stream: &Stream, id: Id) -> Vec<u8> {
+        self.key(stream, PENDING, &[&id.to_bytes()])
+    }
+
+    fn owned_key(&self, stream: &Stream, consumer: &[u8], id: Id) -> Vec<u8> {
+        let length = (consumer.len() as u32).to_be_bytes();
+        self.key(stream, OWNED, &[&length, consumer, &id.to_bytes()])
+    }
+
+    // ---- Consumers
+
+    /// A consumer that exists.
+    pub fn consumer(
+        &mut self,
+        view: &dyn View,
+        stream: &Stream,
+        name: &Bytes,
+    ) -> Option<&mut Consumer> {
+        if !self.opened.contains_key(name) {
+            let record = view.get(&self.key(stream, CONSUMERS, &[name]))?;
+            self.opened.insert(name.clone(), Consumer::parse(&record)?);
+        }
+        self.opened.get_mut(name)
+    }
+
+    /// Adds a consumer if there is none of this name; returns whether it is new.
+    pub fn add_consumer(
+        &mut self,
+        view: &dyn View,
+        stream: &Stream,
+        name: &Bytes,
+        now_ms: u64,
+    ) -> bool {
+        if self.consumer(view, stream, name).is_some() {
+            return false;
+        }
+        let new = Consumer {
+            seen_ms: now_ms,
+            ..Consumer::default()
+        };
+        self.opened.insert(name.clone(), new);
+        self.consumers += 1;
+        true
+    }
+
+    /// All consumers in the order of their names, as they are stored.
+    pub fn all_consumers(&self, view: &dyn View, stream: &Stream) -> Vec<(Bytes, Consumer)> {
+        let (start, end) = (
+            self.key(stream, CONSUMERS, &[]),
+            self.key(stream, PENDING, &[]),
+        );
+        let mut all = Vec::new();
+        view.scan(&start, &end, &mut |key, record| {
+            let name = Bytes::copy_from_slice(&key[start.len()..]);
+            all.extend(Consumer::parse(record).map(|consumer| (name, consumer)));
+            ControlFlow::Continue(())
+        });
+        all
+    }
+
+    // ---- Pending entries
+
+    pub fn pending_at(&self, view: &dyn View, stream: &Stream, id: Id) -> Option<Pending> {
+        let may_be = self.pending > 0 && (self.first..=self.top).contains(&id);
+        let record = may_be.then(|| view.get(&self.pending_key(stream, id)));
+        Pending::parse(&record.flatten()?)
+    }
+
+    /// Visits the pending entries from one id to another, both included.
+    pub fn pending_from(
+        &self,
+        view: &dyn View,
+        stream: &Stream,
+        from: Id,
+        to: Id,
+        reverse: bool,
+        visit: PendingVisitor<'_>,
+    ) {
+        let (from, to) = (from.max(self.first), to.min(self.top));
+        if self.pending == 0 || from > to {
+            return;
+        }
+        let (start, mut end) = (self.pending_key(stream, from), self.pending_key(stream, to));
+        end.push(0);
+        let mut left = self.pending;
+        let visit = &mut |key: &[u8], record: &[u8]| {
+            if let Some((id, pending)) = Id::at_end(key).zip(Pending::parse(record)) {
+                visit(id, pending)?;
+            }
+            // Behind the last one there may be many that are gone.
+            left -= 1;
+            super::continue_if(left > 0)
+        };
+        if reverse {
+            view.scan_reverse(&start, &end, visit);
+        } else {
+            view.scan(&start, &end, visit);
+        }
+    }
+
+    /// The ids of a consumer's pending entries from one id on, at most so many.
+    pub fn owned_from(
+        &mut self,
+        view: &dyn View,
+        stream: &Stream,
+        name: &Bytes,
+        from: Id,
+        to: Id,
+        most: u64,
+    ) -> Vec<Id> {
+        let Some(consumer) = self.consumer(view, stream, name).cloned() else {
+            return Vec::new();
+        };
+        let from = from.max(consumer.first);
+        let most = most.min(consumer.pending);
+        let mut ids = Vec::new();
+        if most == 0 || from > to {
+            return ids;
+        }
+        let (start, mut end) = (
+            self.owned_key(stream, name, from),
+            self.owned_key(stream, name, to),
+        );
+        end.push(0);
+        view.scan(&start, &end, &mut |key, _| {
+            ids.extend(Id::at_end(key));
+            super::continue_if((ids.len() as u64) < most)
+        });
+        ids
+    }
+
+    /// Gives an entry to a consumer that exists. `before` is what was known about the entry: `None` if it was not pending.
+    pub fn give(
+        &mut self,
+        call: &mut Call<'_, '_>,
+        stream: &Stream,
+        id: Id,
+        before: Option<&Pending>,
+        now: &Pending,
+    ) {
+        let moves = before.is_none_or(|before| before.consumer != now.consumer);
+        if let Some(before) = before.filter(|_| moves) {
+            self.disown(call, stream, id, &before.consumer);
+        }
+        if before.is_none() {
+            let is_first = self.pending == 0 || id < self.first;
+            self.first = if is_first { id } else { self.first };
+            self.top = if self.pending == 0 {
+                id
+            } else {
+                self.top.max(id)
+            };
+            self.pending += 1;
+        }
+        if moves {
+            call.txn
+                .put(self.owned_key(stream, &now.consumer, id), Bytes::new());
+            if let Some(consumer) = self.consumer(&*call.txn, stream, &now.consumer) {
+                if consumer.pending == 0 || id < consumer.first {
+                    consumer.first = id;
+                }
+                consumer.pending += 1;
+            }
+        }
+        call.txn.put(self.pending_key(stream, id), now.record());
+    }
+
+    /// Removes a pending entry.
+    pub fn take(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, before: &Pending) {
+        self.disown(call, stream, id, &before.consumer);
+        call.txn.delete(self.pending_key(stream, id));
+        self.pending -= 1;
+        self.is_first_gone |= id == self.first;
+    }
+
+    fn disown(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, consumer: &Bytes) {
+        call.txn.delete(self.owned_key(stream, consumer, id));
+        if let Some(consumer) = self.consumer(&*call.txn, stream, consumer) {
+            consumer.pending -= 1;
+            consumer.is_first_gone |= id == consumer.first;
+        }
+    }
+
+    /// Removes a consumer with its pending entries; returns their number.
+    fn remove_consumer(&mut self, call: &mut Call<'_, '_>, stream: &Stream, name: &Bytes) -> u64 {
+        let ids = self.owned_from(&*call.txn, stream, name, Id::ZERO, Id::MAX, u64::MAX);
+        for id in &ids {
+            call.txn.delete(self.owned_key(stream, name, *id));
+            call.txn.delete(self.pending_key(stream, *id));
+        }
+        self.pending -= ids.len() as u64;
+        self.is_first_gone |= ids.first() == Some(&self.first);
+        if self.consumer(&*call.txn, stream, name).is_some() {
+            call.txn.delete(self.key(stream, CONSUMERS, &[name]));
+            self.opened.remove(name);
+            self.consumers -= 1;
+            let event = "xgroup-delconsumer";
+            events::note(call.txn, Classes::STREAM, event, &stream.key);
+        }
+        ids.len() as u64
+    }
+
+    /// Writes the group, and the consumers that the command has used.
+    pub fn save(&mut self, call: &mut Call<'_, '_>, stream: &Stream) {
+        if self.pending == 0 {
+            (self.first, self.top) = (Id::ZERO, Id::ZERO);
+        } else if self.is_first_gone {
+            let mut first = self.first;
+            let view = &*call.txn;
+            self.pending_from(view, stream, self.first, Id::MAX, false, &mut |id, _| {
+                first = id;
+                ControlFlow::Break(())
+            });
+            self.first = first;
+        }
+        let names: Vec<Bytes> = self.opened.keys().cloned().collect();
+        for name in names {
+            let consumer = &self.opened[&name];
+            let (mut first, is_gone) = (consumer.first, consumer.is_first_gone);
+            if is_gone || consumer.pending == 0 {
+                let next = self.owned_from(&*call.txn, stream, &name, Id::ZERO, Id::MAX, 1);
+                first = next.first().copied().unwrap_or(Id::ZERO);
+            }
+            let key = self.key(stream, CONSUMERS, &[&name]);
+            if let Some(consumer) = self.opened.get_mut(&name) {
+                consumer.first = first;
+                call.txn.put(key, consumer.record());
+            }
+        }
+        call.txn
+            .put(stream.sub_key(keys::GROUPS, &[&self.name]), self.record());
+    }
+}
+
+impl Stream {
+    /// The consumer group of this name.
+    pub(super) fn group(&self, view: &dyn View, name: &Bytes) -> Option<Group> {
+        let record = view.get(&self.sub_key(keys::GROUPS, &[name]))?;
+        Group::parse(name.clone(), &record)
+    }
+
+    /// All groups in the order of their names.
+    pub(super) fn all_groups(&self, view: &dyn View) -> Vec<Group> {
+        let (start, end) = (
+            self.sub_key(keys::GROUPS, &[]),
+            self.sub_key(keys::GROUP, &[]),
+        );
+        let mut all = Vec::new();
+        view.scan(&start, &end, &mut |key, record| {
+            let name = Bytes::copy_from_slice(&key[start.len()..]);
+            all.extend(Group::parse(name, record));
+            ControlFlow::Continue(())
+        });
+        all
+    }
+}
+
+/// The error for a group that does not exist. The key and the group are the first arguments.
+pub(super) fn no_group(call: &Call<'_, '_>) -> CommandError {
+    let (key, group) = (printable(&call.args[1]), printable(&call.args[2]));
+    CommandError::NoGroup(format!("No such key '{key}' or consumer group '{group}'"))
+}
+
+/// As [`no_group`], for subcommands: the key and the group are their first arguments.
+pub(super) fn no_such_group(call: &Call<'_, '_>) -> CommandError {
+    let (key, group) = (printable(&call.args[2]), printable(&call.args[3]));
+    CommandError::NoGroup(format!(
+        "No such consumer group '{group}' for key name '{key}'"
+    ))
+}
+
+/// What `XGROUP` may do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Create,
+    SetId,
+    Destroy,
+    CreateConsumer,
+    DeleteConsumer,
+}
+
+const HELP: &[&str] = &[
+    "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
+    "    Creates a group that begins after an entry; $ means the last one.",
+    "CREATECONSUMER <key> <group> <consumer>",
+    "    Adds a consumer to a group.",
+    "DELCONSUMER <key> <group> <consumer>",
+    "    Removes a consumer and its pending entries, and answers their number.",
+    "DESTROY <key> <group>",
+    "    Removes a group.",
+    "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
+    "    Lets a group go on after another entry.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// `XGROUP CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group …`, `XGROUP HELP`.
+pub(crate) fn xgroup(call: &mut Call<'_, '_>) -> Outcome {
+    let name = call.args[1].to_ascii_lowercase();
+    let argc = call.args.len();
+    let (action, is_right) = match &name[..] {
+        b"create" => (Action::Create, argc >= 5),
+        b"setid" => (Action::SetId, argc >= 5),
+        b"destroy" => (Action::Destroy, argc == 4),
+        b"createconsumer" => (Action::CreateConsumer, argc == 5),
+        b"delconsumer" => (Action::DeleteConsumer, argc == 5),
+        b"help" if argc == 2 => return Ok(reply::lines(call.protocol, HELP)),
+        b"help" => return Err(CommandError::Arity("xgroup|help".to_owned())),
+        _ => {
+            return Err(CommandError::UnknownSubcommand {
+                command: "XGROUP",
+                subcommand: printable(&call.args[1]),
+            })
+        }
+    };
+    if !is_right {
+        let name = String::from_utf8_lossy(&name);
+        return Err(CommandError::Arity(format!("xgroup|{name}")));
+    }
+    let (creates_stream, read) = options(call.args, action)?;
+    let key = call.key(2);
+    let stream = match call.stream(&key)? {
+        Some(stream) => stream,
+        None if creates_stream => call.new_stream(&key),
+        None => {
+            return Err(CommandError::Of(
+                "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
+                 MKSTREAM option to create an empty stream automatically.",
+            ))
+        }
+    };
+    // No group has read more entries than the stream has had.
+    let read = read.map(|read| read.min(stream.added));
+    let group = stream.group(&*call.txn, &call.args[3]);
+    match (action, group) {
+        (Action::Create, group) => create(call, stream, group.is_some(), read),
+        (Action::Destroy, None) => Ok(reply::int(0)),
+        (_, None) => Err(no_such_group(call)),
+        (action, Some(group)) => change(call, stream, group, action, read),
+    }
+}
+
+/// Whether to create the stream, and what `ENTRIESREAD` says.
+fn options(args: &[Bytes], action: Action) -> Result<(bool, Option<u64>), CommandError> {
+    let (mut creates_stream, mut read) = (false, None);
+    let has_options = matches!(action, Action::Create | Action::SetId);
+    let mut rest = args.get(5..).unwrap_or_default().iter();
+    while let Some(option) = rest.next() {
+        if action == Action::Create && option.eq_ignore_ascii_case(b"mkstream") {
+            creates_stream = true;
+            continue;
+        }
+        let is_read = has_options && option.eq_ignore_ascii_case(b"entriesread");
+        let Some(number) = rest.next().filter(|_| is_read) else {
+            return Err(CommandError::subcommand_syntax("XGROUP", &args[1]));
+        };
+        let number = integer(number)?;
+        if number < -1 {
+            let error = "ERR value for ENTRIESREAD must be positive or -1";
+            return Err(CommandError::Of(error));
+        }
+        read = u64::try_from(number).ok();
+    }
+    let options_max = if action == Action::Create { 5 } else { 2 };
+    if args.len() > 5 + options_max {
+        return Err(CommandError::subcommand_syntax("XGROUP", &args[1]));
+    }
+    Ok((creates_stream, read))
+}
+
+/// The entry after which a group begins.
+fn start(call: &Call<'_, '_>, stream: &Stream) -> Result<Id, CommandError> {
+    match &call.args[4][..] {
+        b"$" => Ok(stream.last),
+        text if call.args[1].eq_ignore_ascii_case(b"setid") => Id::parse_bound(text, 0),
+        text => Id::parse(text, 0),
+    }
+}
+
+fn create(call: &mut Call<'_, '_>, mut stream: Stream, exists: bool, read: Option<u64>) -> Outcome {
+    let last = start(call, &stream)?;
+    if exists {
+        let error = "BUSYGROUP Consumer Group name already exists";
+        return Err(CommandError::Of(error));
+    }
+    let (name, number) = (call.args[3].clone(), call.fresh_version());
+    let mut group = Group::begin(call, &stream, name, number, last, read);
+    group.save(call, &stream);
+    stream.groups += 1;
+    call.save_stream(&stream);
+    Ok(reply::ok())
+}
+
+fn change(
+    call: &mut Call<'_, '_>,
+    mut stream: Stream,
+    mut group: Group,
+    action: Action,
+    read: Option<u64>,
+) -> Outcome {
+    let answer = match action {
+        Action::Create | Action::SetId => {
+            (group.last, group.read) = (start(call, &stream)?, read);
+            reply::ok()
+        }
+        Action::Destroy => {
+            call.txn
+                .delete(stream.sub_key(keys::GROUPS, &[&group.name]));
+            call.txn
+                .delete(stream.sub_key(keys::GROUP, &[&group.number.to_be_bytes()]));
+            stream.groups -= 1;
+            call.save_stream(&stream);
+            return Ok(reply::int(1));
+        }
+        Action::CreateConsumer => {
+            let now_ms = call.context.now_ms;
+            let new = group.add_consumer(&*call.txn, &stream, &call.args[4], now_ms);
+            if !new {
+                return Ok(reply::int(0));
+            }
+            reply::int(1)
+        }
+        Action::DeleteConsumer => {
+            let removed = group.remove_consumer(call, &stream, &call.args[4]);
+            reply::int(removed as i64)
+        }
+    };
+    group.save(call, &stream);
+    if action == Action::SetId {
+        // Whoever waits for entries may get some now.
+        call.save_stream(&stream);
+    }
+    Ok(answer)
+}

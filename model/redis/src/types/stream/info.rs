@@ -1,0 +1,232 @@
+//! `XINFO`: what is known about a stream, its groups and their consumers.
+//!
+//! The numbers of keys and nodes of a radix tree are those that Redis would have for small entries.
+
+use super::group::{no_such_group, Consumer, Group};
+use super::read::Found;
+use super::write::NODE_ENTRIES;
+use super::{limit_of, reply_entry, Id, Stream};
+use crate::call::{Call, Outcome};
+use crate::error::{printable, CommandError};
+use crate::number::integer;
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::ops::ControlFlow;
+
+const HELP: &[&str] = &[
+    "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CONSUMERS <key> <group>",
+    "    Lists the consumers of a group.",
+    "GROUPS <key>",
+    "    Lists the groups of a stream.",
+    "STREAM <key> [FULL [COUNT <count>]]",
+    "    Describes a stream; FULL includes entries, groups and consumers.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// Entries and pending entries that `FULL` lists if no `COUNT` is given.
+const COUNT_DEFAULT: u64 = 10;
+
+/// `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key`, `XINFO CONSUMERS key group`, `XINFO HELP`.
+pub(crate) fn xinfo(call: &mut Call<'_, '_>) -> Outcome {
+    let name = call.args[1].to_ascii_lowercase();
+    let argc = call.args.len();
+    let is_right = match &name[..] {
+        b"stream" => argc >= 3,
+        b"groups" => argc == 3,
+        b"consumers" => argc == 4,
+        b"help" => argc == 2,
+        _ => {
+            return Err(CommandError::UnknownSubcommand {
+                command: "XINFO",
+                subcommand: printable(&call.args[1]),
+            })
+        }
+    };
+    if !is_right {
+        let name = String::from_utf8_lossy(&name);
+        return Err(CommandError::Arity(format!("xinfo|{name}")));
+    }
+    if &name[..] == b"help" {
+        return Ok(reply::lines(call.protocol, HELP));
+    }
+    let full = match &name[..] {
+        b"stream" => full(call)?,
+        _ => None,
+    };
+    let key = call.key(2);
+    let stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    match (&name[..], full) {
+        (b"groups", _) => groups(call, &stream),
+        (b"consumers", _) => consumers(call, &stream),
+        (_, None) => summary(call, &stream),
+        (_, Some(limit)) => everything(call, &stream, limit),
+    }
+}
+
+/// How many entries `FULL` lists; `None` if it is not given.
+fn full(call: &Call<'_, '_>) -> Result<Option<u64>, CommandError> {
+    let is = |at: usize, name: &[u8]| call.args[at].eq_ignore_ascii_case(name);
+    match call.args.len() {
+        3 => Ok(None),
+        4 if is(3, b"full") => Ok(Some(COUNT_DEFAULT)),
+        6 if is(3, b"full") && is(4, b"count") => Ok(Some(limit_of(integer(&call.args[5])?))),
+        _ => Err(CommandError::subcommand_syntax("XINFO", &call.args[1])),
+    }
+}
+
+/// The fields that both forms of `XINFO STREAM` begin with.
+fn begin(reply: &mut Reply, stream: &Stream) {
+    let nodes = stream.length.div_ceil(NODE_ENTRIES) as i64;
+    reply.bulk(b"length").int(stream.length as i64);
+    reply.bulk(b"radix-tree-keys").int(nodes);
+    reply.bulk(b"radix-tree-nodes").int(nodes + 1);
+    push_id(reply, b"last-generated-id", stream.last);
+    push_id(reply, b"max-deleted-entry-id", stream.max_deleted);
+    reply.bulk(b"entries-added").int(stream.added as i64);
+    push_id(reply, b"recorded-first-entry-id", stream.first);
+}
+
+fn push_id(reply: &mut Reply, name: &[u8], id: Id) {
+    reply.bulk(name).bulk(id.to_string().as_bytes());
+}
+
+fn push_known(reply: &mut Reply, name: &[u8], number: Option<i64>) {
+    reply.bulk(name);
+    match number {
+        Some(number) => reply.int(number),
+        None => reply.nil(),
+    };
+}
+
+fn summary(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
+    let mut reply = Reply::new(call.protocol);
+    reply.map(10);
+    begin(&mut reply, stream);
+    reply.bulk(b"groups").int(stream.groups as i64);
+    for (name, reverse) in [(&b"first-entry"[..], false), (b"last-entry", true)] {
+        reply.bulk(name);
+        if stream.length == 0 {
+            reply.nil();
+        }
+        stream.entries(&*call.txn, Id::ZERO, Id::MAX, reverse, &mut |id, record| {
+            reply_entry(&mut reply, id, record);
+            ControlFlow::Break(())
+        });
+    }
+    Ok(reply.finish())
+}
+
+fn groups(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
+    let groups = stream.all_groups(&*call.txn);
+    let mut reply = Reply::new(call.protocol);
+    reply.array(groups.len());
+    for group in groups {
+        reply.map(6).bulk(b"name").bulk(&group.name);
+        reply.bulk(b"consumers").int(group.consumers as i64);
+        reply.bulk(b"pending").int(group.pending as i64);
+        push_id(&mut reply, b"last-delivered-id", group.last);
+        push_known(
+            &mut reply,
+            b"entries-read",
+            group.read.map(|read| read as i64),
+        );
+        push_known(&mut reply, b"lag", stream.lag(&group));
+    }
+    Ok(reply.finish())
+}
+
+fn consumers(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
+    let group = stream.group(&*call.txn, &call.args[3]);
+    let group = group.ok_or_else(|| no_such_group(call))?;
+    let consumers = group.all_consumers(&*call.txn, stream);
+    let now_ms = call.context.now_ms;
+    let mut reply = Reply::new(call.protocol);
+    reply.array(consumers.len());
+    for (name, consumer) in consumers {
+        let since = |ms: u64| now_ms.saturating_sub(ms) as i64;
+        reply.map(4).bulk(b"name").bulk(&name);
+        reply.bulk(b"pending").int(consumer.pending as i64);
+        reply.bulk(b"idle").int(since(consumer.seen_ms));
+        reply
+            .bulk(b"inactive")
+            .int(consumer.active_ms.map_or(-1, since));
+    }
+    Ok(reply.finish())
+}
+
+fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
+    let view = &*call.txn;
+    let mut reply = Reply::new(call.protocol);
+    reply.map(9);
+    begin(&mut reply, stream);
+    let mut entries = Found::new(call);
+    entries.take(stream, view, Id::ZERO, Id::MAX, false, limit);
+    reply.bulk(b"entries").raw(&entries.finish());
+    let groups = stream.all_groups(view);
+    reply.bulk(b"groups").array(groups.len());
+    for mut group in groups {
+        reply.map(7).bulk(b"name").bulk(&group.name);
+        push_id(&mut reply, b"last-delivered-id", group.last);
+        push_known(
+            &mut reply,
+            b"entries-read",
+            group.read.map(|read| read as i64),
+        );
+        push_known(&mut reply, b"lag", stream.lag(&group));
+        reply.bulk(b"pel-count").int(group.pending as i64);
+        let mut pending = Vec::new();
+        group.pending_from(view, stream, Id::ZERO, Id::MAX, false, &mut |id, entry| {
+            pending.push((id, entry));
+            super::continue_if((pending.len() as u64) < limit)
+        });
+        reply.bulk(b"pending").array(pending.len());
+        for (id, entry) in pending {
+            reply
+                .array(4)
+                .bulk(id.to_string().as_bytes())
+                .bulk(&entry.consumer);
+            reply
+                .int(entry.delivered_ms as i64)
+                .int(entry.deliveries as i64);
+        }
+        let consumers = group.all_consumers(view, stream);
+        reply.bulk(b"consumers").array(consumers.len());
+        for (name, consumer) in consumers {
+            push_consumer(
+                &mut reply,
+                view,
+                stream,
+                &mut group,
+                (&name, &consumer),
+                limit,
+            );
+        }
+    }
+    Ok(reply.finish())
+}
+
+fn push_consumer(
+    reply: &mut Reply,
+    view: &dyn View,
+    stream: &Stream,
+    group: &mut Group,
+    (name, consumer): (&Bytes, &Consumer),
+    limit: u64,
+) {
+    reply.map(5).bulk(b"name").bulk(name);
+    reply.bulk(b"seen-time").int(consumer.seen_ms as i64);
+    let active = consumer.active_ms.map_or(-1, |ms| ms as i64);
+    reply.bulk(b"active-time").int(active);
+    reply.bulk(b"pel-count").int(consumer.pending as i64);
+    let ids = group.owned_from(view, stream, name, Id::ZERO, Id::MAX, limit);
+    reply.bulk(b"pending").array(ids.len());
+    for id in ids {
+        let pending = group.pending_at(view, stream, id);
+        let (delivered_ms, deliveries) = pending.map_or((0, 0), |p| (p.delivered_ms, p.deliveries));
+        reply.array(3).bulk(id.to_string().as_bytes());
+        reply.int(delivered_ms as i64).int(deliveries as i64);
+    }
+}

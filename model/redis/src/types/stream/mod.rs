@@ -1,0 +1,379 @@
+//! Streams: a record for each entry, in the order of the ids.
+//!
+//! ```text
+//! version, 8 bytes | length, 8 | entries ever added, 8 | groups, 8        the key's own record, after its header
+//!                  | last id, 16 | greatest deleted id, 16 | first id, 16
+//! 60 | id, 16 bytes                           number of fields and values | (length | bytes) × number       an entry
+//! 61 | group                                                              see group.rs
+//! 62 | number of a group, 8 | …                                           see group.rs
+//! ```
+//!
+//! Numbers in the key's own record, and ids, are big-endian; those in an entry are varints. The sub-keys follow the
+//! version, as in other [collections](crate::layout::collection).
+//!
+//! | file | commands |
+//! |---|---|
+//! | [`mod@write`] | `XADD XDEL XTRIM XSETID` |
+//! | [`read`] | `XLEN XRANGE XREVRANGE XREAD` |
+//! | [`group`] | `XGROUP`, and how groups are stored |
+//! | [`deliver`] | `XREADGROUP XACK` |
+//! | [`pending`] | `XPENDING XCLAIM XAUTOCLAIM` |
+//! | [`refs`] | `XDELEX XACKDEL` |
+//! | [`info`] | `XINFO` |
+//! | [`dump`] | `DUMP` and `RESTORE` of streams |
+//! | [`follow`] | how `BLOCK` waits |
+//!
+//! Invariants:
+//! - A new entry has a greater id than all entries before it, so its record is new.
+//! - No entry lies before the first id. What is there is garbage of a trim, for [`sweep`](crate::internal::sweep) to collect. So a
+//!   queue whose entries are deleted in their order never steps over those that are gone.
+//! - A stream may be empty. Then its first id is 0-0, and all records of entries are garbage.
+
+pub(crate) mod deliver;
+pub(crate) mod dump;
+pub mod follow;
+pub(crate) mod group;
+mod id;
+pub(crate) mod info;
+pub(crate) mod pending;
+pub(crate) mod read;
+pub(crate) mod refs;
+#[cfg(test)]
+mod tests;
+pub(crate) mod write;
+
+use crate::call::Call;
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::layout::keys;
+use crate::layout::value::{self, Kind, Value};
+use crate::reply::Reply;
+use bytes::Bytes;
+pub(crate) use id::Id;
+use rangekv_model::eval::{View, Visitor};
+use rangekv_proto::varint;
+pub use read::reply_streams;
+use std::ops::{ControlFlow, Range};
+
+/// Called with the id of an entry and its record, until it breaks.
+type EntryVisitor<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
+
+/// An opened stream. Changes take effect with [`Call::save_stream`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Stream {
+    /// The record key.
+    pub key: Bytes,
+    pub expires_at_ms: Option<u64>,
+    /// The version in its sub-keys.
+    pub version: u64,
+    /// Number of entries.
+    pub length: u64,
+    /// Number of entries that were ever added, unless `XSETID` has changed it.
+    pub added: u64,
+    /// Number of consumer groups.
+    pub groups: u64,
+    /// The greatest id so far.
+    pub last: Id,
+    /// The greatest id that `XDEL` has removed.
+    pub max_deleted: Id,
+    /// The id of the first entry; 0-0 if there is none.
+    pub first: Id,
+}
+
+impl Call<'_, '_> {
+    /// The stream at a record key, if there is one; an error if something else is there.
+    pub fn stream(&mut self, key: &Bytes) -> Result<Option<Stream>, CommandError> {
+        let Some(value) = self.read(key) else {
+            return Ok(None);
+        };
+        let found = Stream::parse(key, &value);
+        found.map(Some).ok_or(CommandError::WrongType)
+    }
+
+    /// An empty stream, which is not saved yet.
+    pub fn new_stream(&self, key: &Bytes) -> Stream {
+        let stream = Stream {
+            key: key.clone(),
+            expires_at_ms: None,
+            version: self.fresh_version(),
+            length: 0,
+            added: 0,
+            groups: 0,
+            last: Id::ZERO,
+            max_deleted: Id::ZERO,
+            first: Id::ZERO,
+        };
+        self.txn.begin_prefix(stream.prefix());
+        stream
+    }
+
+    /// Writes the key's own record.
+    pub fn save_stream(&mut self, stream: &Stream) {
+        self.put(stream.key.clone(), stream.record());
+    }
+}
+
+impl Stream {
+    /// `None` if the value is not a stream, or not one that this version can read.
+    pub fn parse<B: AsRef<[u8]>>(key: &Bytes, value: &Value<B>) -> Option<Stream> {
+        if value.kind != Kind::Stream {
+            return None;
+        }
+        let (numbers, ids) = value.payload().split_at_checked(4 * 8)?;
+        let ids: &[u8; 3 * id::ID_BYTES] = ids.try_into().ok()?;
+        let number = |at: usize| {
+            numbers[8 * at..]
+                .first_chunk()
+                .map(|n| u64::from_be_bytes(*n))
+        };
+        let id = |at: usize| Id::at_end(&ids[..(at + 1) * id::ID_BYTES]);
+        Some(Stream {
+            key: key.clone(),
+            expires_at_ms: value.expires_at_ms,
+            version: number(0)?,
+            length: number(1)?,
+            added: number(2)?,
+            groups: number(3)?,
+            last: id(0)?,
+            max_deleted: id(1)?,
+            first: id(2)?,
+        })
+    }
+
+    /// The key's own record.
+    pub fn record(&self) -> Bytes {
+        let mut payload = Vec::with_capacity(4 * 8 + 3 * id::ID_BYTES);
+        for number in [self.version, self.length, self.added, self.groups] {
+            payload.extend_from_slice(&number.to_be_bytes());
+        }
+        for id in [self.last, self.max_deleted, self.first] {
+            payload.extend_from_slice(&id.to_bytes());
+        }
+        value::stream(self.expires_at_ms, &payload)
+    }
+
+    /// The beginning of all its sub-keys.
+    pub fn prefix(&self) -> Vec<u8> {
+        keys::version_prefix(&self.key, self.version)
+    }
+
+    fn sub_key(&self, space: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let mut key = self.prefix();
+        key.push(space);
+        for part in parts {
+            key.extend_from_slice(part);
+        }
+        key
+    }
+
+    fn entry_key(&self, id: Id) -> Vec<u8> {
+        self.sub_key(keys::ENTRIES, &[&id.to_bytes()])
+    }
+
+    /// The record of an entry.
+    fn entry(&self, view: &dyn View, id: Id) -> Option<Bytes> {
+        let exists = self.length > 0 && (self.first..=self.last).contains(&id);
+        exists.then(|| view.get(&self.entry_key(id))).flatten()
+    }
+
+    /// Visits the entries from one id to another, both included.
+    fn entries(&self, view: &dyn View, from: Id, to: Id, reverse: bool, visit: EntryVisitor<'_>) {
+        let (from, to) = (from.max(self.first), to.min(self.last));
+        if self.length == 0 || from > to {
+            return;
+        }
+        let (start, mut end) = (self.entry_key(from), self.entry_key(to));
+        end.push(0);
+        let visit = &mut |key: &[u8], record: &[u8]| match Id::at_end(key) {
+            Some(id) => visit(id, record),
+            None => ControlFlow::Continue(()),
+        };
+        if reverse {
+            view.scan_reverse(&start, &end, visit);
+        } else {
+            view.scan(&start, &end, visit);
+        }
+    }
+
+    /// The id of the first entry from `from` on; in reverse, of the last entry up to there.
+    fn nearest(&self, view: &dyn View, from: Id, reverse: bool) -> Option<Id> {
+        let mut found = None;
+        let (start, end) = if reverse {
+            (Id::ZERO, from)
+        } else {
+            (from, Id::MAX)
+        };
+        self.entries(view, start, end, reverse, &mut |id, _| {
+            found = Some(id);
+            ControlFlow::Break(())
+        });
+        found
+    }
+
+    /// Finds the first id anew after entries were deleted. It looks only at what lies behind the old one.
+    fn settle_first(&mut self, view: &dyn View) {
+        self.first = self.nearest(view, self.first, false).unwrap_or(Id::ZERO);
+    }
+
+    /// Visits all its records under sub-keys, without garbage. `visit` gets what follows the version.
+    pub fn records(&self, view: &dyn View, visit: Visitor<'_>) {
+        let prefix = self.prefix();
+        let mut goes_on = true;
+        self.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
+            let sub_key = [&[keys::ENTRIES], &id.to_bytes()[..]].concat();
+            let flow = visit(&sub_key, record);
+            goes_on = flow.is_continue();
+            flow
+        });
+        let (start, end) = (self.sub_key(keys::GROUPS, &[]), self.after());
+        let mut live = Vec::new();
+        if !goes_on {
+            return;
+        }
+        view.scan(&start, &end, &mut |key, record| {
+            if group::is_mark(&key[prefix.len()..]) {
+                live = key.to_vec();
+            }
+            let is_live =
+                key[prefix.len()] == keys::GROUPS || key.starts_with(&live) && !live.is_empty();
+            continue_if(!is_live || visit(&key[prefix.len()..], record).is_continue())
+        });
+    }
+
+    /// Number of its records under sub-keys.
+    pub fn count_records(&self, view: &dyn View) -> u64 {
+        let of_groups = self.all_groups(view).into_iter().map(|group| {
+            // A pending entry has two.
+            let records = group
+                .pending
+                .saturating_mul(2)
+                .saturating_add(group.consumers);
+            records.saturating_add(2)
+        });
+        of_groups.fold(self.length, u64::saturating_add)
+    }
+
+    /// The first possible key after all its records.
+    fn after(&self) -> Bytes {
+        keys::version_prefix(&self.key, self.version + 1).into()
+    }
+
+    /// For a sweep: whether one of its records is garbage, or else where the next record may be that could be garbage.
+    pub fn judge(&self, key: &[u8]) -> Judged {
+        let sub_key = &key[self.key.len() + keys::VERSION_BYTES..];
+        match sub_key.first() {
+            Some(&keys::ENTRIES) => {
+                let id = Id::at_end(key).unwrap_or_default();
+                if self.length > 0 && id >= self.first {
+                    Judged::LivesUntil(self.sub_key(keys::GROUP, &[]).into())
+                } else {
+                    Judged::Garbage
+                }
+            }
+            Some(&keys::GROUP) if group::is_mark(sub_key) => {
+                let after = group::after(key);
+                Judged::LivesUntil(after.unwrap_or_else(|| self.after()))
+            }
+            // Its mark would have been met before it.
+            Some(&keys::GROUP) => Judged::Garbage,
+            Some(&keys::GROUPS) => Judged::LivesUntil(self.sub_key(keys::GROUP, &[]).into()),
+            _ => Judged::LivesUntil(self.after()),
+        }
+    }
+
+    /// Writes all its records again under another key, with a version that is new there.
+    pub fn copy_to(&self, call: &mut Call<'_, '_>, key: &Bytes) {
+        let copy = Stream {
+            key: key.clone(),
+            version: call.fresh_version(),
+            ..self.clone()
+        };
+        let prefix = copy.prefix();
+        let mut records = Vec::with_capacity(self.length.min(1 << 16) as usize);
+        self.records(&*call.txn, &mut |sub_key, record| {
+            records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
+            ControlFlow::Continue(())
+        });
+        call.txn.begin_prefix(prefix);
+        for (key, record) in records {
+            call.txn.put(key, record);
+        }
+        call.save_stream(&copy);
+    }
+}
+
+/// What a sweep does about a record.
+#[derive(Debug)]
+pub(crate) enum Judged {
+    Garbage,
+    /// No garbage lies between this record and that key.
+    LivesUntil(Bytes),
+}
+
+/// The record of an entry with these fields and values.
+fn entry_record(fields: &[Bytes]) -> Vec<u8> {
+    let bytes: usize = fields
+        .iter()
+        .map(|f| varint::size(f.len() as u64) + f.len())
+        .sum();
+    let mut record = Vec::with_capacity(varint::size(fields.len() as u64) + bytes);
+    varint::put(&mut record, fields.len() as u64);
+    for field in fields {
+        varint::put(&mut record, field.len() as u64);
+        record.extend_from_slice(field);
+    }
+    record
+}
+
+/// The fields and values in the record of an entry, in turn.
+fn fields(record: &[u8]) -> Vec<&[u8]> {
+    let mut rest = record;
+    let number = |rest: &mut &[u8]| {
+        let (number, size) = varint::get(rest).ok()?;
+        *rest = &rest[size..];
+        usize::try_from(number).ok()
+    };
+    let count = number(&mut rest).unwrap_or(0).min(record.len());
+    let mut fields = Vec::with_capacity(count);
+    for _ in 0..count {
+        let field = number(&mut rest).and_then(|length| rest.split_at_checked(length));
+        let Some((field, after)) = field else { break };
+        fields.push(field);
+        rest = after;
+    }
+    fields
+}
+
+/// Writes an entry: its id, and its fields with their values.
+fn reply_entry(reply: &mut Reply, id: Id, record: &[u8]) {
+    reply.array(2).bulk(id.to_string().as_bytes());
+    let fields = fields(record);
+    reply.array(fields.len());
+    for field in fields {
+        reply.bulk(field);
+    }
+}
+
+/// The indexes of the keys among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
+pub(crate) fn keys_of(args: &[Bytes]) -> Range<usize> {
+    let at = read::keys_at(args);
+    at.map_or(0..0, |at| at..at + (args.len() - at) / 2)
+}
+
+/// How long an `XREAD` or `XREADGROUP` waits for entries, in milliseconds; 0 = for ever. `None` if it does not.
+pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
+    let name = if args[0].len() == 5 {
+        "xread"
+    } else {
+        "xreadgroup"
+    };
+    read::Reading::parse(args, name).ok()?.block_ms
+}
+
+/// A `COUNT`, where 0 and negative numbers mean no limit.
+fn limit_of(count: i64) -> u64 {
+    match u64::try_from(count) {
+        Ok(0) | Err(_) => u64::MAX,
+        Ok(count) => count,
+    }
+}

@@ -1,0 +1,350 @@
+//! `XPENDING XCLAIM XAUTOCLAIM`: entries that were delivered and not acknowledged.
+
+use super::deliver::see;
+use super::group::{no_group, Group, Pending};
+use super::read::Found;
+use super::{Id, Stream};
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::{printable, CommandError};
+use crate::number::{integer, parse_int};
+use crate::reply::Reply;
+use bytes::Bytes;
+
+/// Up to so many pending entries, the last one is found from the front. Behind it there may be many that are gone.
+const FEW: u64 = 128;
+/// `XAUTOCLAIM` looks at so many pending entries for each that it may claim.
+const ATTEMPTS: u64 = 10;
+const AUTOCLAIM_COUNT_DEFAULT: u64 = 100;
+/// Pending entries that `XAUTOCLAIM` looks up at once.
+const PAGE: u64 = 1000;
+/// Redis refuses larger counts.
+const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
+
+/// The stream and the group that the first arguments name.
+fn open(call: &mut Call<'_, '_>) -> Result<(Stream, Group), CommandError> {
+    let key = call.key(1);
+    let stream = call.stream(&key)?;
+    let found = stream.and_then(|stream| {
+        let group = stream.group(&*call.txn, &call.args[2])?;
+        Some((stream, group))
+    });
+    found.ok_or_else(|| no_group(call))
+}
+
+/// `XPENDING key group [[IDLE min-idle] start end count [consumer]]`.
+pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
+    let argc = call.args.len();
+    if argc == 3 {
+        return summary(call);
+    }
+    if !(6..=9).contains(&argc) {
+        return Err(CommandError::Syntax);
+    }
+    let (mut at, mut idle_ms) = (3, 0);
+    if call.args[3].eq_ignore_ascii_case(b"idle") {
+        idle_ms = integer(&call.args[4])?;
+        if argc < 8 {
+            return Err(CommandError::Syntax);
+        }
+        at = 5;
+    }
+    let limit = u64::try_from(integer(&call.args[at + 2])?).unwrap_or(0);
+    let (from, to) = (
+        Id::parse_start(&call.args[at])?,
+        Id::parse_end(&call.args[at + 1])?,
+    );
+    let (stream, mut group) = open(call)?;
+    let (view, now_ms) = (&*call.txn, call.context.now_ms);
+    let idle_of = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms) as i64;
+    let mut found = Vec::new();
+    match call.args.get(at + 3) {
+        _ if limit == 0 => {}
+        None => group.pending_from(view, &stream, from, to, false, &mut |id, pending| {
+            if idle_of(&pending) >= idle_ms {
+                found.push((id, pending));
+            }
+            continue_if((found.len() as u64) < limit)
+        }),
+        Some(consumer) => {
+            let most = if idle_ms > 0 { u64::MAX } else { limit };
+            for id in group.owned_from(view, &stream, consumer, from, to, most) {
+                let pending = group.pending_at(view, &stream, id);
+                let idle = pending.filter(|pending| idle_of(pending) >= idle_ms);
+                found.extend(idle.map(|pending| (id, pending)));
+                if found.len() as u64 == limit {
+                    break;
+                }
+            }
+        }
+    }
+    let mut reply = Reply::new(call.protocol);
+    reply.array(found.len());
+    for (id, pending) in &found {
+        reply.array(4).bulk(id.to_string().as_bytes());
+        reply.bulk(&pending.consumer).int(idle_of(pending));
+        reply.int(pending.deliveries as i64);
+    }
+    Ok(reply.finish())
+}
+
+/// `XPENDING key group`: how many entries are pending, the first and last of them, and how many each consumer has.
+fn summary(call: &mut Call<'_, '_>) -> Outcome {
+    let (stream, group) = open(call)?;
+    let mut reply = Reply::new(call.protocol);
+    reply.array(4).int(group.pending as i64);
+    if group.pending == 0 {
+        reply.nil().nil().nil_array();
+        return Ok(reply.finish());
+    }
+    let mut last = group.first;
+    let from_end = group.pending > FEW;
+    group.pending_from(
+        &*call.txn,
+        &stream,
+        Id::ZERO,
+        Id::MAX,
+        from_end,
+        &mut |id, _| {
+            last = id;
+            continue_if(!from_end)
+        },
+    );
+    for id in [group.first, last] {
+        reply.bulk(id.to_string().as_bytes());
+    }
+    let consumers = group.all_consumers(&*call.txn, &stream).into_iter();
+    let owners: Vec<_> = consumers
+        .filter(|(_, consumer)| consumer.pending > 0)
+        .collect();
+    reply.array(owners.len());
+    for (name, consumer) in owners {
+        reply
+            .array(2)
+            .bulk(&name)
+            .bulk(consumer.pending.to_string().as_bytes());
+    }
+    Ok(reply.finish())
+}
+
+/// How entries are claimed.
+struct Claim<'a> {
+    consumer: &'a Bytes,
+    idle_ms: u64,
+    delivered_ms: u64,
+    /// The number of deliveries from now on, if it was given.
+    deliveries: Option<u64>,
+    just_ids: bool,
+    /// Also entries that are not pending.
+    force: bool,
+}
+
+/// What has become of an entry that was to be claimed.
+enum Claimed {
+    Yes,
+    /// It is not pending, or was delivered too recently.
+    No,
+    /// It was pending, and has been deleted from the stream: nobody can get it any more.
+    Deleted,
+}
+
+impl Claim<'_> {
+    /// Claims one entry and adds it to the reply.
+    fn take(
+        &self,
+        call: &mut Call<'_, '_>,
+        stream: &Stream,
+        group: &mut Group,
+        id: Id,
+        found: &mut Found,
+    ) -> Claimed {
+        let before = group.pending_at(&*call.txn, stream, id);
+        if before.is_none() && !self.force {
+            return Claimed::No;
+        }
+        let Some(record) = stream.entry(&*call.txn, id) else {
+            let Some(before) = before else {
+                return Claimed::No;
+            };
+            group.take(call, stream, id, &before);
+            return Claimed::Deleted;
+        };
+        let now_ms = call.context.now_ms;
+        let is_recent = |b: &Pending| now_ms.saturating_sub(b.delivered_ms) < self.idle_ms;
+        if before.as_ref().is_some_and(is_recent) {
+            return Claimed::No;
+        }
+        let so_far = before.as_ref().map_or(1, |before| before.deliveries);
+        let more = u64::from(!self.just_ids);
+        let now = Pending {
+            delivered_ms: self.delivered_ms,
+            deliveries: self.deliveries.unwrap_or(so_far.saturating_add(more)),
+            consumer: self.consumer.clone(),
+        };
+        group.give(call, stream, id, before.as_ref(), &now);
+        if let Some(consumer) = group.consumer(&*call.txn, stream, self.consumer) {
+            consumer.active_ms = Some(now_ms);
+        }
+        if self.just_ids {
+            found.push_id(id);
+        } else {
+            found.push(id, &record);
+        }
+        Claimed::Yes
+    }
+}
+
+/// The time after which an entry may be claimed.
+fn min_idle_ms(call: &Call<'_, '_>, error: &'static str) -> Result<u64, CommandError> {
+    let typed = parse_int(&call.args[4]).ok_or(CommandError::Of(error))?;
+    Ok(u64::try_from(typed).unwrap_or(0))
+}
+
+/// `XCLAIM key group consumer min-idle id … [IDLE ms] [TIME ms] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`.
+pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
+    let (stream, mut group) = open(call)?;
+    let now_ms = call.context.now_ms;
+    let mut claim = Claim {
+        consumer: &call.args[3],
+        idle_ms: min_idle_ms(call, "ERR Invalid min-idle-time argument for XCLAIM")?,
+        delivered_ms: now_ms,
+        deliveries: None,
+        just_ids: false,
+        force: false,
+    };
+    let ids = call.args[5..]
+        .iter()
+        .map_while(|text| Id::parse(text, 0).ok());
+    let ids: Vec<Id> = ids.collect();
+    let mut last = Id::ZERO;
+    let mut options = call.args[5 + ids.len()..].iter();
+    while let Some(option) = options.next() {
+        let name = option.to_ascii_lowercase();
+        let value = options.as_slice().first();
+        let number = |wrong| {
+            let number = value.and_then(|value| parse_int(value));
+            number.ok_or(CommandError::Of(wrong))
+        };
+        match (&name[..], value) {
+            (b"force", _) => {
+                claim.force = true;
+                continue;
+            }
+            (b"justid", _) => {
+                claim.just_ids = true;
+                continue;
+            }
+            (b"idle", Some(_)) => {
+                let idle = number("ERR Invalid IDLE option argument for XCLAIM")?;
+                claim.delivered_ms = time_within((now_ms as i64).saturating_sub(idle), now_ms);
+            }
+            (b"time", Some(_)) => {
+                let time = number("ERR Invalid TIME option argument for XCLAIM")?;
+                claim.delivered_ms = time_within(time, now_ms);
+            }
+            (b"retrycount", Some(_)) => {
+                let count = number("ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                claim.deliveries = u64::try_from(count).ok();
+            }
+            (b"lastid", Some(id)) => last = Id::parse(id, 0)?,
+            _ => {
+                let option = printable(option);
+                return Err(CommandError::UnknownClaimOption(option));
+            }
+        }
+        options.next();
+    }
+    let mut is_changed = last > group.last;
+    group.last = group.last.max(last);
+    is_changed |= see(call, &stream, &mut group, claim.consumer);
+    let mut found = Found::new(call);
+    for id in ids {
+        let claimed = claim.take(call, &stream, &mut group, id, &mut found);
+        is_changed |= !matches!(claimed, Claimed::No);
+    }
+    if is_changed {
+        group.save(call, &stream);
+    }
+    Ok(found.finish())
+}
+
+/// A time that is not in the future. Impossible ones mean now.
+fn time_within(ms: i64, now_ms: u64) -> u64 {
+    let time = u64::try_from(ms).ok();
+    time.filter(|time| *time <= now_ms).unwrap_or(now_ms)
+}
+
+/// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`: where to continue, what was claimed, and the ids
+/// of pending entries that were deleted.
+pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
+    let idle_ms = min_idle_ms(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let from = Id::parse_start(&call.args[5])?;
+    let (mut count, mut just_ids) = (AUTOCLAIM_COUNT_DEFAULT, false);
+    let mut options = call.args[6..].iter();
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"justid") {
+            just_ids = true;
+            continue;
+        }
+        let value = options
+            .next()
+            .filter(|_| option.eq_ignore_ascii_case(b"count"));
+        let number = parse_int(value.ok_or(CommandError::Syntax)?);
+        let number = number.filter(|count| (1..=AUTOCLAIM_COUNT_MAX).contains(count));
+        count = number.ok_or(CommandError::Of("ERR COUNT must be > 0"))? as u64;
+    }
+    let (stream, mut group) = open(call)?;
+    let claim = Claim {
+        consumer: &call.args[3],
+        idle_ms,
+        delivered_ms: call.context.now_ms,
+        deliveries: None,
+        just_ids,
+        force: false,
+    };
+    let mut is_changed = see(call, &stream, &mut group, claim.consumer);
+    let (mut found, mut deleted) = (Found::new(call), Vec::new());
+    let mut attempts = count.saturating_mul(ATTEMPTS);
+    let mut next = Some(from);
+    while let Some(from) = next.take_if(|_| count > 0 && attempts > 0) {
+        let page = first_pending(call, &stream, &group, from, count.min(attempts).min(PAGE));
+        attempts -= page.len() as u64;
+        next = page.last().and_then(|last| last.next());
+        for id in page {
+            match claim.take(call, &stream, &mut group, id, &mut found) {
+                Claimed::No => continue,
+                Claimed::Yes => {}
+                Claimed::Deleted => deleted.push(id),
+            }
+            count -= 1;
+            is_changed = true;
+        }
+    }
+    let next = next.and_then(|from| first_pending(call, &stream, &group, from, 1).pop());
+    if is_changed {
+        group.save(call, &stream);
+    }
+    let mut reply = Reply::new(call.protocol);
+    let next = next.unwrap_or(Id::ZERO);
+    reply.array(3).bulk(next.to_string().as_bytes());
+    reply.raw(&found.finish()).array(deleted.len());
+    for id in deleted {
+        reply.bulk(id.to_string().as_bytes());
+    }
+    Ok(reply.finish())
+}
+
+fn first_pending(
+    call: &Call<'_, '_>,
+    stream: &Stream,
+    group: &Group,
+    from: Id,
+    most: u64,
+) -> Vec<Id> {
+    let mut ids = Vec::new();
+    group.pending_from(&*call.txn, stream, from, Id::MAX, false, &mut |id, _| {
+        ids.push(id);
+        continue_if((ids.len() as u64) < most)
+    });
+    ids
+}

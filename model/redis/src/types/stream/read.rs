@@ -1,0 +1,268 @@
+//! `XLEN XRANGE XREVRANGE XREAD`, and the arguments that `XREAD` and `XREADGROUP` share.
+
+use super::{limit_of, reply_entry, Id, Stream};
+use crate::call::{Call, Outcome};
+use crate::codec::Protocol;
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::number::{integer, parse_int};
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::ops::Range;
+
+/// `XLEN key`.
+pub(crate) fn xlen(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    Ok(reply::int(
+        call.stream(&key)?.map_or(0, |stream| stream.length as i64),
+    ))
+}
+
+/// `XRANGE key start end [COUNT count]`, and `XREVRANGE key end start [COUNT count]`.
+pub(crate) fn xrange(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
+    let (from, to) = if reverse { (3, 2) } else { (2, 3) };
+    let (from, to) = (
+        Id::parse_start(&call.args[from])?,
+        Id::parse_end(&call.args[to])?,
+    );
+    let mut limit = u64::MAX;
+    for option in call.args[4..].chunks(2) {
+        match option {
+            [name, count] if name.eq_ignore_ascii_case(b"count") => {
+                limit = u64::try_from(integer(count)?).unwrap_or(0);
+            }
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    let key = call.key(1);
+    let Some(stream) = call.stream(&key)? else {
+        return Ok(reply::empty_array());
+    };
+    if limit == 0 {
+        return Ok(reply::nil_array(call.protocol));
+    }
+    let mut found = Found::new(call);
+    found.take(&stream, &*call.txn, from, to, reverse, limit);
+    Ok(found.finish())
+}
+
+/// Entries for a reply.
+pub(super) struct Found {
+    entries: Reply,
+    count: usize,
+    whole: Reply,
+}
+
+impl Found {
+    pub fn new(call: &Call<'_, '_>) -> Found {
+        Found {
+            entries: Reply::new(call.protocol),
+            count: 0,
+            whole: Reply::new(call.protocol),
+        }
+    }
+
+    /// Adds an entry.
+    pub fn push(&mut self, id: Id, record: &[u8]) {
+        reply_entry(&mut self.entries, id, record);
+        self.count += 1;
+    }
+
+    /// Adds nothing but the id of an entry.
+    pub fn push_id(&mut self, id: Id) {
+        self.entries.bulk(id.to_string().as_bytes());
+        self.count += 1;
+    }
+
+    /// Adds the id of an entry that was deleted.
+    pub fn push_deleted(&mut self, id: Id) {
+        self.entries
+            .array(2)
+            .bulk(id.to_string().as_bytes())
+            .nil_array();
+        self.count += 1;
+    }
+
+    /// Adds the entries from one id to another, at most `limit`, which is not 0.
+    pub fn take(
+        &mut self,
+        stream: &Stream,
+        view: &dyn View,
+        from: Id,
+        to: Id,
+        reverse: bool,
+        limit: u64,
+    ) {
+        let mut left = limit;
+        stream.entries(view, from, to, reverse, &mut |id, record| {
+            self.push(id, record);
+            left -= 1;
+            continue_if(left > 0)
+        });
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The array of all entries.
+    pub fn finish(mut self) -> Bytes {
+        let entries = self.entries.finish();
+        self.whole.array(self.count).raw(&entries);
+        self.whole.finish()
+    }
+}
+
+/// The arguments of `XREAD` and `XREADGROUP`.
+#[derive(Debug)]
+pub(super) struct Reading<'a> {
+    /// The most entries of each stream.
+    pub limit: u64,
+    /// Index of the first key. As many ids follow the keys.
+    pub keys: Range<usize>,
+    /// The group and the consumer.
+    pub group: Option<(&'a Bytes, &'a Bytes)>,
+    /// Delivered entries need no `XACK`.
+    pub without_ack: bool,
+    /// How long to wait for entries; 0 = for ever.
+    pub block_ms: Option<u64>,
+}
+
+impl<'a> Reading<'a> {
+    pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<Reading<'a>, CommandError> {
+        let in_group = name == "xreadgroup";
+        let (mut limit, mut group, mut without_ack) = (u64::MAX, None, false);
+        let mut waits_ms = None;
+        let mut at = 1;
+        while let Some(option) = args.get(at) {
+            let more = args.len() - at - 1;
+            match &option.to_ascii_lowercase()[..] {
+                b"block" if more > 0 => {
+                    waits_ms = Some(block_ms(&args[at + 1])?);
+                    at += 1;
+                }
+                b"count" if more > 0 => {
+                    limit = limit_of(integer(&args[at + 1])?);
+                    at += 1;
+                }
+                b"streams" if more > 0 => {
+                    if !more.is_multiple_of(2) {
+                        return Err(CommandError::Unbalanced(name));
+                    }
+                    if in_group && group.is_none() {
+                        let error = "ERR Missing GROUP option for XREADGROUP";
+                        return Err(CommandError::Of(error));
+                    }
+                    return Ok(Reading {
+                        limit,
+                        keys: at + 1..at + 1 + more / 2,
+                        group,
+                        without_ack,
+                        block_ms: waits_ms,
+                    });
+                }
+                b"group" if more > 1 && in_group => {
+                    group = Some((&args[at + 1], &args[at + 2]));
+                    at += 2;
+                }
+                b"group" if more > 1 => {
+                    return Err(CommandError::Of(
+                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+                    ))
+                }
+                b"noack" if in_group => without_ack = true,
+                b"noack" => {
+                    return Err(CommandError::Of(
+                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+                    ))
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+            at += 1;
+        }
+        Err(CommandError::Syntax)
+    }
+}
+
+/// The milliseconds after `BLOCK`; 0 = for ever.
+fn block_ms(typed: &[u8]) -> Result<u64, CommandError> {
+    let wrong = CommandError::Of("ERR timeout is not an integer or out of range");
+    let ms = parse_int(typed).ok_or(wrong)?;
+    u64::try_from(ms).map_err(|_| CommandError::Of("ERR timeout is negative"))
+}
+
+/// Where the keys begin among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
+pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += match &args.get(at)?.to_ascii_lowercase()[..] {
+            b"streams" => return Some(at + 1),
+            b"block" | b"count" => 2,
+            b"group" => 3,
+            b"noack" => 1,
+            _ => return None,
+        };
+    }
+}
+
+/// `XREAD [COUNT count] [BLOCK ms] STREAMS key … id …`: the entries after each id; a null if there are none.
+/// The id `+` asks for the last entry.
+pub(crate) fn xread(call: &mut Call<'_, '_>) -> Outcome {
+    let reading = Reading::parse(call.args, call.name)?;
+    let count = reading.keys.len();
+    let mut streams = Vec::with_capacity(count);
+    for index in reading.keys {
+        let key = call.key(index);
+        let stream = call.stream(&key)?;
+        let after = match &call.args[index + count][..] {
+            b"$" => stream.as_ref().map_or(Id::ZERO, |stream| stream.last),
+            b"+" => {
+                let last = stream.as_ref().and_then(|s| s.nearest(&*call.txn, Id::MAX, true));
+                last.and_then(Id::previous).unwrap_or(Id::ZERO)
+            }
+            b">" => {
+                return Err(CommandError::Of(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ))
+            }
+            text => Id::parse(text, 0)?,
+        };
+        streams.extend(stream.map(|stream| (index, stream, after)));
+    }
+    let mut replies = Vec::new();
+    for (index, stream, after) in streams {
+        let mut found = Found::new(call);
+        if let Some(from) = after.next() {
+            found.take(&stream, &*call.txn, from, Id::MAX, false, reading.limit);
+        }
+        if found.count() > 0 {
+            replies.push((call.args[index].clone(), found.finish()));
+        }
+    }
+    Ok(reply_streams(call.protocol, &replies))
+}
+
+/// Streams with their entries, which are replies already. In RESP3 a map; a null if there are no streams.
+pub fn reply_streams(protocol: Protocol, streams: &[(Bytes, Bytes)]) -> Bytes {
+    if streams.is_empty() {
+        return reply::nil_array(protocol);
+    }
+    let bytes = streams
+        .iter()
+        .map(|(key, entries)| key.len() + entries.len() + 32);
+    let mut reply = Reply::with_capacity(protocol, bytes.sum());
+    let is_map = protocol == Protocol::Resp3;
+    if is_map {
+        reply.map(streams.len());
+    } else {
+        reply.array(streams.len());
+    }
+    for (key, entries) in streams {
+        if !is_map {
+            reply.array(2);
+        }
+        reply.bulk(key).raw(entries);
+    }
+    reply.finish()
+}

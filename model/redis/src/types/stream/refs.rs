@@ -1,0 +1,204 @@
+//! `XDELEX XACKDEL`, and what `KEEPREF`, `DELREF` and `ACKED` mean, as in Redis 8.8.
+//!
+//! Consumer groups refer to the entries that are pending in them. An entry can be removed and stay pending (`KEEPREF`), it
+//! can be removed from all groups as well (`DELREF`), or it is removed only when no group needs it any more (`ACKED`).
+
+use super::group::Group;
+use super::id::Id;
+use super::write::delete;
+use super::Stream;
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::number::parse_int;
+use crate::reply::Reply;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+
+/// What happens to the groups' references when an entry is removed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Refs {
+    #[default]
+    Keep,
+    Delete,
+    /// An entry stays until all groups have got and acknowledged it.
+    Acked,
+}
+
+/// Answers for an id.
+const MISSING: i64 = -1;
+const REMOVED: i64 = 1;
+/// The entry stays, because a group needs it.
+const NEEDED: i64 = 2;
+
+impl Refs {
+    /// The option with this name.
+    pub fn parse(name: &[u8]) -> Option<Refs> {
+        match &name.to_ascii_lowercase()[..] {
+            b"keepref" => Some(Refs::Keep),
+            b"delref" => Some(Refs::Delete),
+            b"acked" => Some(Refs::Acked),
+            _ => None,
+        }
+    }
+}
+
+/// The groups of a stream, while entries are removed.
+pub(super) struct Groups {
+    all: Vec<Group>,
+    /// Indexes of those to save.
+    changed: Vec<bool>,
+}
+
+impl Groups {
+    pub fn open(view: &dyn View, stream: &Stream) -> Groups {
+        let all = stream.all_groups(view);
+        let changed = vec![false; all.len()];
+        Groups { all, changed }
+    }
+
+    /// Whether a group has the entry pending, or has still to get it.
+    pub fn need(&self, view: &dyn View, stream: &Stream, id: Id) -> bool {
+        let mut groups = self.all.iter();
+        groups.any(|group| id > group.last || group.pending_at(view, stream, id).is_some())
+    }
+
+    /// Removes the entry from all groups.
+    pub fn forget(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id) {
+        for index in 0..self.all.len() {
+            self.acknowledge(call, stream, index, id);
+        }
+    }
+
+    /// Removes the entry from one group; returns whether it was pending there.
+    fn acknowledge(
+        &mut self,
+        call: &mut Call<'_, '_>,
+        stream: &Stream,
+        index: usize,
+        id: Id,
+    ) -> bool {
+        let group = &mut self.all[index];
+        let Some(pending) = group.pending_at(&*call.txn, stream, id) else {
+            return false;
+        };
+        group.take(call, stream, id, &pending);
+        self.changed[index] = true;
+        true
+    }
+
+    pub fn save(&mut self, call: &mut Call<'_, '_>, stream: &Stream) {
+        for (group, changed) in self.all.iter_mut().zip(&self.changed) {
+            if *changed {
+                group.save(call, stream);
+            }
+        }
+    }
+}
+
+/// Finds `[KEEPREF | DELREF | ACKED] IDS count id …`, in any order.
+fn options(args: &[Bytes]) -> Result<(Refs, &[Bytes]), CommandError> {
+    let (mut refs, mut ids) = (None, None);
+    let mut rest = args;
+    while let [option, behind @ ..] = rest {
+        rest = behind;
+        if let Some(named) = Refs::parse(option) {
+            if refs.replace(named).is_some() {
+                return Err(CommandError::Syntax);
+            }
+            continue;
+        }
+        let [count, behind @ ..] = behind else {
+            return Err(CommandError::Syntax);
+        };
+        if !option.eq_ignore_ascii_case(b"ids") || ids.is_some() {
+            return Err(CommandError::Syntax);
+        }
+        let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
+        let count = count.filter(|count| *count > 0).ok_or(CommandError::Of(
+            "ERR Number of IDs must be a positive integer",
+        ))?;
+        let (named, behind) = behind.split_at_checked(count).ok_or(CommandError::Of(
+            "ERR The `numids` parameter must match the number of arguments",
+        ))?;
+        (ids, rest) = (Some(named), behind);
+    }
+    let ids = ids.ok_or(CommandError::Syntax)?;
+    Ok((refs.unwrap_or_default(), ids))
+}
+
+/// `XDELEX key [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was removed.
+pub(crate) fn xdelex(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let stream = call.stream(&key)?;
+    let (refs, ids) = options(&call.args[2..])?;
+    let Some(stream) = stream else {
+        return Ok(all_missing(call, ids.len()));
+    };
+    remove(call, stream, refs, ids, None)
+}
+
+/// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id …`: for each id whether the entry was acknowledged, and
+/// removed.
+pub(crate) fn xackdel(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let stream = call.stream(&key)?;
+    let (refs, ids) = options(&call.args[3..])?;
+    let exists = |stream: &Stream| stream.group(&*call.txn, &call.args[2]).is_some();
+    let Some(stream) = stream.filter(exists) else {
+        return Ok(all_missing(call, ids.len()));
+    };
+    let group = call.args[2].clone();
+    remove(call, stream, refs, ids, Some(group))
+}
+
+fn all_missing(call: &Call<'_, '_>, count: usize) -> Bytes {
+    let mut reply = Reply::new(call.protocol);
+    reply.array(count);
+    (0..count).for_each(|_| {
+        reply.int(MISSING);
+    });
+    reply.finish()
+}
+
+/// Removes entries. If a group is named, only those that are pending there, and it has them no longer.
+fn remove(
+    call: &mut Call<'_, '_>,
+    mut stream: Stream,
+    refs: Refs,
+    ids: &[Bytes],
+    group: Option<Bytes>,
+) -> Outcome {
+    let ids = ids.iter().map(|text| Id::parse(text, 0));
+    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
+    let mut groups = Groups::open(&*call.txn, &stream);
+    let index = group.and_then(|name| groups.all.iter().position(|group| group.name == name));
+    let (first, length) = (stream.first, stream.length);
+    let mut reply = Reply::new(call.protocol);
+    reply.array(ids.len());
+    for id in &ids {
+        let was_pending = index.map(|index| groups.acknowledge(call, &stream, index, *id));
+        reply.int(if was_pending == Some(false) {
+            MISSING
+        } else if refs == Refs::Acked && groups.need(&*call.txn, &stream, *id) {
+            NEEDED
+        } else {
+            if refs == Refs::Delete {
+                groups.forget(call, &stream, *id);
+            }
+            let existed = delete(call, &mut stream, *id);
+            if existed || was_pending == Some(true) {
+                REMOVED
+            } else {
+                MISSING
+            }
+        });
+    }
+    groups.save(call, &stream);
+    if stream.length < length {
+        if ids.contains(&first) {
+            stream.settle_first(&*call.txn);
+        }
+        call.save_stream(&stream);
+    }
+    Ok(reply.finish())
+}

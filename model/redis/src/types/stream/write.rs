@@ -1,0 +1,427 @@
+//! `XADD XDEL XTRIM XSETID`.
+//!
+//! A trim reads the entries that it removes, or those that stay if they are fewer. It deletes the records of up to
+//! [`DELETED_MAX`] entries. Others it leaves to the sweep: they lie before the stream's first id.
+//!
+//! With `~`, Redis removes only whole nodes of its tree, which have up to 100 entries. Applications see that, so `~`
+//! removes entries by the hundred here, too.
+
+use super::id::{Id, Wanted};
+use super::refs::{Groups, Refs};
+use super::{entry_record, Stream};
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::layout::keys;
+use crate::number::integer;
+use crate::reply;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::ops::ControlFlow;
+
+/// The most entries whose records a trim deletes itself.
+const DELETED_MAX: u64 = NODE_ENTRIES;
+/// Entries of a node in Redis (`stream-node-max-entries`).
+pub(super) const NODE_ENTRIES: u64 = 100;
+/// The most entries that a trim with `~` removes if no `LIMIT` is given.
+const LIMIT_DEFAULT: u64 = 100 * NODE_ENTRIES;
+
+/// Which entries stay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Keep {
+    /// The last so many.
+    Last(u64),
+    /// Those from this id on.
+    From(Id),
+}
+
+/// What `MAXLEN` and `MINID` ask for.
+#[derive(Clone, Copy, Debug)]
+struct Trim {
+    keep: Keep,
+    by_nodes: bool,
+    /// The most entries to remove.
+    limit: u64,
+    refs: Refs,
+}
+
+/// The options of `XADD` and `XTRIM`.
+struct StreamOptions {
+    trim: Option<Trim>,
+    if_exists: bool,
+    /// `XADD`: the id, and where it stands among the arguments.
+    id: Option<(Wanted, usize)>,
+}
+
+const NOT_BOTH: CommandError = CommandError::Of(
+    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+);
+
+impl StreamOptions {
+    fn parse(args: &[Bytes], adds: bool) -> Result<StreamOptions, CommandError> {
+        let (mut keep, mut by_nodes, mut limit) = (None, false, None);
+        let (mut if_exists, mut id) = (false, None);
+        let mut refs = None;
+        let mut at = 2;
+        while let Some(option) = args.get(at) {
+            let name = option.to_ascii_lowercase();
+            let more = args.len() - at - 1;
+            match &name[..] {
+                b"maxlen" | b"minid" if more > 0 => {
+                    if keep.is_some() {
+                        return Err(NOT_BOTH);
+                    }
+                    let is_sign = more > 1 && matches!(&args[at + 1][..], b"~" | b"=");
+                    by_nodes = is_sign && args[at + 1] == "~";
+                    at += usize::from(is_sign) + 1;
+                    keep = Some(match &name[..] {
+                        b"minid" => Keep::From(Id::parse(&args[at], 0)?),
+                        _ => Keep::Last(u64::try_from(integer(&args[at])?).map_err(|_| {
+                            CommandError::Of("ERR The MAXLEN argument must be >= 0.")
+                        })?),
+                    });
+                }
+                b"limit" if more > 0 => {
+                    at += 1;
+                    let number = u64::try_from(integer(&args[at])?);
+                    let negative = CommandError::Of("ERR The LIMIT argument must be >= 0.");
+                    limit = Some(number.map_err(|_| negative)?);
+                }
+                b"nomkstream" if adds => if_exists = true,
+                name if refs.is_none() && Refs::parse(name).is_some() => refs = Refs::parse(name),
+                _ if adds => {
+                    id = Some((Wanted::parse(option)?, at));
+                    break;
+                }
+                _ => return Err(CommandError::Syntax),
+            }
+            at += 1;
+        }
+        // As in Redis, `LIMIT 0` is the same as none here, but not below.
+        if limit.is_some_and(|limit| limit > 0) && keep.is_none() {
+            return Err(CommandError::Of(
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            ));
+        }
+        if limit.is_some() && !by_nodes && (adds || keep.is_some()) {
+            return Err(CommandError::Of(
+                "ERR syntax error, LIMIT cannot be used without the special ~ option",
+            ));
+        }
+        let limit = match limit {
+            Some(0) => u64::MAX,
+            Some(limit) => limit,
+            None if by_nodes => LIMIT_DEFAULT,
+            None => u64::MAX,
+        };
+        Ok(StreamOptions {
+            trim: keep.map(|keep| Trim {
+                keep,
+                by_nodes,
+                limit,
+                refs: refs.unwrap_or_default(),
+            }),
+            if_exists,
+            id,
+        })
+    }
+}
+
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`:
+/// the entry's id.
+pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
+    let options = StreamOptions::parse(call.args, true)?;
+    let fields = options
+        .id
+        .and_then(|(id, at)| Some((id, call.args.get(at + 1..)?)));
+    let pairs = fields.filter(|(_, fields)| !fields.is_empty() && fields.len().is_multiple_of(2));
+    let Some((wanted, fields)) = pairs else {
+        return Err(CommandError::Arity(call.name.to_owned()));
+    };
+    if wanted == Wanted::Exactly(Id::ZERO) {
+        let error = "ERR The ID specified in XADD must be greater than 0-0";
+        return Err(CommandError::Of(error));
+    }
+    let key = call.key(1);
+    let mut stream = match call.stream(&key)? {
+        Some(stream) => stream,
+        None if options.if_exists => return Ok(reply::nil(call.protocol)),
+        None => call.new_stream(&key),
+    };
+    let id = new_id(&stream, wanted, call.context.latest_ms)?;
+    call.txn.put(stream.entry_key(id), entry_record(fields));
+    if stream.length == 0 {
+        stream.first = id;
+    }
+    (stream.last, stream.length) = (id, stream.length + 1);
+    stream.added = stream.added.saturating_add(1);
+    if let Some(trim) = options.trim {
+        remove_old(call, &mut stream, trim);
+    }
+    call.save_stream(&stream);
+    Ok(reply::bulk(id.to_string().as_bytes()))
+}
+
+/// The id of a new entry, which is greater than all before. `now_ms` never runs backwards within a range, so the ids
+/// of a stream that is deleted and made again don't repeat either.
+fn new_id(stream: &Stream, wanted: Wanted, now_ms: u64) -> Result<Id, CommandError> {
+    let last = stream.last;
+    let id = match wanted {
+        _ if last == Id::MAX => {
+            let error =
+                "ERR The stream has exhausted the last possible ID, unable to add more items";
+            return Err(CommandError::Of(error));
+        }
+        Wanted::Exactly(id) => Some(id),
+        Wanted::At(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
+        Wanted::At(ms) => Some(Id { ms, seq: 0 }),
+        Wanted::Any if now_ms > last.ms => Some(Id { ms: now_ms, seq: 0 }),
+        Wanted::Any => last.next(),
+    };
+    id.filter(|id| *id > last).ok_or(CommandError::Of(
+        "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+    ))
+}
+
+/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`: how many entries were removed.
+pub(crate) fn xtrim(call: &mut Call<'_, '_>) -> Outcome {
+    let options = StreamOptions::parse(call.args, false)?;
+    let trim = options.trim.ok_or(CommandError::Of(
+        "ERR syntax error, XTRIM must be called with a trimming strategy",
+    ))?;
+    let key = call.key(1);
+    let Some(mut stream) = call.stream(&key)? else {
+        return Ok(reply::int(0));
+    };
+    let removed = remove_old(call, &mut stream, trim);
+    if removed > 0 {
+        call.save_stream(&stream);
+    }
+    Ok(reply::int(removed as i64))
+}
+
+/// Removes the first entries; returns how many. The caller saves the stream.
+fn remove_old(call: &mut Call<'_, '_>, stream: &mut Stream, trim: Trim) -> u64 {
+    let (below, old) = match trim.keep {
+        Keep::Last(keep) => (None, stream.length.saturating_sub(keep)),
+        Keep::From(id) if id <= stream.first => return 0,
+        Keep::From(id) => (Some(id), stream.length),
+    };
+    let mut most = old.min(trim.limit);
+    if trim.by_nodes && most < stream.length {
+        most -= most % NODE_ENTRIES;
+    }
+    if most == 0 {
+        return 0;
+    }
+    if trim.refs != Refs::Keep {
+        return remove_each(call, stream, trim, below, most);
+    }
+    let kept = stream.length - most;
+    let (removed, first) = if below.is_none() && most > DELETED_MAX && kept < most {
+        (most, from_end(&*call.txn, stream, kept))
+    } else {
+        let mut start = Start::find(&*call.txn, stream, below, most, trim.by_nodes);
+        if start.removed <= DELETED_MAX {
+            start.ids.truncate(start.removed as usize);
+            for id in start.ids {
+                call.txn.delete(stream.entry_key(id));
+            }
+        }
+        (start.removed, start.first)
+    };
+    stream.first = first;
+    stream.length -= removed;
+    removed
+}
+
+/// As [`remove_old`], if the groups' references matter: looks at each entry before `below`, and removes at most so many.
+fn remove_each(
+    call: &mut Call<'_, '_>,
+    stream: &mut Stream,
+    trim: Trim,
+    below: Option<Id>,
+    most: u64,
+) -> u64 {
+    let mut groups = Groups::open(&*call.txn, stream);
+    let mut doomed = Vec::new();
+    let view = &*call.txn;
+    stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, _| {
+        if below.is_some_and(|below| id >= below) {
+            return ControlFlow::Break(());
+        }
+        if trim.refs == Refs::Delete || !groups.need(view, stream, id) {
+            doomed.push(id);
+        }
+        continue_if((doomed.len() as u64) < most)
+    });
+    let removed = doomed.len() as u64;
+    if trim.by_nodes && removed < stream.length && trim.refs == Refs::Delete {
+        doomed.truncate((removed - removed % NODE_ENTRIES) as usize);
+    }
+    for id in &doomed {
+        call.txn.delete(stream.entry_key(*id));
+        if trim.refs == Refs::Delete {
+            groups.forget(call, stream, *id);
+        }
+    }
+    groups.save(call, stream);
+    stream.length -= doomed.len() as u64;
+    if doomed.contains(&stream.first) {
+        stream.settle_first(&*call.txn);
+    }
+    doomed.len() as u64
+}
+
+/// The id of the entry that has `kept` entries from it on; 0-0 if that is none.
+fn from_end(view: &dyn View, stream: &Stream, kept: u64) -> Id {
+    let (mut first, mut seen) = (Id::ZERO, 0);
+    if kept > 0 {
+        stream.entries(view, Id::ZERO, Id::MAX, true, &mut |id, _| {
+            (first, seen) = (id, seen + 1);
+            continue_if(seen < kept)
+        });
+    }
+    first
+}
+
+/// The entries that a trim removes.
+struct Start {
+    removed: u64,
+    /// The first id that stays; 0-0 if none does.
+    first: Id,
+    /// The first ids, at least those removed, but not more than [`DELETED_MAX`].
+    ids: Vec<Id>,
+}
+
+impl Start {
+    /// Finds entries before `below`, at most so many. If `by_nodes`, a part of a node is left, unless it is the last one.
+    fn find(
+        view: &dyn View,
+        stream: &Stream,
+        below: Option<Id>,
+        most: u64,
+        by_nodes: bool,
+    ) -> Start {
+        let (mut seen, mut ids) = (0, Vec::new());
+        // Without an entry that stays, all are removed.
+        let mut stays = None;
+        let mut node = (0, stream.first);
+        stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, _| {
+            if seen % NODE_ENTRIES == 0 {
+                node = (seen, id);
+            }
+            if seen == most || below.is_some_and(|below| id >= below) {
+                stays = Some(if by_nodes { node } else { (seen, id) });
+                return ControlFlow::Break(());
+            }
+            seen += 1;
+            if seen <= DELETED_MAX {
+                ids.push(id);
+            }
+            ControlFlow::Continue(())
+        });
+        let (removed, first) = stays.unwrap_or((seen, Id::ZERO));
+        Start {
+            removed,
+            first,
+            ids,
+        }
+    }
+}
+
+/// `XDEL key id …`: how many entries there were.
+pub(crate) fn xdel(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let Some(mut stream) = call.stream(&key)? else {
+        return Ok(reply::int(0));
+    };
+    let ids = call.args[2..].iter().map(|text| Id::parse(text, 0));
+    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
+    let first = stream.first;
+    let deleted = ids.iter().filter(|id| delete(call, &mut stream, **id));
+    let deleted = deleted.count();
+    if deleted > 0 {
+        if ids.contains(&first) {
+            stream.settle_first(&*call.txn);
+        }
+        call.save_stream(&stream);
+    }
+    Ok(reply::int(deleted as i64))
+}
+
+/// Deletes an entry; returns whether there was one. The caller [settles](Stream::settle_first) the stream.
+pub(super) fn delete(call: &mut Call<'_, '_>, stream: &mut Stream, id: Id) -> bool {
+    let exists = stream.entry(&*call.txn, id).is_some();
+    if exists {
+        call.txn.delete(stream.entry_key(id));
+        stream.length -= 1;
+        stream.max_deleted = stream.max_deleted.max(id);
+    }
+    exists
+}
+
+/// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`.
+pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
+    let last = Id::parse(&call.args[2], 0)?;
+    let (mut added, mut max_deleted) = (None, None);
+    for option in call.args[3..].chunks(2) {
+        let [name, value] = option else {
+            return Err(CommandError::Syntax);
+        };
+        if name.eq_ignore_ascii_case(b"entriesadded") {
+            let number = u64::try_from(integer(value)?);
+            let negative = CommandError::Of("ERR entries_added must be positive");
+            added = Some(number.map_err(|_| negative)?);
+        } else if name.eq_ignore_ascii_case(b"maxdeletedid") {
+            let id = Id::parse(value, 0)?;
+            if last < id {
+                return Err(CommandError::Of(
+                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                ));
+            }
+            max_deleted = Some(id);
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    let key = call.key(1);
+    let mut stream = call.stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+    if last < stream.max_deleted {
+        return Err(CommandError::Of(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
+    let top = stream.nearest(&*call.txn, Id::MAX, true);
+    if top.is_some_and(|top| last < top) {
+        return Err(CommandError::Of(
+            "ERR The ID specified in XSETID is smaller than the target stream top item",
+        ));
+    }
+    if added.is_some_and(|added| added < stream.length) {
+        return Err(CommandError::Of(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    if last < stream.last && stream.length == 0 {
+        remove_garbage(call, &stream, last);
+    }
+    stream.last = last;
+    stream.added = added.unwrap_or(stream.added);
+    stream.max_deleted = max_deleted
+        .filter(|id| *id > Id::ZERO)
+        .unwrap_or(stream.max_deleted);
+    call.save_stream(&stream);
+    Ok(reply::ok())
+}
+
+/// Removes what trims have left of entries after `last`. New entries may come to lie before it.
+fn remove_garbage(call: &mut Call<'_, '_>, stream: &Stream, last: Id) {
+    let (start, end) = (stream.entry_key(last), stream.sub_key(keys::GROUPS, &[]));
+    let mut doomed = Vec::new();
+    call.txn.scan(&start, &end, &mut |key, _| {
+        doomed.push(key.to_vec());
+        ControlFlow::Continue(())
+    });
+    doomed.into_iter().for_each(|key| call.txn.delete(key));
+}

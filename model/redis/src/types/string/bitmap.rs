@@ -1,0 +1,308 @@
+//! Strings as bits: `SETBIT GETBIT BITCOUNT BITPOS BITOP`. `BITFIELD` is in
+//! [`bitfield`](super::bitfield).
+//!
+//! Bit 0 is the most significant bit of the first byte. A write extends the string with zeros if
+//! necessary, and keeps the key's expiry. Parts of a long string that were never written are skipped.
+
+use super::STRING_BYTES_MAX;
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::text::{Edit, Text, PIECE_BYTES};
+use crate::number::{integer, parse_int};
+use crate::reply;
+use crate::WRITTEN_BYTES_MAX;
+use bytes::Bytes;
+use rangekv_model::eval::BYTES_PER_STEP;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// Parses the index of a bit, multiplied by `times`. The bit must lie within the longest string.
+pub(crate) fn parse_offset(text: &[u8], times: i64) -> Result<u64, CommandError> {
+    parse_int(text)
+        .and_then(|offset| offset.checked_mul(times))
+        .and_then(|offset| u64::try_from(offset).ok())
+        .filter(|offset| offset >> 3 < STRING_BYTES_MAX)
+        .ok_or(CommandError::Of(
+            "ERR bit offset is not an integer or out of range",
+        ))
+}
+
+/// `SETBIT key offset value`: the old bit.
+pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
+    let offset = parse_offset(&call.args[2], 1)?;
+    let on = parse_int(&call.args[3])
+        .filter(|bit| (0..=1).contains(bit))
+        .ok_or(CommandError::Of(
+            "ERR bit is not an integer or out of range",
+        ))?;
+    let key = call.key(1);
+    let text = call.read_string(&key)?;
+    let at = offset >> 3;
+    let mut edit = Edit::new(&key, text, at + 1);
+    let mut byte = [0];
+    edit.read(&*call.txn, at, &mut byte);
+    let shift = 7 - (offset & 7);
+    let old = byte[0] >> shift & 1;
+    byte[0] = byte[0] & !(1 << shift) | (on as u8) << shift;
+    edit.write(&*call.txn, at, &byte);
+    edit.save(call)?;
+    Ok(reply::int(i64::from(old)))
+}
+
+/// `GETBIT key offset`: 0 beyond the end.
+pub(crate) fn getbit(call: &mut Call<'_, '_>) -> Outcome {
+    let offset = parse_offset(&call.args[2], 1)?;
+    let key = call.key(1);
+    let (at, mut bit) = (offset >> 3, 0);
+    if let Some(text) = call.read_string(&key)? {
+        text.visit(&*call.txn, at, at + 1, &mut |_, byte| {
+            bit = byte[0] >> (7 - (offset & 7)) & 1;
+            ControlFlow::Continue(())
+        });
+    }
+    Ok(reply::int(i64::from(bit)))
+}
+
+/// Parses `BYTE` or `BIT`; returns whether it is `BIT`.
+fn parse_unit(text: &[u8]) -> Result<bool, CommandError> {
+    match text {
+        unit if unit.eq_ignore_ascii_case(b"bit") => Ok(true),
+        unit if unit.eq_ignore_ascii_case(b"byte") => Ok(false),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+/// The bits `[from, to)` of a range that was typed in bytes or bits; `None` if it is empty.
+fn bits_of(start: i64, end: i64, bits: bool, length: u64) -> Option<(u64, u64)> {
+    let total = length as i64 * if bits { 8 } else { 1 };
+    let from_end = |index: i64| match index {
+        index if index < 0 => index.saturating_add(total).max(0),
+        index => index,
+    };
+    let (start, end) = (from_end(start), from_end(end).min(total - 1));
+    let unit = if bits { 1 } else { 8 };
+    (start <= end).then(|| (start as u64 * unit, (end as u64 + 1) * unit))
+}
+
+/// The bits of byte `at` that lie in `[from, to)`.
+fn mask(at: u64, from: u64, to: u64) -> u8 {
+    let (first, last) = (at * 8, at * 8 + 8);
+    let head = if from > first {
+        0xFF >> (from - first).min(7)
+    } else {
+        0xFFu8
+    };
+    let tail = if to < last {
+        0xFFu16 << (last - to)
+    } else {
+        0xFF
+    };
+    head & tail as u8
+}
+
+/// `BITCOUNT key [start end [BYTE | BIT]]`.
+pub(crate) fn bitcount(call: &mut Call<'_, '_>) -> Outcome {
+    let range = match &call.args[2..] {
+        [] => None,
+        [start, end] => Some((integer(start)?, integer(end)?, false)),
+        [start, end, unit] => Some((integer(start)?, integer(end)?, parse_unit(unit)?)),
+        _ => return Err(CommandError::Syntax),
+    };
+    let key = call.key(1);
+    let Some(text) = call.read_string(&key)? else {
+        return Ok(reply::int(0));
+    };
+    let bits = match range {
+        None => Some((0, text.len() * 8)),
+        Some((start, end, _)) if start < 0 && end < 0 && start > end => None,
+        Some((start, end, bits)) => bits_of(start, end, bits, text.len()),
+    };
+    let mut count = 0;
+    if let Some((from, to)) = bits {
+        text.visit(&*call.txn, from / 8, to.div_ceil(8), &mut |at, bytes| {
+            let ones = |byte: &u8| i64::from(byte.count_ones());
+            count += bytes.iter().map(ones).sum::<i64>();
+            // Some bits of the first and the last byte may lie outside the range.
+            let (first, last) = (at, at + bytes.len() as u64 - 1);
+            count -= ones(&(bytes[0] & !mask(first, from, to)));
+            if last > first {
+                count -= ones(&(bytes[bytes.len() - 1] & !mask(last, from, to)));
+            }
+            ControlFlow::Continue(())
+        });
+    }
+    Ok(reply::int(count))
+}
+
+/// `BITPOS key bit [start [end [BYTE | BIT]]]`: the first such bit, or -1. The string counts as
+/// followed by zeros, unless an end is given.
+pub(crate) fn bitpos(call: &mut Call<'_, '_>) -> Outcome {
+    let wanted = match integer(&call.args[2])? {
+        0 => false,
+        1 => true,
+        _ => return Err(CommandError::Of("ERR The bit argument must be 1 or 0.")),
+    };
+    let (start, end, bits) = match &call.args[3..] {
+        [] => (0, None, false),
+        [start] => (integer(start)?, None, false),
+        [start, end] => (integer(start)?, Some(integer(end)?), false),
+        [start, end, unit] => {
+            let (start, bits) = (integer(start)?, parse_unit(unit)?);
+            (start, Some(integer(end)?), bits)
+        }
+        _ => return Err(CommandError::Syntax),
+    };
+    let key = call.key(1);
+    let Some(text) = call.read_string(&key)? else {
+        return Ok(reply::int(if wanted { -1 } else { 0 }));
+    };
+    let Some((from, to)) = bits_of(start, end.unwrap_or(i64::MAX), bits, text.len()) else {
+        return Ok(reply::int(-1));
+    };
+    let skip = if wanted { 0x00 } else { 0xFFu8 };
+    // The bit up to which the string was searched, and whether a wanted bit is there.
+    let (mut seen, mut found) = (from, false);
+    text.visit(&*call.txn, from / 8, to.div_ceil(8), &mut |at, bytes| {
+        // The bytes between the visited ones are zeros.
+        found = !wanted && at * 8 > seen;
+        if found {
+            return ControlFlow::Break(());
+        }
+        for (byte, at) in bytes.iter().zip(at..) {
+            if *byte != skip {
+                let differs = (byte ^ skip) & mask(at, from, to);
+                if differs != 0 {
+                    seen = at * 8 + u64::from(differs.leading_zeros());
+                    found = true;
+                    return ControlFlow::Break(());
+                }
+            }
+        }
+        seen = (at + bytes.len() as u64) * 8;
+        ControlFlow::Continue(())
+    });
+    found |= !wanted && seen < to;
+    Ok(reply::int(match found.then_some(seen as i64) {
+        Some(position) => position,
+        None if wanted || end.is_some() => -1,
+        None => to as i64,
+    }))
+}
+
+/// `BITOP AND | OR | XOR | NOT destination key …`: the length of the result.
+pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
+    let operation: fn(u8, u8) -> u8 = match &call.args[1].to_ascii_lowercase()[..] {
+        b"and" => |a, b| a & b,
+        b"or" => |a, b| a | b,
+        b"xor" => |a, b| a ^ b,
+        b"not" if call.args.len() != 4 => {
+            return Err(CommandError::Of(
+                "ERR BITOP NOT must be called with a single source key.",
+            ))
+        }
+        b"not" => |a, _| a,
+        _ => return Err(CommandError::Syntax),
+    };
+    let negates = call.args[1].eq_ignore_ascii_case(b"not");
+    let keys: Vec<Bytes> = (3..call.args.len()).map(|at| call.key(at)).collect();
+    let mut sources = Vec::with_capacity(keys.len());
+    for key in &keys {
+        sources.push(call.read_string(key)?);
+    }
+    let length = sources.iter().flatten().map(Text::len).max().unwrap_or(0);
+    let destination = call.key(2);
+    if length == 0 {
+        // The old value is removed, if there was one.
+        call.read(&destination);
+        call.delete(destination);
+        return Ok(reply::int(0));
+    }
+    let (mut edit, mut written) = (Edit::new(&destination, None, length), 0);
+    for from in (0..length).step_by(BITOP_STEP_BYTES) {
+        let to = length.min(from + BITOP_STEP_BYTES as u64);
+        let parts = sources.iter().map(|source| pieces(call, source, from, to));
+        let mut result = parts
+            .reduce(|sum, other| combine(operation, sum, other))
+            .unwrap_or_default();
+        if negates {
+            // Also of zeros that are stored nowhere.
+            call.txn.spend((to - from) / BYTES_PER_STEP as u64);
+            for start in (from..to).step_by(PIECE_BYTES) {
+                let piece = result.entry(start).or_default();
+                piece.resize(PIECE_BYTES.min((to - start) as usize), 0);
+                piece.iter_mut().for_each(|byte| *byte = !*byte);
+            }
+        }
+        result.retain(|_, piece| piece.iter().any(|byte| *byte != 0));
+        for (start, piece) in result {
+            written += piece.len();
+            edit.write(&*call.txn, start, &piece);
+        }
+        if written > WRITTEN_BYTES_MAX {
+            return Err(CommandError::TooMuch);
+        }
+    }
+    edit.save(call)?;
+    Ok(reply::int(length as i64))
+}
+
+/// The bytes of each source that are processed at a time: a multiple of [`PIECE_BYTES`].
+const BITOP_STEP_BYTES: usize = 512 * PIECE_BYTES;
+
+/// Chunks of a string by their offsets. Bytes that no piece covers are zeros.
+type Chunks = BTreeMap<u64, Vec<u8>>;
+
+fn pieces(call: &Call<'_, '_>, source: &Option<Text<'_>>, from: u64, to: u64) -> Chunks {
+    let mut pieces = Chunks::new();
+    if let Some(text) = source {
+        text.visit(&*call.txn, from, to, &mut |at, bytes| {
+            pieces.insert(at, bytes.to_vec());
+            ControlFlow::Continue(())
+        });
+    }
+    pieces
+}
+
+fn combine(operation: fn(u8, u8) -> u8, mut sum: Chunks, mut other: Chunks) -> Chunks {
+    for (start, piece) in &mut sum {
+        let other = other.remove(start).unwrap_or_default();
+        piece.resize(piece.len().max(other.len()), 0);
+        let others = other.into_iter().chain(std::iter::repeat(0));
+        for (byte, other) in piece.iter_mut().zip(others) {
+            *byte = operation(*byte, other);
+        }
+    }
+    // Where `sum` has only zeros, AND leaves them, and the other operations take the other side's bytes.
+    if operation(0, 1) != 0 {
+        sum.append(&mut other);
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Keyspace;
+
+    #[test]
+    fn xor_of_one_key_is_the_key() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET k abc");
+        keyspace.run("BITOP XOR d k");
+        assert_eq!(keyspace.run("GET d"), "$3 abc ");
+    }
+
+    #[test]
+    fn masks_cover_the_ends_of_a_range() {
+        for (at, from, to, expected) in [
+            (0, 0, 8, 0xFF),
+            (0, 3, 8, 0x1F),
+            (0, 3, 5, 0x18),
+            (1, 3, 9, 0x80),
+            (1, 3, 40, 0xFF),
+            (0, 7, 8, 0x01),
+        ] {
+            assert_eq!(mask(at, from, to), expected, "{at} {from} {to}");
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Whole strings: `GET`, `SET` and their kin, of one key or several.
+//!
+//! Invariant: `SET`, `SETEX`, `PSETEX` and `MSET` write short values without reading the old ones.
+
+pub(crate) mod bitfield;
+pub(crate) mod bitmap;
+pub(crate) mod counter;
+pub mod lcs;
+pub(crate) mod set_options;
+pub(crate) mod string_edit;
+
+use super::generic::expire::{self, Origin, Unit};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::text::Text;
+use crate::layout::value::Kind;
+use crate::reply::{self, Reply};
+use bytes::Bytes;
+use set_options::{Condition, Of, SetOptions};
+
+/// The longest string, in bytes, as Redis's default for `proto-max-bulk-len`.
+pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// The most bytes of strings in one reply. It does not apply to `GET`, whose reply the router
+/// [fetches](crate::internal::download) in parts.
+const ANSWERED_BYTES_MAX: u64 = crate::reply::BYTES_MAX as u64;
+
+const ANSWER_TOO_LONG: CommandError = CommandError::Of(
+    "ERR the reply would have more than 200 MiB, nothing was written: GET the string, or parts of it with GETRANGE",
+);
+
+/// Refuses a reply that is too long. This comes before any write, because a replaced value exists only in the reply.
+pub(crate) fn check_answer(bytes: u64) -> Result<(), CommandError> {
+    if bytes <= ANSWERED_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(ANSWER_TOO_LONG)
+    }
+}
+
+/// `GET key`.
+pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    get_record(call, &key)
+}
+
+fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+    let Some(value) = call.read(key) else {
+        return Ok(reply::nil(call.protocol));
+    };
+    // Strings in one record are read most often, and take the shortest way.
+    if value.kind == Kind::String {
+        return Ok(reply::bulk(value.payload()));
+    }
+    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
+    Ok(text.reply(call))
+}
+
+/// The string at a key that is about to be replaced.
+fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+    let Some(text) = call.read_string(key)? else {
+        return Ok(reply::nil(call.protocol));
+    };
+    check_answer(text.len())?;
+    Ok(text.reply(call))
+}
+
+/// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
+pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
+    if call.args.len() == 3 {
+        put_string(call, call.key(1), 2, None)?;
+        return Ok(reply::ok());
+    }
+    let options = set_options::parse(Of::Set, &call.args[3..])?;
+    let expires_at_ms = match options.expiry {
+        Some(expiry) => Some(expire::deadline_ms(call, &expiry)?),
+        None => None,
+    };
+    set_with_options(call, &options, expires_at_ms)
+}
+
+fn set_with_options(
+    call: &mut Call<'_, '_>,
+    options: &SetOptions<'_>,
+    mut expires_at_ms: Option<u64>,
+) -> Outcome {
+    let key = call.key(1);
+    let mut answer = None;
+    if options.get {
+        answer = Some(get_replaced(call, &key)?);
+    }
+    if options.condition.is_some() || options.keep_expiry {
+        let before = call.read(&key);
+        let unmet = match options.condition {
+            Some(Condition::Absent) => before.is_some(),
+            Some(Condition::Present) => before.is_none(),
+            None => false,
+        };
+        if unmet {
+            return Ok(answer.unwrap_or_else(|| reply::nil(call.protocol)));
+        }
+        if options.keep_expiry {
+            expires_at_ms = before.and_then(|value| value.expires_at_ms);
+        }
+    }
+    put_string(call, key, 2, expires_at_ms)?;
+    Ok(answer.unwrap_or_else(reply::ok))
+}
+
+/// Sets `key` to the argument at `index`. If the expiry has already passed, this deletes the key.
+fn put_string(
+    call: &mut Call<'_, '_>,
+    key: Bytes,
+    index: usize,
+    expires_at_ms: Option<u64>,
+) -> Result<(), CommandError> {
+    if expires_at_ms.is_some_and(|at| at <= call.context.now_ms) {
+        call.delete(key);
+        return Ok(());
+    }
+    if call.uploaded.contains(&index) {
+        return call.adopt(key, expires_at_ms, &call.args[index]);
+    }
+    call.put_string(key, expires_at_ms, &call.args[index])
+}
+
+/// `SETNX key value`.
+pub(crate) fn setnx(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    if call.read(&key).is_some() {
+        return Ok(reply::int(0));
+    }
+    put_string(call, key, 2, None)?;
+    Ok(reply::int(1))
+}
+
+/// `SETEX key seconds value`, `PSETEX key milliseconds value`.
+pub(crate) fn setex(call: &mut Call<'_, '_>, unit: Unit) -> Outcome {
+    let expiry = set_options::Expiry {
+        unit,
+        origin: Origin::Now,
+        number: &call.args[2],
+    };
+    let expires_at_ms = expire::deadline_ms(call, &expiry)?;
+    put_string(call, call.key(1), 3, Some(expires_at_ms))?;
+    Ok(reply::ok())
+}
+
+/// `GETSET key value`.
+pub(crate) fn getset(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let before = get_replaced(call, &key)?;
+    put_string(call, key, 2, None)?;
+    Ok(before)
+}
+
+/// `GETDEL key`.
+pub(crate) fn getdel(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let Some(text) = call.read_string(&key)? else {
+        return Ok(reply::nil(call.protocol));
+    };
+    check_answer(text.len())?;
+    let answer = text.reply(call);
+    call.delete(key);
+    Ok(answer)
+}
+
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`. The options are checked before the key,
+/// the number of an expiry after it.
+pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
+    let options = set_options::parse(Of::GetEx, &call.args[2..])?;
+    let key = call.key(1);
+    let Some(text) = call.read_string(&key)? else {
+        return Ok(reply::nil(call.protocol));
+    };
+    check_answer(text.len())?;
+    let answer = text.reply(call);
+    let value = text.into_value();
+    if let Some(expiry) = options.expiry {
+        let at = expire::deadline_ms(call, &expiry)?;
+        expire::set_expiry(call, key, &value, at);
+    } else if options.persist && value.expires_at_ms.is_some() {
+        call.put(key, value.with_expiry(None));
+    }
+    Ok(answer)
+}
+
+/// `MGET key …`: nil for a key that does not exist or holds something else.
+pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
+    let mut reply = Reply::new(call.protocol);
+    reply.array(call.args.len() - 1);
+    let mut bytes = 0;
+    for index in 1..call.args.len() {
+        let key = call.key(index);
+        match call.read_string(&key) {
+            Ok(Some(text)) => {
+                bytes += text.len();
+                check_answer(bytes)?;
+                text.add_to(&mut reply, call)
+            }
+            _ => reply.nil(),
+        };
+    }
+    Ok(reply.finish())
+}
+
+/// `MSET key value …`: a key that is named twice gets its last value.
+pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
+    check_pairs(call)?;
+    for index in (1..call.args.len()).step_by(2) {
+        put_string(call, call.key(index), index + 1, None)?;
+    }
+    Ok(reply::ok())
+}
+
+/// `MSETNX key value …`: all or none.
+pub(crate) fn msetnx(call: &mut Call<'_, '_>) -> Outcome {
+    check_pairs(call)?;
+    for index in (1..call.args.len()).step_by(2) {
+        let key = call.key(index);
+        if call.read(&key).is_some() {
+            return Ok(reply::int(0));
+        }
+    }
+    mset(call)?;
+    Ok(reply::int(1))
+}
+
+fn check_pairs(call: &Call<'_, '_>) -> Result<(), CommandError> {
+    if call.args.len().is_multiple_of(2) {
+        return Err(CommandError::Arity(call.name.to_owned()));
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! The options of `SET` and `GETEX`, in any order.
+//!
+//! As in Redis, an option may be repeated, and the last one counts. Options that contradict each
+//! other are a syntax error in any order.
+
+use crate::error::CommandError;
+use crate::types::generic::expire::{Origin, Unit};
+use bytes::Bytes;
+
+/// Which of the two commands is parsed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Of {
+    Set,
+    GetEx,
+}
+
+/// When `SET` sets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Condition {
+    /// `NX`: only if the key does not exist.
+    Absent,
+    /// `XX`: only if it does.
+    Present,
+}
+
+/// `EX`, `PX`, `EXAT` or `PXAT`, with its number as typed. The number is checked after all options are known.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Expiry<'a> {
+    pub unit: Unit,
+    pub origin: Origin,
+    pub number: &'a Bytes,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct SetOptions<'a> {
+    pub condition: Option<Condition>,
+    /// `GET`: answer the old value.
+    pub get: bool,
+    /// `KEEPTTL`.
+    pub keep_expiry: bool,
+    /// `PERSIST`.
+    pub persist: bool,
+    pub expiry: Option<Expiry<'a>>,
+}
+
+/// The unit and origin of `EX`, `PX`, `EXAT` or `PXAT`, whose name is in lower case.
+pub(crate) fn expiry_option(name: &[u8]) -> Option<(Unit, Origin)> {
+    match name {
+        b"ex" => Some((Unit::Seconds, Origin::Now)),
+        b"px" => Some((Unit::Milliseconds, Origin::Now)),
+        b"exat" => Some((Unit::Seconds, Origin::Epoch)),
+        b"pxat" => Some((Unit::Milliseconds, Origin::Epoch)),
+        _ => None,
+    }
+}
+
+/// Parses what follows the key and value of `SET`, or the key of `GETEX`.
+pub(crate) fn parse(of: Of, args: &[Bytes]) -> Result<SetOptions<'_>, CommandError> {
+    let mut options = SetOptions::default();
+    let mut rest = args.iter();
+    while let Some(option) = rest.next() {
+        let mut buffer = [0u8; 7];
+        let name = buffer.get_mut(..option.len()).ok_or(CommandError::Syntax)?;
+        name.copy_from_slice(option);
+        name.make_ascii_lowercase();
+        match (of, &*name) {
+            (Of::Set, b"nx") => options.set_condition(Condition::Absent)?,
+            (Of::Set, b"xx") => options.set_condition(Condition::Present)?,
+            (Of::Set, b"get") => options.get = true,
+            (Of::Set, b"keepttl") if options.expiry.is_none() => options.keep_expiry = true,
+            (Of::GetEx, b"persist") if options.expiry.is_none() => options.persist = true,
+            (_, name) => {
+                let (unit, origin) = expiry_option(name).ok_or(CommandError::Syntax)?;
+                options.set_expiry(unit, origin, rest.next())?;
+            }
+        }
+    }
+    Ok(options)
+}
+
+impl<'a> SetOptions<'a> {
+    fn set_condition(&mut self, condition: Condition) -> Result<(), CommandError> {
+        if self.condition.is_some_and(|before| before != condition) {
+            return Err(CommandError::Syntax);
+        }
+        self.condition = Some(condition);
+        Ok(())
+    }
+
+    fn set_expiry(
+        &mut self,
+        unit: Unit,
+        origin: Origin,
+        number: Option<&'a Bytes>,
+    ) -> Result<(), CommandError> {
+        let number = number.ok_or(CommandError::Syntax)?;
+        let another = |before: Expiry<'_>| (before.unit, before.origin) != (unit, origin);
+        if self.keep_expiry || self.persist || self.expiry.is_some_and(another) {
+            return Err(CommandError::Syntax);
+        }
+        self.expiry = Some(Expiry {
+            unit,
+            origin,
+            number,
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fits(of: Of, line: &str) -> bool {
+        let args: Vec<Bytes> = line
+            .split_whitespace()
+            .map(|arg| arg.to_owned().into())
+            .collect();
+        parse(of, &args).is_ok()
+    }
+
+    #[test]
+    fn what_contradicts_is_a_syntax_error() {
+        for (line, expected) in [
+            ("", true),
+            ("nx", true),
+            ("NX nx", true),
+            ("nx xx", false),
+            ("xx nx", false),
+            ("nx get", true),
+            ("ex", false),
+            ("ex 1 ex 2", true),
+            ("ex 1 px 2", false),
+            ("ex 1 exat 2", false),
+            ("keepttl ex 1", false),
+            ("ex 1 keepttl", false),
+            ("keepttl keepttl xx get", true),
+            ("persist", false),
+            ("ex notanumber", true),
+            ("ex nx", true),
+            ("nosuchoption", false),
+        ] {
+            assert_eq!(fits(Of::Set, line), expected, "SET k v {line}");
+        }
+        for (line, expected) in [
+            ("", true),
+            ("persist", true),
+            ("persist persist", true),
+            ("persist ex 1", false),
+            ("pxat 1 persist", false),
+            ("nx", false),
+            ("get", false),
+            ("keepttl", false),
+        ] {
+            assert_eq!(fits(Of::GetEx, line), expected, "GETEX k {line}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Parts of strings: `APPEND`, `STRLEN`, `GETRANGE`, `SUBSTR`, `SETRANGE`.
+//!
+//! Edits keep the key's expiry.
+
+use super::{check_answer, STRING_BYTES_MAX};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::text::Edit;
+use crate::number::parse_int;
+use crate::reply;
+
+/// `APPEND key value`: the new length.
+pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let addition = &call.args[2];
+    let Some(text) = call.read_string(&key)? else {
+        call.put_string(key, None, addition)?;
+        return Ok(reply::int(addition.len() as i64));
+    };
+    let before = text.len();
+    let length = checked_length(before, addition.len() as u64)?;
+    let mut edit = Edit::new(&key, Some(text), length);
+    edit.write(&*call.txn, before, addition);
+    edit.save(call)?;
+    Ok(reply::int(length as i64))
+}
+
+/// `STRLEN key`: 0 if there is no such key.
+pub(crate) fn strlen(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let text = call.read_string(&key)?;
+    Ok(reply::int(text.map_or(0, |text| text.len() as i64)))
+}
+
+/// `GETRANGE key start end`, `SUBSTR key start end`: both ends inclusive, negative ones
+/// counted from the end of the string.
+pub(crate) fn getrange(call: &mut Call<'_, '_>) -> Outcome {
+    let start = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
+    let end = parse_int(&call.args[3]).ok_or(CommandError::NotInteger)?;
+    let key = call.key(1);
+    let Some(text) = call.read_string(&key)? else {
+        return Ok(reply::bulk(b""));
+    };
+    let (from, to) = part(text.len(), start, end);
+    check_answer(to - from)?;
+    Ok(text.reply_part(call, from, to))
+}
+
+/// The offsets `[from, to)` of a part of a string of `length` bytes.
+fn part(length: u64, start: i64, end: i64) -> (u64, u64) {
+    let length = length as i64;
+    if start < 0 && end < 0 && start > end {
+        return (0, 0);
+    }
+    let from_end = |index: i64| match index {
+        index if index < 0 => length.saturating_add(index).max(0),
+        index => index,
+    };
+    let (start, end) = (from_end(start), from_end(end).min(length - 1));
+    if start <= end {
+        (start as u64, end as u64 + 1)
+    } else {
+        (0, 0)
+    }
+}
+
+/// `SETRANGE key offset value`: the new length. Bytes between the old end and the offset become
+/// zeros; an empty value changes nothing.
+pub(crate) fn setrange(call: &mut Call<'_, '_>) -> Outcome {
+    let offset = parse_int(&call.args[2]).ok_or(CommandError::NotInteger)?;
+    let offset = u64::try_from(offset).map_err(|_| CommandError::OffsetOutOfRange)?;
+    let patch = &call.args[3];
+    let key = call.key(1);
+    let text = call.read_string(&key)?;
+    if patch.is_empty() {
+        return Ok(reply::int(text.map_or(0, |text| text.len() as i64)));
+    }
+    let end = checked_length(offset, patch.len() as u64)?;
+    let mut edit = Edit::new(&key, text, end);
+    let length = edit.len();
+    edit.write(&*call.txn, offset, patch);
+    edit.save(call)?;
+    Ok(reply::int(length as i64))
+}
+
+/// The sum of two lengths, or an error if no string may be so long.
+fn checked_length(before: u64, addition: u64) -> Result<u64, CommandError> {
+    match before.checked_add(addition) {
+        Some(length) if length <= STRING_BYTES_MAX => Ok(length),
+        _ => Err(CommandError::StringTooLong),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_are_inclusive_and_count_from_both_ends() {
+        let text = b"This is a string";
+        for (start, end, expected) in [
+            (0, 3, "This"),
+            (-3, -1, "ing"),
+            (0, -1, "This is a string"),
+            (10, 100, "string"),
+            (5, 4, ""),
+            (-1, -5, ""),
+            (100, 200, ""),
+            (-100, 0, "T"),
+            (-100, -100, "T"),
+            (-100, -99, "T"),
+            (i64::MIN, i64::MAX, "This is a string"),
+            (i64::MAX, i64::MIN, ""),
+        ] {
+            let (from, to) = part(text.len() as u64, start, end);
+            let part = &text[from as usize..to as usize];
+            assert_eq!(part, expected.as_bytes(), "{start} {end}");
+        }
+        assert_eq!(part(0, 0, -1), (0, 0));
+    }
+
+    #[test]
+    fn lengths_are_bounded() {
+        assert!(checked_length(STRING_BYTES_MAX - 1, 1).is_ok());
+        assert!(checked_length(STRING_BYTES_MAX, 1).is_err());
+        assert!(checked_length(u64::MAX, 1).is_err());
+    }
+}

@@ -1,0 +1,229 @@
+//! Several sorted sets at once: `ZUNION ZINTER ZDIFF`, the same with `STORE`, and `ZINTERCARD`.
+//!
+//! Plain sets take part as sorted sets whose scores are all 1. As in Redis, scores are added in the
+//! order of the sets' sizes, because the sum of doubles depends on the order.
+
+use super::zset_range::{reply_members, store};
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::float;
+use crate::layout::collection::Collection;
+use crate::layout::value::Kind;
+use crate::number::{integer, parse_int};
+use crate::reply;
+use crate::types::set::set_algebra::SetOperation;
+use crate::types::zset;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::ControlFlow;
+
+#[derive(Clone, Copy)]
+enum Aggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+impl Aggregate {
+    fn of(self, a: f64, b: f64) -> f64 {
+        match self {
+            // Opposite infinities have no sum.
+            Aggregate::Sum if (a + b).is_nan() => 0.0,
+            Aggregate::Sum => a + b,
+            Aggregate::Min if b < a => b,
+            Aggregate::Max if b > a => b,
+            Aggregate::Min | Aggregate::Max => a,
+        }
+    }
+}
+
+struct Weighted {
+    set: Option<Collection>,
+    weight: f64,
+}
+
+impl Weighted {
+    fn size(&self) -> u64 {
+        self.set.as_ref().map_or(0, |set| set.meta.size)
+    }
+
+    fn weighted(&self, score: f64) -> f64 {
+        match self.weight * score {
+            product if product.is_nan() => 0.0,
+            product => product,
+        }
+    }
+
+    /// A member's score times the weight. An infinite score times 0 is NaN. Here Redis passes it on
+    /// to the aggregation, unlike in [`visit`](Self::visit).
+    fn score(&self, view: &dyn View, member: &[u8]) -> Option<f64> {
+        let set = self.set.as_ref()?;
+        let record = set.member(view, member)?;
+        Some(self.weight * score_in(set, &record))
+    }
+
+    fn visit(&self, view: &dyn View, visit: &mut dyn FnMut(&[u8], f64) -> ControlFlow<()>) {
+        if let Some(set) = &self.set {
+            set.members(view, 0, &mut |_, member, record| {
+                visit(member, self.weighted(score_in(set, record)))
+            });
+        }
+    }
+}
+
+fn score_in(set: &Collection, record: &[u8]) -> f64 {
+    match set.meta.kind {
+        Kind::SortedSet => zset::score_from(record),
+        _ => 1.0,
+    }
+}
+
+struct Combination {
+    sources: Vec<Weighted>,
+    aggregate: Aggregate,
+    with_scores: bool,
+    limit: usize,
+}
+
+/// What a command of this family answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Output {
+    Members,
+    Stored,
+    Count,
+}
+
+fn parse(
+    call: &mut Call<'_, '_>,
+    operation: SetOperation,
+    output: Output,
+) -> Result<Combination, CommandError> {
+    let at = if output == Output::Stored { 2 } else { 1 };
+    let count = integer(&call.args[at])?;
+    if count < 1 {
+        return Err(CommandError::NoInputKey(call.name));
+    }
+    if count > (call.args.len() - at - 1) as i64 {
+        return Err(CommandError::Syntax);
+    }
+    let end = at + 1 + count as usize;
+    let mut combination = Combination {
+        sources: Vec::new(),
+        aggregate: Aggregate::Sum,
+        with_scores: false,
+        limit: 0,
+    };
+    for index in at + 1..end {
+        let key = call.key(index);
+        let set = match call.read(&key).map(|value| value.kind) {
+            Some(Kind::Set) => call.open(&key, Kind::Set)?,
+            _ => call.open(&key, Kind::SortedSet)?,
+        };
+        combination.sources.push(Weighted { set, weight: 1.0 });
+    }
+    let combines = operation != SetOperation::Difference && output != Output::Count;
+    let mut rest = call.args[end..].iter();
+    while let Some(option) = rest.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"weights" if combines && rest.len() >= combination.sources.len() => {
+                for source in &mut combination.sources {
+                    let weight = rest.next().and_then(|text| float::parse(text));
+                    source.weight =
+                        weight.ok_or(CommandError::Of("ERR weight value is not a float"))?;
+                }
+            }
+            b"aggregate" if combines && rest.len() >= 1 => {
+                let name = rest.next().expect("there is one").to_ascii_lowercase();
+                combination.aggregate = match &name[..] {
+                    b"sum" => Aggregate::Sum,
+                    b"min" => Aggregate::Min,
+                    b"max" => Aggregate::Max,
+                    _ => return Err(CommandError::Syntax),
+                };
+            }
+            b"withscores" if output == Output::Members => combination.with_scores = true,
+            b"limit" if output == Output::Count && rest.len() >= 1 => {
+                let limit = rest.next().and_then(|text| parse_int(text));
+                let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+                combination.limit = limit.ok_or(CommandError::Of("ERR LIMIT can't be negative"))?;
+            }
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    if combination.limit == 0 {
+        combination.limit = usize::MAX;
+    }
+    Ok(combination)
+}
+
+/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]` and its kin.
+pub(crate) fn evaluate(
+    call: &mut Call<'_, '_>,
+    operation: SetOperation,
+    output: Output,
+) -> Outcome {
+    let combination = parse(call, operation, output)?;
+    let found = combination.combine(&*call.txn, operation);
+    if output == Output::Count {
+        return Ok(reply::int(found.len() as i64));
+    }
+    let mut members: Vec<(Bytes, f64)> = found.into_iter().collect();
+    // The sort is stable: members of equal score stay in the order of their names.
+    members.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("no score is NaN"));
+    if output == Output::Stored {
+        let destination = call.key(1);
+        return Ok(store(call, &destination, &members));
+    }
+    Ok(reply_members(call, &members, combination.with_scores))
+}
+
+impl Combination {
+    fn combine(&self, view: &dyn View, operation: SetOperation) -> BTreeMap<Bytes, f64> {
+        let mut found: BTreeMap<Bytes, f64> = BTreeMap::new();
+        let mut ordered: Vec<&Weighted> = self.sources.iter().collect();
+        ordered.sort_by_key(|source| source.size());
+        match operation {
+            SetOperation::Union => {
+                for source in ordered {
+                    source.visit(view, &mut |member, score| {
+                        match found.entry(Bytes::copy_from_slice(member)) {
+                            Entry::Occupied(mut entry) => {
+                                let sum = self.aggregate.of(*entry.get(), score);
+                                entry.insert(sum);
+                            }
+                            Entry::Vacant(entry) => {
+                                entry.insert(score);
+                            }
+                        }
+                        ControlFlow::Continue(())
+                    });
+                }
+            }
+            SetOperation::Intersection => {
+                let (smallest, others) = ordered.split_first().expect("there is a key");
+                smallest.visit(view, &mut |member, score| {
+                    let score = others.iter().try_fold(score, |sum, other| {
+                        Some(self.aggregate.of(sum, other.score(view, member)?))
+                    });
+                    if let Some(score) = score {
+                        found.insert(Bytes::copy_from_slice(member), score);
+                    }
+                    continue_if(found.len() < self.limit)
+                });
+            }
+            SetOperation::Difference => {
+                let (first, others) = self.sources.split_first().expect("there is a key");
+                first.visit(view, &mut |member, score| {
+                    let mut others = others.iter();
+                    if others.all(|other| other.score(view, member).is_none()) {
+                        found.insert(Bytes::copy_from_slice(member), score);
+                    }
+                    ControlFlow::Continue(())
+                });
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,499 @@
+//! Ranges of sorted sets by rank, score or member: `ZRANGE` with all its forms and older names,
+//! `ZRANGESTORE`, `ZCOUNT`, `ZLEXCOUNT`, `ZREMRANGEBY…`.
+//!
+//! Each kind of range is turned into a range of places, `[from, to)`. Finding these places costs the same whatever
+//! lies between them, and counting the members takes two ranks.
+//!
+//! `BYLEX` is meant for members of equal score. If scores differ, members are not ordered by name, and a range has
+//! the members that Redis finds as it walks: see [`among_scores`].
+
+use super::EVERYTHING;
+use crate::call::{Call, Outcome};
+use crate::continue_if;
+use crate::error::CommandError;
+use crate::float;
+use crate::layout::collection::Collection;
+use crate::layout::keys;
+use crate::layout::meta::Encoding;
+use crate::layout::rank;
+use crate::layout::value::Kind;
+use crate::number::{integer, range_within};
+use crate::reply::{self, Reply};
+use crate::types::zset;
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::ops::ControlFlow;
+
+/// How a range is given.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+/// A bound of a range of members.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Lex {
+    /// `-`
+    Lowest,
+    /// `+`
+    Highest,
+    Including(Bytes),
+    Excluding(Bytes),
+}
+
+/// A range of members as it was typed, in ascending order.
+#[derive(Clone, Debug)]
+enum MemberRange {
+    Rank(i64, i64),
+    /// Each bound, and whether it is excluded.
+    Score((f64, bool), (f64, bool)),
+    Member(Lex, Lex),
+}
+
+/// From this number on, the members to remove are counted by their ranks.
+const COUNTED_MIN: usize = 1000;
+
+/// A stretch of places, `[from, to)`.
+type Stretch = (Vec<u8>, Vec<u8>);
+
+fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
+    let (excluded, text) = match text {
+        [b'(', rest @ ..] => (true, rest),
+        text => (false, text),
+    };
+    let bound = float::parse_bound(text);
+    let bound = bound.ok_or(CommandError::Of("ERR min or max is not a float"))?;
+    Ok((bound, excluded))
+}
+
+fn parse_lex(text: &Bytes) -> Result<Lex, CommandError> {
+    match &text[..] {
+        b"-" => Ok(Lex::Lowest),
+        b"+" => Ok(Lex::Highest),
+        [b'[', ..] => Ok(Lex::Including(text.slice(1..))),
+        [b'(', ..] => Ok(Lex::Excluding(text.slice(1..))),
+        _ => Err(CommandError::Of(
+            "ERR min or max not valid string range item",
+        )),
+    }
+}
+
+impl MemberRange {
+    fn parse(by: By, min: &Bytes, max: &Bytes) -> Result<MemberRange, CommandError> {
+        Ok(match by {
+            By::Rank => MemberRange::Rank(integer(min)?, integer(max)?),
+            By::Score => MemberRange::Score(parse_score(min)?, parse_score(max)?),
+            By::Member => MemberRange::Member(parse_lex(min)?, parse_lex(max)?),
+        })
+    }
+
+    /// The places of its members; `reverse` if ranks count from the end. `None` if there are none.
+    fn stretch(&self, set: &Collection, view: &dyn View, reverse: bool) -> Option<Stretch> {
+        let (from, to) = match self {
+            MemberRange::Rank(start, stop) => {
+                let size = set.meta.size;
+                let (mut start, mut stop) = range_within(*start, *stop, size)?;
+                if reverse {
+                    (start, stop) = (size - 1 - stop, size - 1 - start);
+                }
+                let from = rank::place_at(set, view, start)?;
+                let to = rank::place_at(set, view, stop + 1);
+                (from, to.unwrap_or_else(|| EVERYTHING.to_vec()))
+            }
+            MemberRange::Score((min, above), (max, below)) => {
+                (score_edge(*min, *above), score_edge(*max, !*below))
+            }
+            MemberRange::Member(min, max) => {
+                let (first, last) = (end_of(set, view, false)?, end_of(set, view, true)?);
+                if first.1 != last.1 {
+                    return among_scores(set, view, (min, max), (&first.0, &last.0), reverse);
+                }
+                (
+                    member_edge(first.1, min, false),
+                    member_edge(first.1, max, true),
+                )
+            }
+        };
+        (from < to).then_some((from, to))
+    }
+}
+
+/// The first member with its score, or the last one.
+fn end_of(set: &Collection, view: &dyn View, reverse: bool) -> Option<(Bytes, f64)> {
+    let mut found = None;
+    let everything = (&[][..], EVERYTHING);
+    zset::visit(set, view, everything, reverse, &mut |member, score| {
+        found = Some((Bytes::copy_from_slice(member), score));
+        ControlFlow::Break(())
+    });
+    found
+}
+
+/// A range by member where scores differ, as Redis has it. It is empty if the last member lies below the range, or the
+/// first one above. Otherwise it goes from the first member that is not below up to the next one that is above.
+/// Backwards, it goes from the last member that is not above down to the next one that is below.
+///
+/// A large set is not searched for this first member. As in Redis, the range begins at one of the places where a member
+/// that is below meets one that is not. In Redis it is a matter of chance which place this is.
+fn among_scores(
+    set: &Collection,
+    view: &dyn View,
+    (min, max): (&Lex, &Lex),
+    (first, last): (&[u8], &[u8]),
+    reverse: bool,
+) -> Option<Stretch> {
+    if min.is_above(last) || max.is_below(first) {
+        return None;
+    }
+    // The place of the next member in this direction that is outside the range.
+    let next = |from: &[u8], to: &[u8], is_outside: &dyn Fn(&[u8]) -> bool| {
+        let mut found = None;
+        zset::visit(set, view, (from, to), reverse, &mut |member, score| {
+            if !is_outside(member) {
+                return ControlFlow::Continue(());
+            }
+            found = Some(rank::place(score, member));
+            ControlFlow::Break(())
+        });
+        found
+    };
+    let after = |place: Vec<u8>| [&place[..], &[0]].concat();
+    let (from, to) = if reverse {
+        let to = match set.meta.encoding {
+            Encoding::Small | Encoding::Integers => {
+                after(next(&[], EVERYTHING, &|member| !max.is_below(member))?)
+            }
+            Encoding::Large => rank::boundary(set, view, &|member| !max.is_below(member))
+                .unwrap_or_else(|| EVERYTHING.to_vec()),
+        };
+        let below = match min {
+            Lex::Lowest => None,
+            min => next(&[], &to, &|member| min.is_above(member)),
+        };
+        (below.map(after).unwrap_or_default(), to)
+    } else {
+        let from = match set.meta.encoding {
+            Encoding::Small | Encoding::Integers => {
+                next(&[], EVERYTHING, &|member| !min.is_above(member))?
+            }
+            Encoding::Large => rank::boundary(set, view, &|member| min.is_above(member))?,
+        };
+        let above = match max {
+            Lex::Highest => None,
+            max => next(&from, EVERYTHING, &|member| max.is_below(member)),
+        };
+        (from, above.unwrap_or_else(|| EVERYTHING.to_vec()))
+    };
+    (from < to).then_some((from, to))
+}
+
+impl Lex {
+    /// Whether a range that begins with this bound excludes `member`.
+    fn is_above(&self, member: &[u8]) -> bool {
+        match self {
+            Lex::Lowest => false,
+            Lex::Highest => true,
+            Lex::Including(bound) => member < &bound[..],
+            Lex::Excluding(bound) => member <= &bound[..],
+        }
+    }
+
+    /// Whether a range that ends with this bound excludes `member`.
+    fn is_below(&self, member: &[u8]) -> bool {
+        match self {
+            Lex::Lowest => true,
+            Lex::Highest => false,
+            Lex::Including(bound) => member > &bound[..],
+            Lex::Excluding(bound) => member >= &bound[..],
+        }
+    }
+}
+
+/// The first place with this score, or the first one after all of it.
+fn score_edge(score: f64, after: bool) -> Vec<u8> {
+    let edge = u64::from_be_bytes(keys::score_bytes(score));
+    (edge + u64::from(after)).to_be_bytes().to_vec()
+}
+
+/// For a lower bound, the first place within the range; for an upper bound, the first place beyond it.
+fn member_edge(score: f64, bound: &Lex, upper: bool) -> Vec<u8> {
+    match (bound, upper) {
+        (Lex::Lowest, _) => score_edge(score, false),
+        (Lex::Highest, _) => score_edge(score, true),
+        (Lex::Including(member), false) | (Lex::Excluding(member), true) => {
+            rank::place(score, member)
+        }
+        (Lex::Including(member), true) | (Lex::Excluding(member), false) => {
+            [&rank::place(score, member)[..], &[0]].concat()
+        }
+    }
+}
+
+/// The arguments of `ZRANGE` and its kin.
+struct RangeQuery {
+    range: MemberRange,
+    reverse: bool,
+    with_scores: bool,
+    offset: i64,
+    limit: i64,
+}
+
+/// Parses `key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]` from `at` on. An
+/// option is refused if the command's name already implies it.
+fn parse(
+    args: &[Bytes],
+    at: usize,
+    mut by: Option<By>,
+    mut reverse: Option<bool>,
+    storing: bool,
+) -> Result<RangeQuery, CommandError> {
+    let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
+    let mut rest = args[at + 3..].iter();
+    while let Some(option) = rest.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"withscores" if !storing => with_scores = true,
+            b"limit" if rest.len() >= 2 => {
+                let mut number = || integer(rest.next().expect("there are two"));
+                offset = number()?;
+                limit = number()?;
+            }
+            b"rev" if reverse.is_none() => reverse = Some(true),
+            b"bylex" if by.is_none() => by = Some(By::Member),
+            b"byscore" if by.is_none() => by = Some(By::Score),
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
+    if limit != -1 && by == By::Rank {
+        return Err(CommandError::Of(
+            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        ));
+    }
+    if by == By::Rank {
+        // The count is -1: then `LIMIT` has no effect.
+        offset = 0;
+    }
+    if with_scores && by == By::Member {
+        return Err(CommandError::Of(
+            "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+        ));
+    }
+    let (mut min, mut max) = (&args[at + 1], &args[at + 2]);
+    if reverse && by != By::Rank {
+        (min, max) = (max, min);
+    }
+    Ok(RangeQuery {
+        range: MemberRange::parse(by, min, max)?,
+        reverse,
+        with_scores,
+        offset,
+        limit,
+    })
+}
+
+impl RangeQuery {
+    fn find(&self, set: &Collection, view: &dyn View) -> Vec<(Bytes, f64)> {
+        let mut found = Vec::new();
+        let (Ok(mut offset), true) = (u64::try_from(self.offset), self.limit != 0) else {
+            return found;
+        };
+        let Some((mut from, mut to)) = self.range.stretch(set, view, self.reverse) else {
+            return found;
+        };
+        if offset > 0 {
+            // Skipped members are not visited: ranks lead to the first wanted one.
+            let rank = if self.reverse {
+                rank::rank_of(set, view, &to).checked_sub(offset)
+            } else {
+                Some(rank::rank_of(set, view, &from) + offset)
+            };
+            let Some(place) = rank.map(|rank| rank::place_at(set, view, rank)) else {
+                return found;
+            };
+            match (self.reverse, place) {
+                (false, Some(place)) => from = place,
+                (true, Some(place)) => to = place,
+                (_, None) => return found,
+            }
+            if from >= to {
+                return found;
+            }
+            offset = 0;
+        }
+        debug_assert_eq!(offset, 0);
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        zset::visit(
+            set,
+            view,
+            (&from, &to),
+            self.reverse,
+            &mut |member, score| {
+                found.push((Bytes::copy_from_slice(member), score));
+                continue_if(found.len() < limit)
+            },
+        );
+        found
+    }
+}
+
+/// An array of members, with their scores if wanted.
+pub(crate) fn reply_members(
+    call: &Call<'_, '_>,
+    members: &[(Bytes, f64)],
+    with_scores: bool,
+) -> Bytes {
+    let mut reply = Reply::new(call.protocol);
+    reply.pairs(members.len(), with_scores);
+    for (member, score) in members {
+        reply.pair(with_scores).bulk(member);
+        if with_scores {
+            reply.double(*score);
+        }
+    }
+    reply.finish()
+}
+
+/// Replaces whatever is at a key by these members, or by nothing if there are none.
+pub(crate) fn store(call: &mut Call<'_, '_>, key: &Bytes, members: &[(Bytes, f64)]) -> Bytes {
+    let mut set = call.create(key, Kind::SortedSet);
+    set.grow_if(zset::is_large(
+        members.len(),
+        members.iter().map(|(member, _)| &member[..]),
+    ));
+    for (member, score) in members {
+        zset::put(call, &mut set, member, None, *score);
+    }
+    call.save(&set);
+    reply::int(members.len() as i64)
+}
+
+/// `ZRANGE key min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
+pub(crate) fn zrange(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, None, None)
+}
+
+/// `ZREVRANGE key start stop [WITHSCORES]`.
+pub(crate) fn zrevrange(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, Some(By::Rank), Some(true))
+}
+
+/// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
+pub(crate) fn zrangebyscore(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, Some(By::Score), Some(false))
+}
+
+/// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
+pub(crate) fn zrevrangebyscore(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, Some(By::Score), Some(true))
+}
+
+/// `ZRANGEBYLEX key min max [LIMIT offset count]`.
+pub(crate) fn zrangebylex(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, Some(By::Member), Some(false))
+}
+
+/// `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
+pub(crate) fn zrevrangebylex(call: &mut Call<'_, '_>) -> Outcome {
+    members(call, Some(By::Member), Some(true))
+}
+
+/// Answers the members of a range. `by` and `reverse` are given if the command's name implies them.
+fn members(call: &mut Call<'_, '_>, by: Option<By>, reverse: Option<bool>) -> Outcome {
+    let query = parse(call.args, 1, by, reverse, false)?;
+    let Some(set) = zset::open(call)? else {
+        return Ok(reply::empty_array());
+    };
+    let found = query.find(&set, &*call.txn);
+    Ok(reply_members(call, &found, query.with_scores))
+}
+
+/// `ZRANGESTORE destination source min max …`: how many members the destination has then.
+pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> Outcome {
+    let query = parse(call.args, 2, None, None, true)?;
+    let source = call.key(2);
+    let found = match call.open(&source, Kind::SortedSet)? {
+        Some(set) => query.find(&set, &*call.txn),
+        None => Vec::new(),
+    };
+    let destination = call.key(1);
+    Ok(store(call, &destination, &found))
+}
+
+/// `ZCOUNT key min max`, `ZLEXCOUNT key min max`.
+pub(crate) fn zcount(call: &mut Call<'_, '_>, by: By) -> Outcome {
+    let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
+    let Some(set) = zset::open(call)? else {
+        return Ok(reply::int(0));
+    };
+    let view: &dyn View = &*call.txn;
+    let count = range.stretch(&set, view, false).map_or(0, |(from, to)| {
+        rank::rank_of(&set, view, &to) - rank::rank_of(&set, view, &from)
+    });
+    Ok(reply::int(count as i64))
+}
+
+/// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX` `key min max`: returns how many members existed.
+pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
+    let range = MemberRange::parse(by, &call.args[2], &call.args[3])?;
+    let Some(mut set) = zset::open(call)? else {
+        return Ok(reply::int(0));
+    };
+    let view: &dyn View = &*call.txn;
+    let Some((from, to)) = range.stretch(&set, view, false) else {
+        return Ok(reply::int(0));
+    };
+    let mut doomed = Vec::new();
+    let mut find = |most: usize| {
+        doomed.clear();
+        zset::visit(&set, view, (&from, &to), false, &mut |member, score| {
+            doomed.push((Bytes::copy_from_slice(member), score));
+            continue_if(doomed.len() < most)
+        });
+        doomed.len()
+    };
+    let mut count = find(COUNTED_MIN);
+    if count == COUNTED_MIN {
+        // The members are many, so they are visited only after it is known how to remove them.
+        count = (rank::rank_of(&set, view, &to) - rank::rank_of(&set, view, &from)) as usize;
+        let kept = set.len() - count;
+        if kept > 0 && kept < count / 4 {
+            keep_others(call, &set, &from, &to);
+            return Ok(reply::int(count as i64));
+        }
+        if kept > 0 {
+            find(usize::MAX);
+        }
+    }
+    if count == set.len() {
+        // Nothing is left: the elements are garbage.
+        call.delete(set.key);
+        return Ok(reply::int(count as i64));
+    }
+    for (member, score) in &doomed {
+        zset::remove(call, &mut set, member, *score);
+    }
+    if count > 0 {
+        call.save(&set);
+    }
+    Ok(reply::int(count as i64))
+}
+
+/// Replaces the whole set by a new one that has the members outside a stretch. The old records become garbage.
+fn keep_others(call: &mut Call<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
+    let mut kept = Vec::new();
+    for stretch in [(&[][..], from), (to, EVERYTHING)] {
+        zset::visit(set, &*call.txn, stretch, false, &mut |member, score| {
+            kept.push((Bytes::copy_from_slice(member), score));
+            ControlFlow::Continue(())
+        });
+    }
+    let mut others = call.create(&set.key, Kind::SortedSet);
+    others.meta.encoding = set.meta.encoding;
+    others.meta.expires_at_ms = set.meta.expires_at_ms;
+    for (member, score) in &kept {
+        zset::put(call, &mut others, member, None, *score);
+    }
+    call.save(&others);
+}

@@ -1,0 +1,364 @@
+//! BatchGetItem and BatchWriteItem: many independent operations, grouped by range.
+//!
+//! Operations that a range did not carry out in time are returned as unprocessed. If a range has
+//! failed and no operation was carried out, the request fails.
+
+use super::items::{about, key_of, usable};
+use crate::apart;
+use crate::backend::{not_understood, Backend, Destination};
+use crate::capacity::{self, Units, Wanted};
+use crate::error::{DynamoError, Exception};
+use crate::indexes;
+use crate::json::{self, item_json};
+use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
+use crate::table::{check_key, plan, NOT_THE_SCHEMA};
+use bytes::Bytes;
+use futures::future::join_all;
+use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model_dynamo::plain::EncodedItem;
+use rangekv_model_dynamo::value::{item_size, ITEM_BYTES_MAX};
+use rangekv_proto::internal::TableRecord;
+use serde_json::{json, Map, Value as Json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most keys of a BatchGetItem.
+const GETS_MAX: usize = 100;
+/// Most requests of a BatchWriteItem.
+const WRITES_MAX: usize = 25;
+/// Most bytes of the items of a batch.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+/// Most rounds of grouping. Operations are grouped again if a range has changed meanwhile.
+const ROUNDS_MAX: usize = 8;
+
+/// One operation.
+struct Part {
+    /// The place of its table in the request.
+    table: usize,
+    key: Bytes,
+    verb: Verb,
+    encoded: Vec<u8>,
+}
+
+impl Part {
+    fn operation(&self) -> Operation {
+        Operation::decode(&self.encoded).expect("it was encoded here")
+    }
+}
+
+/// BatchGetItem.
+pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let wanted = Wanted::of(&request)?;
+    let tables = tables_of(&request)?;
+    let mut drafts = Vec::new();
+    for (name, body) in tables {
+        let body = Parameters::of(body)?;
+        let parsed = crate::expressions::read(&body, &[crate::Kind::Projection])?;
+        let keys = body.array("Keys")?.ok_or_else(|| missing("Keys"))?;
+        if keys.is_empty() {
+            let rule = "Member must have length greater than or equal to 1";
+            return Err(constraint(
+                "[]",
+                &format!("requestItems.{name}.member.keys"),
+                rule,
+            ));
+        }
+        drafts.push((name, body.flag("ConsistentRead")?, parsed.expressions, keys));
+    }
+    let total: usize = drafts.iter().map(|(.., keys)| keys.len()).sum();
+    if total > GETS_MAX {
+        return Err(DynamoError::validation(
+            "Too many items requested for the BatchGetItem call",
+        ));
+    }
+    let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
+    let mut seen = BTreeSet::new();
+    for (at, (name, _, expressions, keys)) in drafts.iter().enumerate() {
+        let (record, table) = usable(backend, table_of_arn(name)).await?;
+        records.push(record);
+        for key in *keys {
+            let item = json::item(key)?;
+            check_key(&table.schema, &item, true)?;
+            let mut operation = about(Verb::Get, &table, &item);
+            operation.expressions = expressions.clone();
+            let key = key_of(&operation);
+            if !seen.insert(key.clone()) {
+                return Err(duplicates());
+            }
+            parts.push(Part {
+                table: at,
+                key,
+                verb: Verb::Get,
+                encoded: operation.encode(),
+            });
+        }
+    }
+    let (done, left) = run(backend, &parts, true).await?;
+    let mut responses = Map::new();
+    let mut units = vec![Units::default(); drafts.len()];
+    let mut bytes = 0;
+    let mut unprocessed = left;
+    for (name, ..) in &drafts {
+        responses.insert((*name).clone(), json!([]));
+    }
+    for (part, done) in done {
+        let (name, consistent, ..) = &drafts[part.table];
+        bytes += done.old_bytes as usize;
+        if bytes > BATCH_BYTES_MAX {
+            unprocessed.push(part);
+            continue;
+        }
+        units[part.table].table += capacity::read(done.old_bytes.into(), *consistent);
+        if let (Some(item), Some(list)) = (&done.old, responses[*name].as_array_mut()) {
+            list.push(item_json(item));
+        }
+    }
+    let mut again = Map::new();
+    for part in unprocessed {
+        let (name, _, _, _) = &drafts[part.table];
+        // As in the request, with the keys that are left.
+        let entry = again.entry((*name).clone()).or_insert_with(|| {
+            let mut body = request
+                .get("RequestItems")
+                .map_or(json!({}), |r| r[name.as_str()].clone());
+            body["Keys"] = json!([]);
+            body
+        });
+        if let Some(keys) = entry["Keys"].as_array_mut() {
+            keys.push(item_json(&part.operation().item));
+        }
+    }
+    let mut response = json!({ "Responses": responses, "UnprocessedKeys": again });
+    add_capacity(&mut response, wanted, &records, &units);
+    Ok(response)
+}
+
+/// BatchWriteItem.
+pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let wanted = Wanted::of(&request)?;
+    let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
+    let tables = tables_of(&request)?;
+    let mut drafts = Vec::new();
+    for (name, list) in tables {
+        let mut writes = Vec::with_capacity(WRITES_MAX);
+        for one in json::array(list)? {
+            let one = Parameters::of(one)?;
+            let (put, delete) = (one.object("PutRequest")?, one.object("DeleteRequest")?);
+            let (verb, body, member) = match (put, delete) {
+                (Some(_), None) => (Verb::Put, one.get("PutRequest"), "Item"),
+                (None, Some(_)) => (Verb::Delete, one.get("DeleteRequest"), "Key"),
+                (Some(_), Some(_)) => {
+                    let why = "Supplied AttributeValue has more than one datatypes set, must contain exactly one of the supported datatypes";
+                    return Err(DynamoError::validation(why));
+                }
+                (None, None) => {
+                    let why = "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes";
+                    return Err(DynamoError::validation(why));
+                }
+            };
+            let body = Parameters::of(body.unwrap_or(&Json::Null))?;
+            let item = body.item(member)?.ok_or_else(|| missing(member))?;
+            if verb == Verb::Put && item_size(&item) > ITEM_BYTES_MAX {
+                let why = "Item size has exceeded the maximum allowed size";
+                return Err(DynamoError::validation(why));
+            }
+            writes.push((verb, EncodedItem::from(&item)));
+        }
+        if writes.is_empty() {
+            let why = "The batch write request list for a table cannot be null or empty";
+            return Err(DynamoError::validation(why));
+        }
+        drafts.push((name.as_str(), writes));
+    }
+    write_all(backend, drafts, wanted, metrics).await
+}
+
+/// Carries out the writes of a BatchWriteItem, given by the names of their tables. `metrics`: whether
+/// `ItemCollectionMetrics` are wanted.
+pub async fn write_all<B: Backend>(
+    backend: &B,
+    drafts: Vec<(&str, Vec<(Verb, EncodedItem)>)>,
+    wanted: Wanted,
+    metrics: bool,
+) -> Result<Json> {
+    let total: usize = drafts.iter().map(|(_, writes)| writes.len()).sum();
+    if total > WRITES_MAX {
+        return Err(DynamoError::validation(
+            "Too many items requested for the BatchWriteItem call",
+        ));
+    }
+    let (mut parts, mut records) = (Vec::with_capacity(total), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut names = Vec::new();
+    for (at, (name, writes)) in drafts.into_iter().enumerate() {
+        let (record, table) = usable(backend, table_of_arn(name)).await?;
+        names.push(name);
+        let indexes = plan(&record)?.indexes;
+        records.push(record);
+        for (verb, item) in writes {
+            let key = item.key(verb, &table);
+            if key.is_none() || verb == Verb::Put && !indexes.is_empty() {
+                let item = item.decode().expect("it was encoded here");
+                check_key(&table.schema, &item, verb != Verb::Put)?;
+                // The leaders check this, too. But nothing of an invalid batch should be written.
+                for index in &indexes {
+                    index.check(&item).map_err(DynamoError::validation)?;
+                }
+            }
+            let key = key.ok_or_else(|| DynamoError::validation(NOT_THE_SCHEMA))?;
+            if !seen.insert(key.clone()) {
+                return Err(duplicates());
+            }
+            parts.push(Part {
+                table: at,
+                key,
+                verb,
+                encoded: item.operation(verb, &table),
+            });
+        }
+    }
+    let (done, left) = run(backend, &parts, false).await?;
+    let mut units = vec![Units::default(); names.len()];
+    let mut response = json!({});
+    for (part, done) in done {
+        units[part.table].add(Units::of_write(&done, 1.0));
+        if metrics {
+            indexes::add_collection(
+                backend,
+                &records[part.table],
+                &part.operation().item,
+                &mut response,
+            );
+        }
+    }
+    let mut again: Map<String, Json> = Map::new();
+    for part in left {
+        let entry = again.entry(names[part.table]).or_insert(json!([]));
+        if let Some(list) = entry.as_array_mut() {
+            let item = item_json(&part.operation().item);
+            list.push(match part.verb {
+                Verb::Put => json!({ "PutRequest": { "Item": item } }),
+                _ => json!({ "DeleteRequest": { "Key": item } }),
+            });
+        }
+    }
+    response["UnprocessedItems"] = again.into();
+    add_capacity(&mut response, wanted, &records, &units);
+    Ok(response)
+}
+
+fn tables_of<'a>(request: &Parameters<'a>) -> Result<&'a Map<String, Json>> {
+    let tables = request
+        .object("RequestItems")?
+        .ok_or_else(|| missing("RequestItems"))?;
+    if tables.is_empty() {
+        let rule = "Member must have length greater than or equal to 1";
+        return Err(constraint("{}", "RequestItems", rule));
+    }
+    for name in tables.keys() {
+        check_table_name(table_of_arn(name))?;
+    }
+    Ok(tables)
+}
+
+fn duplicates() -> DynamoError {
+    DynamoError::validation("Provided list of item keys contains duplicates")
+}
+
+/// Carries out the operations at these places of `parts`, which seem to lie in one range.
+async fn send<B: Backend>(
+    backend: &B,
+    parts: &[Part],
+    group: &[usize],
+    read_only: bool,
+) -> Result<Reply> {
+    let place = Destination::At(parts[group[0]].key.clone());
+    let of_group = || group.iter().map(|at| &parts[*at]);
+    let encoded: Vec<&[u8]> = of_group().map(|part| &part.encoded[..]).collect();
+    let command = Command::encode_each(&encoded);
+    let reply = backend.encoded_command(place, read_only, command).await?;
+    match backend.decode(&reply, read_only)? {
+        Reply::Spreads => {
+            Box::pin(apart::each(
+                backend,
+                of_group().map(Part::operation).collect(),
+            ))
+            .await
+        }
+        reply => Ok(reply),
+    }
+}
+
+/// Carries out `parts`, in all their ranges at once. Returns the parts that were carried out, with their
+/// results, and those that are left. Deletions are sent apart from other writes, because a range whose
+/// disk is full carries out nothing else.
+async fn run<'p, B: Backend>(
+    backend: &B,
+    parts: &'p [Part],
+    read_only: bool,
+) -> Result<(Vec<(&'p Part, Done)>, Vec<&'p Part>)> {
+    let mut todo: Vec<usize> = (0..parts.len()).collect();
+    let mut results: Vec<Option<Done>> = vec![None; parts.len()];
+    let mut failure = None;
+    for _ in 0..ROUNDS_MAX {
+        let mut groups = BTreeMap::<_, Vec<usize>>::new();
+        for at in std::mem::take(&mut todo) {
+            let range = backend.range_of(&parts[at].key);
+            let deletes = parts[at].verb == Verb::Delete;
+            groups.entry((range, deletes)).or_default().push(at);
+        }
+        let sent = groups
+            .values()
+            .map(|group| send(backend, parts, group, read_only));
+        let replies = join_all(sent).await;
+        for (group, reply) in groups.into_values().zip(replies) {
+            match reply {
+                Ok(Reply::Ended(ended)) if ended.len() == group.len() => {
+                    for (at, ended) in group.into_iter().zip(ended) {
+                        match ended {
+                            Ended::Done(found) => results[at] = Some(found),
+                            Ended::Invalid(why) => return Err(DynamoError::validation(why)),
+                            other => return Err(not_understood(&Reply::Ended(vec![other]))),
+                        }
+                    }
+                }
+                Ok(Reply::OutsideRange) => todo.extend(group),
+                Ok(other) => return Err(not_understood(&other)),
+                Err(error) if error.kind == Exception::Internal => return Err(error),
+                Err(error) => failure = Some(error),
+            }
+        }
+        if todo.is_empty() {
+            break;
+        }
+    }
+    let (mut done, mut left) = (Vec::with_capacity(parts.len()), Vec::new());
+    for (part, result) in parts.iter().zip(results) {
+        match result {
+            Some(result) => done.push((part, result)),
+            None => left.push(part),
+        }
+    }
+    match failure {
+        Some(error) if done.is_empty() => Err(error),
+        _ => Ok((done, left)),
+    }
+}
+
+fn add_capacity(
+    response: &mut Json,
+    wanted: Wanted,
+    records: &[Arc<TableRecord>],
+    units: &[Units],
+) {
+    let list: Vec<Json> = records
+        .iter()
+        .zip(units)
+        .filter_map(|(record, units)| wanted.json(record, units))
+        .collect();
+    if wanted != Wanted::None {
+        response["ConsumedCapacity"] = list.into();
+    }
+}

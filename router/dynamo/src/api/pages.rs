@@ -1,0 +1,448 @@
+//! Query and Scan: walks over the ranges of a table or an index, in pages.
+
+use super::items::usable;
+use super::items_text;
+use crate::backend::{not_understood, Backend, Destination};
+use crate::capacity::{self, Units, Wanted};
+use crate::error::DynamoError;
+use crate::expressions::{self, Parsed};
+use crate::indexes;
+use crate::json::{body, ItemText};
+use crate::key_condition::{self, Bounds};
+use crate::request::{check_table_name, Parameters};
+use crate::table::{check_key, NOT_THE_SCHEMA};
+use bytes::Bytes;
+use rangekv_model_dynamo::command::{Command, Page, PageFound, Reply, Table};
+use rangekv_model_dynamo::expr::ast::Condition;
+use rangekv_model_dynamo::expr::Kind;
+use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::schema::KeyAttribute;
+use rangekv_model_dynamo::value::Item;
+use rangekv_proto::internal::TableRecord;
+use serde::Serialize;
+use serde_json::Value as Json;
+use std::ops::Range;
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most bytes that one page reads ("Paginating table query results", Developer Guide).
+pub const PAGE_BYTES_MAX: u32 = 1 << 20;
+/// Most segments of a parallel scan.
+const SEGMENTS_MAX: i64 = 1_000_000;
+
+const INVALID_START: &str = "The provided starting key is invalid";
+
+/// How often a walk may reach a range that is not the expected one.
+const ASTRAY_MAX: u32 = 16;
+
+/// `Query`: a page of the items with one partition key.
+pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
+    let options = PageOptions::read(&request)?;
+    let kinds = [Kind::KeyCondition, Kind::Filter, Kind::Projection];
+    let mut parsed = expressions::read(&request, &kinds)?;
+    options.check_projection(parsed.projection.is_some())?;
+    let Some(condition) = &parsed.key_condition else {
+        return Err(DynamoError::validation(
+            "Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.",
+        ));
+    };
+    let source = options.source(backend, &parsed).await?;
+    let (partition, sort) = source.keys();
+    let bounds = key_condition::bounds(source.id(), partition, sort, condition)?;
+    if let Some(filter) = &parsed.condition {
+        source.check_filter(filter)?;
+    }
+    let reverse = request.has("ScanIndexForward") && !request.flag("ScanIndexForward")?;
+    let start = options.start_key(&source, INVALID_START)?;
+    if let Some(start) = &start {
+        source.check_start(start, &bounds, reverse)?;
+    }
+    // The key condition is not sent, so its placeholders are not sent either.
+    parsed.expressions.names.retain(|name, _| {
+        uses(
+            &parsed.expressions.condition,
+            &parsed.expressions.projection,
+            name,
+        )
+    });
+    parsed
+        .expressions
+        .values
+        .retain(|name, _| uses(&parsed.expressions.condition, &None, name));
+    let bounds = after(bounds.keys, start, reverse);
+    options
+        .answer(backend, &source, bounds, reverse, parsed)
+        .await
+}
+
+/// Scan, or one segment of it.
+pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
+    let options = PageOptions::read(&request)?;
+    let segment = segment(&request)?;
+    let parsed = expressions::read(&request, &[Kind::Filter, Kind::Projection])?;
+    options.check_projection(parsed.projection.is_some())?;
+    let source = options.source(backend, &parsed).await?;
+    let bounds = match segment {
+        None => keys::table_start(source.id())..keys::table_end(source.id()),
+        Some((segment, total)) => keys::segment(source.id(), segment, total),
+    };
+    let misfit = match source.index {
+        Some(_) => INVALID_START.to_owned(),
+        None => format!("{INVALID_START}: {NOT_THE_SCHEMA}"),
+    };
+    let start = options.start_key(&source, &misfit)?;
+    if start.as_ref().is_some_and(|key| !bounds.contains(key)) {
+        return Err(DynamoError::validation(format!(
+            "{INVALID_START}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. TotalSegments and Segment do not match the key"
+        )));
+    }
+    let bounds = after(bounds, start, false);
+    options
+        .answer(backend, &source, bounds, false, parsed)
+        .await
+}
+
+/// Whether one of the expressions has the placeholder.
+fn uses(condition: &Option<String>, projection: &Option<String>, placeholder: &str) -> bool {
+    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let within = |text: &String| {
+        text.match_indices(placeholder).any(|(at, _)| {
+            !text
+                .as_bytes()
+                .get(at + placeholder.len())
+                .is_some_and(|b| word(*b))
+        })
+    };
+    condition.iter().chain(projection).any(within)
+}
+
+/// What a page is read from: a table, or one of its indexes.
+struct Source {
+    record: Arc<TableRecord>,
+    table: Table,
+    index: Option<Index>,
+    /// Whether the request wants attributes that the index lacks.
+    fetches: bool,
+}
+
+impl Source {
+    fn id(&self) -> u32 {
+        self.index.as_ref().map_or(self.table.id, |index| index.id)
+    }
+
+    /// The attributes of the partition key and of the sort key.
+    fn keys(&self) -> (&[KeyAttribute], &[KeyAttribute]) {
+        let schema = &self.table.schema;
+        match &self.index {
+            Some(index) => (&index.partition, &index.sort),
+            None => (
+                std::slice::from_ref(&schema.partition),
+                schema.sort.as_slice(),
+            ),
+        }
+    }
+
+    /// The attributes of a stored key, in their order there. `LastEvaluatedKey` has these.
+    fn stored(&self) -> impl Iterator<Item = &KeyAttribute> {
+        let own = self.index.iter().flat_map(Index::attributes);
+        own.chain(self.table.schema.attributes())
+    }
+
+    /// The stored key of a `LastEvaluatedKey`; `None` if it has other attributes.
+    fn key_of(&self, last: &Item) -> Option<Bytes> {
+        let schema = &self.table.schema;
+        check_key(schema, last, false).ok()?;
+        if !last
+            .keys()
+            .all(|name| self.stored().any(|a| a.name == *name))
+        {
+            return None;
+        }
+        if let Some(index) = &self.index {
+            return index.key_of(schema, last);
+        }
+        let sort = schema.sort.as_ref().map(|key| &last[&key.name]);
+        Some(keys::item(self.id(), &last[&schema.partition.name], sort))
+    }
+
+    /// Refuses the start key of a Query unless it lies within the bounds, and another key can follow it there.
+    fn check_start(&self, start: &Bytes, bounds: &Bounds, reverse: bool) -> Result<()> {
+        if bounds.keys.contains(start) && !is_last(&bounds.keys, start, reverse) {
+            return Ok(());
+        }
+        let is_only = bounds.keys == (start.clone()..keys::after_prefix(start));
+        let has_one_item = self.index.is_none() && self.table.schema.sort.is_none();
+        Err(DynamoError::validation(if is_only || has_one_item {
+            "The provided exclusive start key is invalid"
+        } else if start.starts_with(&bounds.partition) {
+            "The provided starting key does not match the range key predicate"
+        } else {
+            "The provided starting key is outside query boundaries based on provided conditions"
+        }))
+    }
+
+    /// Refuses the filter of a Query if it names key attributes. They belong in the key condition.
+    fn check_filter(&self, filter: &Condition) -> Result<()> {
+        let (partition, sort) = self.keys();
+        let mut wrong = None;
+        filter.paths(&mut |path| {
+            let mut keys = partition.iter().chain(sort);
+            wrong = wrong.or(keys.find(|key| key.name == path.attribute));
+        });
+        match (wrong, &self.index) {
+            (Some(KeyAttribute { name, .. }), _) => Err(DynamoError::validation(format!(
+                "Filter Expression can only contain non-primary key attributes: Primary key attribute: {name}"
+            ))),
+            (None, Some(index)) => indexes::read::check_filter(index, &self.table.schema, filter),
+            (None, None) => Ok(()),
+        }
+    }
+}
+
+/// What Query and Scan have in common.
+struct PageOptions {
+    table: String,
+    index: Option<String>,
+    limit: Option<u32>,
+    consistent: bool,
+    count_only: bool,
+    select: Option<&'static str>,
+    start: Option<Item>,
+    wanted: Wanted,
+}
+
+impl PageOptions {
+    fn read(request: &Parameters<'_>) -> Result<PageOptions> {
+        let table = request.table_name()?.to_owned();
+        let index = request
+            .text("IndexName")?
+            .map(check_table_name)
+            .transpose()?;
+        let limit = request.bounded("Limit", 1, i32::MAX.into())?;
+        let select = if request.has("Select") {
+            Some(request.choice(
+                "Select",
+                &[
+                    "ALL_ATTRIBUTES",
+                    "ALL_PROJECTED_ATTRIBUTES",
+                    "SPECIFIC_ATTRIBUTES",
+                    "COUNT",
+                ],
+            )?)
+        } else {
+            None
+        };
+        if select == Some("ALL_PROJECTED_ATTRIBUTES") && index.is_none() {
+            return Err(DynamoError::validation(
+                "One or more parameter values were invalid: ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName",
+            ));
+        }
+        Ok(PageOptions {
+            table,
+            index: index.map(str::to_owned),
+            limit: limit.map(|n| n as u32),
+            consistent: request.flag("ConsistentRead")?,
+            count_only: select == Some("COUNT"),
+            select,
+            start: request.item("ExclusiveStartKey")?,
+            wanted: Wanted::of(request)?,
+        })
+    }
+
+    fn check_projection(&self, projects: bool) -> Result<()> {
+        let why = match self.select {
+            Some(select @ ("ALL_ATTRIBUTES" | "ALL_PROJECTED_ATTRIBUTES" | "COUNT")) if projects => {
+                let what = if select == "COUNT" { "only the Count" } else { select };
+                format!("Cannot specify the AttributesToGet when choosing to get {what}")
+            }
+            Some("SPECIFIC_ATTRIBUTES") if !projects => {
+                "Must specify the AttributesToGet or ProjectionExpression when choosing to get SPECIFIC_ATTRIBUTES".into()
+            }
+            _ => return Ok(()),
+        };
+        Err(DynamoError::validation(why))
+    }
+
+    async fn source<B: Backend>(&self, backend: &B, parsed: &Parsed) -> Result<Source> {
+        let (record, table) = usable(backend, &self.table).await?;
+        let mut source = Source {
+            record,
+            table,
+            index: None,
+            fetches: false,
+        };
+        let Some(name) = &self.index else {
+            return Ok(source);
+        };
+        let found = indexes::read::find(backend, &mut source.record, name).await?;
+        if self.consistent && !found.local {
+            let why = "Consistent reads are not supported on global secondary indexes";
+            return Err(DynamoError::validation(why));
+        }
+        let index = source.index.insert(indexes::model(&found)?);
+        let (all, paths) = (
+            self.select == Some("ALL_ATTRIBUTES"),
+            parsed.projection.as_deref(),
+        );
+        match indexes::read::check_wanted(index, &source.table.schema, all, paths) {
+            Err(_) if found.local => source.fetches = true,
+            checked => checked?,
+        }
+        Ok(source)
+    }
+
+    /// The key of `ExclusiveStartKey`. `misfit` is the error for one with other attributes or types than `source` has.
+    fn start_key(&self, source: &Source, misfit: &str) -> Result<Option<Bytes>> {
+        let key = |item| {
+            let key = source.key_of(item);
+            key.ok_or_else(|| DynamoError::validation(misfit))
+        };
+        self.start.as_ref().map(key).transpose()
+    }
+
+    async fn answer<B: Backend>(
+        &self,
+        backend: &B,
+        source: &Source,
+        bounds: Range<Bytes>,
+        reverse: bool,
+        parsed: Parsed,
+    ) -> Result<String> {
+        let page = Page {
+            table: source.table.clone(),
+            start: bounds.start.clone(),
+            end: bounds.end.clone(),
+            reverse,
+            items_max: self.limit.unwrap_or(u32::MAX),
+            bytes_max: PAGE_BYTES_MAX,
+            expressions: parsed.expressions,
+            count_only: self.count_only,
+        };
+        let (found, fetched) = match source.index.as_ref().filter(|_| source.fetches) {
+            Some(index) => {
+                indexes::read::fetch(backend, index, page, parsed.projection.as_deref()).await?
+            }
+            None => (walk(backend, page).await?, Vec::new()),
+        };
+        let read = |bytes: u32| capacity::read(bytes.into(), self.consistent);
+        let units = match &source.index {
+            None => Units::of(read(found.bytes)),
+            Some(index) => Units {
+                table: fetched
+                    .into_iter()
+                    .fold(0.0, |sum, bytes| sum + read(bytes)),
+                indexes: [(index.id, read(found.bytes))].into(),
+            },
+        };
+        let unreadable = || not_understood(&Reply::Failed("an unreadable key".into()));
+        let decode = |key: &Bytes| keys::decode(source.stored(), key).ok_or_else(unreadable);
+        // A key that nothing can follow would be refused as a start key.
+        let last = found.stopped_at.as_ref();
+        let last = last.filter(|key| !is_last(&bounds, key, reverse));
+        let last = last.map(decode).transpose()?;
+        let summary = body(&Found {
+            count: found.count,
+            scanned_count: found.scanned,
+            last_evaluated_key: last.as_ref().map(ItemText),
+            consumed_capacity: self.wanted.json(&source.record, &units),
+        })?;
+        if self.count_only {
+            return Ok(summary);
+        }
+        let mut text = br#"{"Items":"#.to_vec();
+        items_text::write(&mut text, &found.items).ok_or_else(damaged)?;
+        text.push(b',');
+        text.extend_from_slice(&summary.as_bytes()[1..]);
+        String::from_utf8(text).map_err(|_| damaged())
+    }
+}
+
+/// The error for a page with an item that can't be read.
+pub fn damaged() -> DynamoError {
+    not_understood(&Reply::Failed("an unreadable item".into()))
+}
+
+/// The answer to a Query or Scan, except for its items.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Found<'a> {
+    count: u32,
+    scanned_count: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_evaluated_key: Option<ItemText<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consumed_capacity: Option<Json>,
+}
+
+fn segment(request: &Parameters<'_>) -> Result<Option<(u32, u32)>> {
+    let segment = request.bounded("Segment", 0, SEGMENTS_MAX - 1)?;
+    let total = request.bounded("TotalSegments", 1, SEGMENTS_MAX)?;
+    let why = match (segment, total) {
+        (None, None) => return Ok(None),
+        (Some(segment), Some(total)) if segment < total => {
+            return Ok(Some((segment as u32, total as u32)))
+        }
+        (Some(segment), Some(total)) => format!(
+            "The Segment parameter is zero-based and must be less than parameter TotalSegments: Segment: {segment} is not less than TotalSegments: {total}"
+        ),
+        (None, _) => "The Segment parameter is required but was not present in the request when parameter TotalSegments is present".into(),
+        (_, None) => "The TotalSegments parameter is required but was not present in the request when Segment parameter is present".into(),
+    };
+    Err(DynamoError::validation(why))
+}
+
+/// The rest of `bounds` behind the last item of the previous page.
+pub fn after(bounds: Range<Bytes>, last: Option<Bytes>, reverse: bool) -> Range<Bytes> {
+    match last {
+        None => bounds,
+        Some(last) if reverse => bounds.start..last,
+        Some(last) => keys::after_prefix(&last)..bounds.end,
+    }
+}
+
+/// Whether no key can follow `key` within `bounds`.
+fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
+    after(bounds.clone(), Some(key.clone()), reverse).is_empty()
+}
+
+/// Walks over as many ranges as one page takes.
+pub async fn walk<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
+    let mut left = page;
+    let mut all = PageFound::default();
+    let mut astray = 0;
+    while left.start < left.end {
+        let place = if left.reverse {
+            Destination::Before(left.end.clone())
+        } else {
+            Destination::At(left.start.clone())
+        };
+        let command = Command::Page(left.clone());
+        let found = match backend.command(place, true, &command).await? {
+            Reply::Page(found) => found,
+            // The range is not the expected one.
+            Reply::OutsideRange if astray < ASTRAY_MAX => {
+                astray += 1;
+                continue;
+            }
+            other => return Err(not_understood(&other)),
+        };
+        all.count += found.count;
+        all.scanned += found.scanned;
+        all.bytes += found.bytes;
+        all.items.append(found.items);
+        if found.stopped_at.is_some() {
+            all.stopped_at = found.stopped_at;
+            break;
+        }
+        if left.reverse {
+            left.end = found.covered_to
+        } else {
+            left.start = found.covered_to
+        }
+        left.items_max -= found.scanned;
+        left.bytes_max -= found.bytes.min(left.bytes_max - 1);
+    }
+    Ok(all)
+}

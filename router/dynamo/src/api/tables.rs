@@ -1,0 +1,479 @@
+//! Tables: create, describe, list, update, delete, TTL, limits, endpoints.
+
+use super::{tags, throughput};
+use crate::backend::Backend;
+use crate::error::{DynamoError, Exception};
+use crate::indexes::define;
+use crate::json;
+use crate::request::{check_table_name, constraint, missing, Parameters};
+use crate::table::{describe, table_not_found};
+use crate::{streams, upkeep, Caller};
+use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
+use rangekv_proto::internal::TableRecord;
+use serde_json::{json, Value as Json};
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+pub(crate) const INVALID: &str = "One or more parameter values were invalid: ";
+/// How often a change is tried while other requests change the table.
+const ATTEMPTS_MAX: usize = 8;
+/// The members of a description that the answer to DeleteTable lacks.
+const NOT_AFTER_DELETION: [&str; 5] = [
+    "AttributeDefinitions",
+    "CreationDateTime",
+    "GlobalSecondaryIndexes",
+    "KeySchema",
+    "LocalSecondaryIndexes",
+];
+
+/// CreateTable.
+pub async fn create<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let name = request.table_name()?;
+    crate::refused::check_table(&request)?;
+    let now = backend.now_ms();
+    let mut record = TableRecord {
+        name: name.to_owned(),
+        created_ms: now,
+        billing_changed_ms: now,
+        uuid: backend.uuid(),
+        deletion_protection: request.flag("DeletionProtectionEnabled")?,
+        ..TableRecord::default()
+    };
+    define::create(&request, &mut record)?;
+    read_billing(&request, &mut record, true)?;
+    throughput::read(&request, &mut record.throughput)?;
+    define::check_throughput(&record, true)?;
+    if request.has("TableClass") {
+        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
+        record.table_class = class.to_owned();
+    }
+    record.tags = tags::read(&request)?.into_iter().collect();
+    record.plan_version = u32::from(!record.indexes.is_empty());
+    streams::specify(&request, &mut record, now, true)?;
+    record.creating = record.plan_version > 0;
+    let create = CreateTable {
+        record: Some(record),
+    };
+    match backend.change(Kind::CreateTable(create)).await? {
+        Ok(record) => {
+            let record = published(backend, record).await;
+            Ok(json!({ "TableDescription": describe(&record, &caller.region, |_| (0, 0)) }))
+        }
+        Err(why) if why.ends_with(" exists") => {
+            Err(in_use(format!("Table already exists: {name}")))
+        }
+        Err(why) => Err(DynamoError::new(
+            Exception::LimitExceeded,
+            format!("Subscriber limit exceeded: {why}"),
+        )),
+    }
+}
+
+pub(crate) fn in_use(why: String) -> DynamoError {
+    DynamoError::new(Exception::ResourceInUse, why)
+}
+
+/// Publishes the plan of a record that was just changed. If that fails, the table stays `CREATING` or `UPDATING` until
+/// upkeep has published it.
+async fn published<B: Backend>(backend: &B, record: TableRecord) -> TableRecord {
+    let published = upkeep::publish(backend, &record).await;
+    published.unwrap_or_else(|error| {
+        tracing::warn!(
+            table = record.name,
+            error = error.message,
+            "its plan is published later"
+        );
+        record
+    })
+}
+
+fn read_billing(request: &Parameters<'_>, record: &mut TableRecord, create: bool) -> Result<()> {
+    let throughput = request
+        .get("ProvisionedThroughput")
+        .map(Parameters::of)
+        .transpose()?;
+    let mode = if request.has("BillingMode") {
+        request.choice("BillingMode", &["PROVISIONED", "PAY_PER_REQUEST"])?
+    } else if create || !record.on_demand {
+        "PROVISIONED"
+    } else {
+        "PAY_PER_REQUEST"
+    };
+    let on_demand = mode == "PAY_PER_REQUEST";
+    let Some(throughput) = throughput else {
+        if !on_demand && (create || record.on_demand) {
+            let what = if create {
+                "ReadCapacityUnits and WriteCapacityUnits must both"
+            } else {
+                "ProvisionedThroughput must"
+            };
+            return Err(DynamoError::validation(format!(
+                "{INVALID}{what} be specified when BillingMode is PROVISIONED"
+            )));
+        }
+        if on_demand {
+            (record.read_units, record.write_units) = (0, 0);
+            for index in record.indexes.iter_mut().filter(|_| !create) {
+                (index.read_units, index.write_units) = (0, 0);
+            }
+        }
+        record.on_demand = on_demand;
+        return Ok(());
+    };
+    if on_demand {
+        return Err(DynamoError::validation(format!(
+            "{INVALID}Neither ReadCapacityUnits nor WriteCapacityUnits can be specified when BillingMode is PAY_PER_REQUEST"
+        )));
+    }
+    (record.read_units, record.write_units) = read_units(&throughput)?;
+    record.on_demand = false;
+    Ok(())
+}
+
+/// The units for reading and writing in a `ProvisionedThroughput`.
+pub(crate) fn read_units(throughput: &Parameters<'_>) -> Result<(u64, u64)> {
+    let units = |name: &str| {
+        let most = 1_000_000_000_000;
+        throughput
+            .bounded(name, 1, most)?
+            .ok_or_else(|| missing(name))
+    };
+    Ok((
+        units("ReadCapacityUnits")? as u64,
+        units("WriteCapacityUnits")? as u64,
+    ))
+}
+
+/// DescribeTable.
+pub async fn describe_table<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let record = existing(backend, request.table_name()?).await?;
+    let size = |id| backend.table_size(&record, id);
+    Ok(json!({ "Table": describe(&record, &caller.region, size) }))
+}
+
+async fn existing<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
+    latest(backend, name)
+        .await?
+        .ok_or_else(|| table_not_found(name))
+}
+
+/// The record of a table for a description. Clients change a table through one node and wait for the change through
+/// another, so this node's copy serves only if the catalog can't be reached.
+pub(crate) async fn latest<B: Backend>(backend: &B, name: &str) -> Result<Option<TableRecord>> {
+    match backend.tables().await {
+        Ok(tables) => Ok(tables.into_iter().find(|table| table.name == name)),
+        Err(_) => Ok(backend.table(name).await?.map(Arc::unwrap_or_clone)),
+    }
+}
+
+/// The record of the table with this id, as the catalog has it now.
+pub(crate) async fn current<B: Backend>(backend: &B, id: u32) -> Result<Option<TableRecord>> {
+    Ok(backend.tables().await?.into_iter().find(|t| t.id == id))
+}
+
+/// ListTables.
+pub async fn list<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let limit = request.bounded("Limit", 1, 100)?.unwrap_or(100) as usize;
+    let after = request.text("ExclusiveStartTableName")?;
+    if let Some(after) = after {
+        check_table_name(after)?;
+    }
+    let tables = backend.tables().await?;
+    let mut names: Vec<&str> = tables
+        .iter()
+        .filter(|t| !t.gone)
+        .map(|t| t.name.as_str())
+        .filter(|name| after.is_none_or(|after| *name > after))
+        .collect();
+    names.sort_unstable();
+    let more = names.len() > limit;
+    names.truncate(limit);
+    let mut response = json!({ "TableNames": names });
+    if let (true, Some(last)) = (more, names.last()) {
+        response["LastEvaluatedTableName"] = json!(last);
+    }
+    Ok(response)
+}
+
+/// DeleteTable.
+pub async fn delete<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let name = request.table_name()?;
+    let record = change(backend, name, || table_not_found(name), |record| {
+        check_not_deleting(record)?;
+        if record.deletion_protection {
+            return Err(DynamoError::validation(format!(
+                "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first. Table: {name}"
+            )));
+        }
+        record.deleting = true;
+        // If the table has a plan, an empty one takes its place.
+        record.plan_version += u32::from(record.plan_version > 0);
+        Ok(())
+    })
+    .await?;
+    let size = |id| backend.table_size(&record, id);
+    let mut description = describe(&record, &caller.region, size);
+    if let Some(members) = description.as_object_mut() {
+        members.retain(|name, _| !NOT_AFTER_DELETION.contains(&name.as_str()));
+    }
+    Ok(json!({ "TableDescription": description }))
+}
+
+fn check_not_deleting(record: &TableRecord) -> Result<()> {
+    if !record.deleting {
+        return Ok(());
+    }
+    Err(in_use(format!(
+        "Attempt to change a resource which is still in use: Table is being deleted: {}",
+        record.name
+    )))
+}
+
+/// UpdateTable.
+pub async fn update_table<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let name = request.table_name()?;
+    crate::refused::check_table(&request)?;
+    check_combination(&request)?;
+    let now_ms = backend.now_ms();
+    let record = change(
+        backend,
+        name,
+        || table_not_found(name),
+        |record| {
+            check_not_deleting(record)?;
+            edit(&request, record, now_ms)
+        },
+    )
+    .await?;
+    let record = published(backend, record).await;
+    let size = |id| backend.table_size(&record, id);
+    Ok(json!({ "TableDescription": describe(&record, &caller.region, size) }))
+}
+
+/// Refuses an UpdateTable that changes nothing, or things that DynamoDB does not change in one request.
+fn check_combination(request: &Parameters<'_>) -> Result<()> {
+    const INDEXES: &str = "GlobalSecondaryIndexUpdates";
+    let parameters = [
+        "BillingMode",
+        "DeletionProtectionEnabled",
+        INDEXES,
+        "OnDemandThroughput",
+        "ProvisionedThroughput",
+        "StreamSpecification",
+        "TableClass",
+        "WarmThroughput",
+    ];
+    let is_given = |name: &&str| match request.get(name) {
+        Some(Json::Array(list)) => !list.is_empty(),
+        Some(Json::Object(members)) if matches!(*name, "OnDemandThroughput" | "WarmThroughput") => {
+            !members.is_empty()
+        }
+        other => other.is_some(),
+    };
+    let given: Vec<&str> = parameters.into_iter().filter(is_given).collect();
+    if given.is_empty() {
+        return Err(DynamoError::validation(
+            "At least one of ProvisionedThroughput, BillingMode, UpdateStreamEnabled, GlobalSecondaryIndexUpdates, SSESpecification, ReplicaUpdates, MultiAccountReplicaReady, ReplicaTransitRoleArn, MultiRegionConsistency, DeletionProtectionEnabled, OnDemandThroughput, WarmThroughput or TableClass is required",
+        ));
+    }
+    let has_more_than = |name: &str, allowed: &[&str]| {
+        given.contains(&name)
+            && given
+                .iter()
+                .any(|one| *one != name && !allowed.contains(one))
+    };
+    let why = if has_more_than("TableClass", &[]) {
+        "TableClass modification must be the only operation in the request"
+    } else if has_more_than("DeletionProtectionEnabled", &[]) {
+        "DeletionProtection modification must be the only operation in the request"
+    } else if has_more_than("WarmThroughput", &[INDEXES]) {
+        "WarmThroughput must be the only operation in the request"
+    } else if has_more_than("OnDemandThroughput", &["BillingMode", INDEXES]) {
+        "OnDemandThroughput can only be combined with BillingMode in an UpdateTable request"
+    } else if request.has("StreamSpecification") && define::adds_or_removes(request)? {
+        "You cannot create or delete index while changing stream status"
+    } else {
+        return Ok(());
+    };
+    Err(DynamoError::validation(format!("{INVALID}{why}")))
+}
+
+/// Refuses the changes that can't go with a change of the table's `ProvisionedThroughput`.
+fn check_beside_throughput(request: &Parameters<'_>) -> Result<()> {
+    let what = if request.has("StreamSpecification") {
+        "modify stream status"
+    } else if define::adds_or_removes(request)? {
+        "create or delete index"
+    } else {
+        return Ok(());
+    };
+    Err(DynamoError::validation(format!(
+        "{INVALID}You cannot {what} while updating table IOPS"
+    )))
+}
+
+/// The error for a `ProvisionedThroughput` that is the current one. `of` is `table`, or `index` and its name.
+pub(crate) fn unchanged(of: &str, reads: u64, writes: u64) -> DynamoError {
+    DynamoError::validation(format!(
+        "The provisioned throughput for the {of} will not change. The requested value equals the current value. Current ReadCapacityUnits provisioned for the {of}: {reads}. Requested ReadCapacityUnits: {reads}. Current WriteCapacityUnits provisioned for the {of}: {writes}. Requested WriteCapacityUnits: {writes}. Refer to the Amazon DynamoDB Developer Guide for current limits and how to request higher limits."
+    ))
+}
+
+/// Makes the changes that UpdateTable asks for.
+fn edit(request: &Parameters<'_>, record: &mut TableRecord, now_ms: u64) -> Result<()> {
+    let before = (record.on_demand, record.read_units, record.write_units);
+    if request.has("BillingMode") || request.has("ProvisionedThroughput") {
+        read_billing(request, record, false)?;
+        let after = (record.on_demand, record.read_units, record.write_units);
+        let is_alone = !request.has("GlobalSecondaryIndexUpdates");
+        if before == after && request.has("ProvisionedThroughput") && is_alone {
+            return Err(unchanged("table", record.read_units, record.write_units));
+        }
+        if before != after && !record.on_demand {
+            check_beside_throughput(request)?;
+        }
+        if before.0 != record.on_demand {
+            record.billing_changed_ms = now_ms;
+        }
+    }
+    if request.has("DeletionProtectionEnabled") {
+        record.deletion_protection = request.flag("DeletionProtectionEnabled")?;
+    }
+    if request.has("TableClass") {
+        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
+        record.table_class = class.to_owned();
+    }
+    throughput::read(request, &mut record.throughput)?;
+    streams::specify(request, record, now_ms, false)?;
+    define::update(request, record)?;
+    define::check_throughput(record, false)
+}
+
+/// Changes the current record of a table with `edit`. If another request has changed the record
+/// meanwhile, `edit` is applied to the new one. The record is read from the catalog, because a
+/// cached one may be out of date.
+pub(crate) async fn change<B: Backend>(
+    backend: &B,
+    name: &str,
+    absent: impl Fn() -> DynamoError,
+    edit: impl Fn(&mut TableRecord) -> Result<()>,
+) -> Result<TableRecord> {
+    for _ in 0..ATTEMPTS_MAX {
+        let tables = backend.tables().await?;
+        let found = tables.into_iter().find(|table| table.name == name);
+        let mut record = found.ok_or_else(&absent)?;
+        edit(&mut record)?;
+        let change = UpdateTable {
+            record: Some(record),
+        };
+        if let Ok(record) = backend.change(Kind::UpdateTable(change)).await? {
+            return Ok(record);
+        }
+    }
+    Err(in_use(format!(
+        "Attempt to change a resource which is still in use: Table is being updated: {name}"
+    )))
+}
+
+// ---- Time to live
+
+/// UpdateTimeToLive.
+pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let name = request.table_name()?;
+    let specification = request
+        .get("TimeToLiveSpecification")
+        .ok_or_else(|| missing("TimeToLiveSpecification"))?;
+    let specification = Parameters::of(specification)?;
+    let attribute = specification
+        .text("AttributeName")?
+        .ok_or_else(|| missing("AttributeName"))?;
+    if attribute.is_empty() || attribute.len() > 255 {
+        let rule = "Member must have length between 1 and 255";
+        return Err(constraint(attribute, "AttributeName", rule));
+    }
+    let enabled = json::boolean(
+        specification
+            .get("Enabled")
+            .ok_or_else(|| missing("Enabled"))?,
+    )?;
+    change(backend, name, || table_not_found(name), |record| {
+        let was = !record.ttl_attribute.is_empty();
+        let why = match (was, enabled) {
+            (true, true) => Some("TimeToLive is already enabled"),
+            (false, false) => Some("TimeToLive is already disabled"),
+            (true, false) if record.ttl_attribute != attribute => {
+                Some("TimeToLive is active on a different AttributeName: current AttributeName is not the one given")
+            }
+            _ => None,
+        };
+        if let Some(why) = why {
+            return Err(DynamoError::validation(why));
+        }
+        record.ttl_attribute = if enabled { attribute.to_owned() } else { String::new() };
+        Ok(())
+    })
+    .await?;
+    Ok(json!({
+        "TimeToLiveSpecification": { "Enabled": enabled, "AttributeName": attribute },
+    }))
+}
+
+/// DescribeTimeToLive.
+pub async fn describe_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let record = existing(backend, request.table_name()?).await?;
+    let description = if record.ttl_attribute.is_empty() {
+        json!({ "TimeToLiveStatus": "DISABLED" })
+    } else {
+        json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": record.ttl_attribute })
+    };
+    Ok(json!({ "TimeToLiveDescription": description }))
+}
+
+/// DescribeContinuousBackups. No table has any. Some libraries ask this before they use a table, and fail on a refusal.
+pub async fn describe_backups<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let name = request.table_name()?;
+    if latest(backend, name).await?.is_none() {
+        return Err(DynamoError::new(
+            Exception::TableNotFound,
+            format!("Table not found: {name}"),
+        ));
+    }
+    Ok(json!({ "ContinuousBackupsDescription": {
+        "ContinuousBackupsStatus": "DISABLED",
+        "PointInTimeRecoveryDescription": { "PointInTimeRecoveryStatus": "DISABLED" },
+    } }))
+}
+
+// ---- What clients ask of the service
+
+/// DescribeLimits. These figures limit nothing: a table may use what the cluster can do.
+pub fn limits() -> Json {
+    json!({
+        "AccountMaxReadCapacityUnits": 80_000,
+        "AccountMaxWriteCapacityUnits": 80_000,
+        "TableMaxReadCapacityUnits": 40_000,
+        "TableMaxWriteCapacityUnits": 40_000,
+    })
+}
+
+/// DescribeEndpoints: the host to which the request was sent.
+pub fn endpoints(caller: &Caller) -> Json {
+    json!({ "Endpoints": [{ "Address": caller.host, "CachePeriodInMinutes": 1440 }] })
+}

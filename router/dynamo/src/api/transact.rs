@@ -1,0 +1,349 @@
+//! TransactWriteItems and TransactGetItems.
+//!
+//! Items of one range are one command and one Raft entry. Others are a transaction across ranges
+//! ([`apart`]).
+//!
+//! A transaction with a token leaves a record at a place that follows from the token, so that a
+//! repetition is recognized. The record is written with the items. If it belongs in another range than
+//! these, that makes a transaction across ranges, too.
+//!
+//! Clusters below version 4 kept the record beside the first item, and marked the item's table in the
+//! catalog. As long as such a mark is fresh, transactions heed and leave these records as well. So a
+//! repetition is recognized even if the cluster was upgraded minutes ago. No new marks are made.
+
+use super::items::{self, key_of, usable, Draft};
+use crate::apart::{self, Items};
+use crate::backend::{not_understood, Backend, Destination};
+use crate::capacity::{self, Units, Wanted};
+use crate::error::{DynamoError, Exception};
+use crate::indexes;
+use crate::json::item_json;
+use crate::request::{constraint, missing, Parameters};
+use crate::table::check_key;
+use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::schema::EMPTY_KEY;
+use rangekv_model_dynamo::token::{Token, WINDOW_MS};
+use rangekv_model_dynamo::value::{item_size, Value};
+use rangekv_proto::internal::TableRecord;
+use serde_json::{json, Value as Json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most items of a transaction.
+const ITEMS_MAX: usize = 100;
+/// Most bytes that a transaction brings, or answers.
+const BYTES_MAX: usize = 4 << 20;
+/// Most characters of a token.
+const TOKEN_MAX: usize = 36;
+/// So long after the mark of a table, in milliseconds, a token beside one of its items may still count: it
+/// may have been written one window after the mark.
+pub const BESIDE_FOR_MS: u64 = 2 * WINDOW_MS;
+
+/// The token of a transaction, and where it is remembered.
+#[derive(Clone, Debug)]
+pub struct Memory {
+    /// By which a repetition of the transaction is recognised.
+    pub token: Token,
+    /// Whether it also lies beside the first item, where an earlier request may have left it.
+    pub beside: bool,
+}
+
+/// TransactGetItems.
+pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let wanted = Wanted::of(&request)?;
+    let mut drafts = Vec::new();
+    for entry in entries(&request)? {
+        let body = Parameters::of(entry)?;
+        let body = body.get("Get").ok_or_else(|| missing("Get"))?;
+        drafts.push(Draft::read(&Parameters::of(body)?, Verb::Get)?);
+    }
+    let (operations, records) = operations(backend, &drafts).await?;
+    let done = match run(backend, &operations, &records, None, true).await? {
+        Some(done) => done,
+        None => return Err(not_understood(&Reply::Repeated)),
+    };
+    let items = done.iter().filter_map(|done| done.old.as_ref());
+    if items.map(item_size).sum::<usize>() > BYTES_MAX {
+        return Err(DynamoError::validation("Payload in response is too large."));
+    }
+    let responses: Vec<Json> = done
+        .iter()
+        .map(|done| match &done.old {
+            Some(item) => json!({ "Item": item_json(item) }),
+            None => json!({}),
+        })
+        .collect();
+    let mut response = json!({ "Responses": responses });
+    // A transaction costs twice as much.
+    let units = done.iter().map(read_units);
+    add_capacity(&mut response, wanted, &records, units, true);
+    Ok(response)
+}
+
+fn read_units(done: &Done) -> Units {
+    Units::of(2.0 * capacity::read(done.old_bytes.into(), true))
+}
+
+/// TransactWriteItems.
+pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
+    let wanted = Wanted::of(&request)?;
+    let metrics = request.choice("ReturnItemCollectionMetrics", &["NONE", "SIZE"])? == "SIZE";
+    let token = token(&request)?;
+    let mut drafts = Vec::new();
+    for (number, entry) in (1..).zip(entries(&request)?) {
+        drafts.push(read_write(&Parameters::of(entry)?, number)?);
+    }
+    let bytes: usize = drafts.iter().map(payload_bytes).sum();
+    if bytes > BYTES_MAX {
+        return Err(DynamoError::validation(format!(
+            "Transaction payload size cannot exceed 4MB. Payload Size: {bytes}"
+        )));
+    }
+    let (operations, records) = operations(backend, &drafts).await?;
+    let memory = token.map(|token| Memory {
+        token: Token::of(token, &operations),
+        beside: backend.now_ms() < records[0].tokens_ms.saturating_add(BESIDE_FOR_MS),
+    });
+    let mut response = json!({});
+    match run(backend, &operations, &records, memory, false).await? {
+        Some(done) => {
+            let units = |done: &Done| Units::of_write(done, 2.0);
+            add_capacity(
+                &mut response,
+                wanted,
+                &records,
+                done.iter().map(units),
+                false,
+            );
+        }
+        // The transaction was done before, so it costs as much as reading the items.
+        None if wanted != Wanted::None => {
+            let mut units = Vec::new();
+            for operation in &operations {
+                let read = items::about(Verb::Get, &operation.table, &operation.item);
+                units.push(read_units(&items::one(backend, read).await?));
+            }
+            add_capacity(&mut response, wanted, &records, units.into_iter(), true);
+        }
+        None => {}
+    }
+    for (record, one) in records.iter().zip(&operations) {
+        if metrics && one.verb != Verb::Check {
+            indexes::add_collection(backend, record, &one.item, &mut response);
+        }
+    }
+    Ok(response)
+}
+
+/// Reads an entry of a TransactWriteItems. `number` counts from 1.
+fn read_write(entry: &Parameters<'_>, number: usize) -> Result<Draft> {
+    let verbs = [
+        ("ConditionCheck", Verb::Check),
+        ("Put", Verb::Put),
+        ("Delete", Verb::Delete),
+        ("Update", Verb::Update),
+    ];
+    let verbs = verbs.into_iter();
+    let mut found = verbs.filter_map(|(name, verb)| Some((entry.get(name)?, verb)));
+    let Some((body, verb)) = found.next() else {
+        return Err(DynamoError::validation(
+            "Invalid Request: TransactWriteRequest should contain Delete or Put or Update request",
+        ));
+    };
+    if found.next().is_some() {
+        return Err(DynamoError::validation(
+            "TransactItems can only contain one of Check, Put, Update or Delete",
+        ));
+    }
+    let body = Parameters::of(body)?;
+    let absent = match verb {
+        Verb::Check if !body.has("ConditionExpression") => "conditionCheck.conditionExpression",
+        Verb::Update if !body.has("UpdateExpression") => "update.updateExpression",
+        _ => return Draft::read(&body, verb),
+    };
+    Err(missing(&format!("transactItems.{number}.member.{absent}")))
+}
+
+/// What an operation counts against [`BYTES_MAX`]: its item or key, and the values of its expressions.
+fn payload_bytes(draft: &Draft) -> usize {
+    let values = draft.parsed.expressions.values.values();
+    item_size(&draft.item) + values.map(Value::size).sum::<usize>()
+}
+
+fn token<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
+    let Some(token) = request.text("ClientRequestToken")? else {
+        return Ok(None);
+    };
+    let rule = match token.chars().count() {
+        0 => "Member must have length greater than or equal to 1".to_string(),
+        1..=TOKEN_MAX => return Ok(Some(token)),
+        _ => format!("Member must have length less than or equal to {TOKEN_MAX}"),
+    };
+    Err(constraint(token, "ClientRequestToken", &rule))
+}
+
+fn entries<'a>(request: &Parameters<'a>) -> Result<&'a Vec<Json>> {
+    let entries = request
+        .array("TransactItems")?
+        .ok_or_else(|| missing("TransactItems"))?;
+    if entries.is_empty() {
+        let rule = "Member must have length greater than or equal to 1";
+        return Err(constraint("[]", "TransactItems", rule));
+    }
+    if entries.len() > ITEMS_MAX {
+        let rule = format!("Member must have length less than or equal to {ITEMS_MAX}");
+        return Err(constraint("[…]", "TransactItems", &rule));
+    }
+    Ok(entries)
+}
+
+/// The operations and the records of their tables, in the request's order.
+async fn operations<B: Backend>(
+    backend: &B,
+    drafts: &[Draft],
+) -> Result<(Vec<Operation>, Vec<Arc<TableRecord>>)> {
+    let mut operations = Vec::new();
+    let mut records = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut misfit = None;
+    for (at, draft) in drafts.iter().enumerate() {
+        let (record, table) = usable(backend, &draft.table).await?;
+        // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
+        if let Err(error) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
+            misfit = misfit.or(Some((at, error.message)));
+            continue;
+        }
+        let operation = draft.operation(&table)?;
+        if !seen.insert(key_of(&operation)) {
+            return Err(DynamoError::validation(
+                "Transaction request cannot include multiple operations on one item",
+            ));
+        }
+        records.push(record);
+        operations.push(operation);
+    }
+    if let Some((at, why)) = misfit {
+        let mut reasons = vec![Ended::Done(Done::default()); drafts.len()];
+        reasons[at] = Ended::Invalid(why);
+        return Err(refusal(&reasons));
+    }
+    Ok((operations, records))
+}
+
+/// Returns the result of each operation, or `None` if the transaction was carried out before.
+async fn run<B: Backend>(
+    backend: &B,
+    operations: &[Operation],
+    records: &[Arc<TableRecord>],
+    memory: Option<Memory>,
+    read_only: bool,
+) -> Result<Option<Vec<Done>>> {
+    let reply = match in_one_range(backend, operations, memory.as_ref()) {
+        Some(command) => {
+            let place = Destination::At(key_of(&operations[0]));
+            backend.command(place, read_only, &command).await?
+        }
+        None => Reply::OutsideRange,
+    };
+    let reply = match reply {
+        Reply::OutsideRange | Reply::Spreads => {
+            let spreads = !read_only && records.iter().any(|record| record.plan_version > 0);
+            let items = Items::new(operations.to_vec(), memory, read_only);
+            apart::run(backend, items.spreading(spreads)).await?
+        }
+        reply => reply,
+    };
+    match reply {
+        Reply::Ended(ended) if ended.len() == operations.len() => {
+            let done = ended.into_iter().map(|one| match one {
+                Ended::Done(done) => Ok(done),
+                other => Err(not_understood(&Reply::Ended(vec![other]))),
+            });
+            Ok(Some(done.collect::<Result<_>>()?))
+        }
+        Reply::Repeated => Ok(None),
+        Reply::OtherContent => Err(DynamoError::new(
+            Exception::IdempotentParameterMismatch,
+            "The request uses the same client token as a previous request, but is not identical to it: its ClientRequestToken was used with other parameters within the last 10 minutes",
+        )),
+        Reply::Cancelled(ended) => Err(refusal(&ended)),
+        other => Err(not_understood(&other)),
+    }
+}
+
+/// The whole transaction as one command, if one range seems to hold everything that it touches.
+fn in_one_range<B: Backend>(
+    backend: &B,
+    operations: &[Operation],
+    memory: Option<&Memory>,
+) -> Option<Command> {
+    if memory.is_some_and(|memory| memory.beside) {
+        return None;
+    }
+    let range = backend.range_of(&key_of(&operations[0]));
+    let token = memory.map(|memory| keys::token(&memory.token.text));
+    let mut others = operations[1..].iter().map(key_of).chain(token);
+    let together = others.all(|key| backend.range_of(&key) == range);
+    together.then(|| match memory {
+        Some(memory) => Command::Claim(operations.to_vec(), memory.token.clone()),
+        None => Command::All(operations.to_vec()),
+    })
+}
+
+/// The error of a transaction of which an operation has failed. An empty key, of a table or of an index, makes the
+/// request invalid. Every other failure cancels the transaction.
+fn refusal(ended: &[Ended]) -> DynamoError {
+    let empty_key = ended.iter().find_map(|one| match one {
+        Ended::Invalid(why) if why.contains(EMPTY_KEY) => Some(why),
+        _ => None,
+    });
+    empty_key.map_or_else(|| cancelled(ended, None), DynamoError::validation)
+}
+
+/// The error of a transaction that had no effect. `held` is the index of an item that another transaction holds.
+pub(crate) fn cancelled(ended: &[Ended], held: Option<usize>) -> DynamoError {
+    let reason = |(index, one): (usize, &Ended)| match one {
+        _ if Some(index) == held => {
+            let why = "Transaction is ongoing for the item";
+            json!({ "Code": "TransactionConflict", "Message": why })
+        }
+        Ended::Done(_) => json!({ "Code": "None" }),
+        Ended::ConditionFailed(item) => {
+            let why = "The conditional request failed";
+            let mut reason = json!({ "Code": "ConditionalCheckFailed", "Message": why });
+            if let Some(item) = item {
+                reason["Item"] = item_json(item);
+            }
+            reason
+        }
+        Ended::Invalid(why) => json!({ "Code": "ValidationError", "Message": why }),
+    };
+    DynamoError::cancelled(ended.iter().enumerate().map(reason).collect())
+}
+
+fn add_capacity(
+    response: &mut Json,
+    wanted: Wanted,
+    records: &[Arc<TableRecord>],
+    units: impl Iterator<Item = Units>,
+    reads: bool,
+) {
+    if wanted == Wanted::None {
+        return;
+    }
+    // One entry per table.
+    let mut tables: Vec<(&TableRecord, Units)> = Vec::new();
+    for (record, units) in records.iter().zip(units) {
+        match tables.iter_mut().find(|(table, _)| table.id == record.id) {
+            Some((_, sum)) => sum.add(units),
+            None => tables.push((record, units)),
+        }
+    }
+    let list = tables
+        .into_iter()
+        .filter_map(|(table, units)| wanted.transaction_json(table, &units, reads));
+    response["ConsumedCapacity"] = list.collect::<Vec<_>>().into();
+}

@@ -1,0 +1,111 @@
+//! The trait through which the door reaches the cluster. The binary implements it with ranges,
+//! tests with a map.
+
+use super::error::{DynamoError, Exception};
+use bytes::Bytes;
+use rangekv_model_dynamo::command::{Command, Reply};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::{ClusterVersion, RangeId};
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::Failure;
+use std::future::Future;
+use std::sync::Arc;
+
+/// Which range a command goes to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Destination {
+    /// The range that holds this key.
+    At(Bytes),
+    /// The range that holds the keys just before this one.
+    Before(Bytes),
+}
+
+/// See the module's documentation.
+pub trait Backend: Send + Sync + 'static {
+    /// Evaluates a command on the leader of a range, with the door's retry policy.
+    fn command(
+        &self,
+        place: Destination,
+        read_only: bool,
+        command: &Command,
+    ) -> impl Future<Output = Result<Reply, DynamoError>> + Send {
+        let command = command.encode();
+        async move {
+            let reply = self.encoded_command(place, read_only, command).await?;
+            self.decode(&reply, read_only)
+        }
+    }
+
+    /// As [`command`](Self::command), with the encodings of the command and the reply.
+    fn encoded_command(
+        &self,
+        place: Destination,
+        read_only: bool,
+        command: Bytes,
+    ) -> impl Future<Output = Result<Bytes, DynamoError>> + Send;
+
+    /// Decodes the reply to a command. Fails as well if there is too little memory for an answer with its items.
+    fn decode(&self, reply: &[u8], _read_only: bool) -> Result<Reply, DynamoError> {
+        decode(reply)
+    }
+
+    /// Keeps so many bytes of memory for the answer to a read. Fails if there are too few.
+    fn claim(&self, _bytes: usize) -> Result<(), DynamoError> {
+        Ok(())
+    }
+
+    /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
+    fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send;
+
+    /// The range that holds `key`, as far as is known. A hint for grouping.
+    fn range_of(&self, key: &[u8]) -> Option<RangeId>;
+
+    /// The table of this name. Its record is at most a second old.
+    fn table(
+        &self,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<Arc<TableRecord>>, DynamoError>> + Send;
+
+    /// All tables, by name.
+    fn tables(&self) -> impl Future<Output = Result<Vec<TableRecord>, DynamoError>> + Send;
+
+    /// Changes the catalog. The outer error means that the catalog could not be reached, the inner
+    /// one says why it refused the change.
+    fn change(
+        &self,
+        kind: Kind,
+    ) -> impl Future<Output = Result<Result<TableRecord, String>, DynamoError>> + Send;
+
+    /// Items and bytes under `id`, as last counted. That is the id of `table`, or of one of its indexes.
+    fn table_size(&self, table: &TableRecord, id: u32) -> (u64, u64);
+
+    /// Waits between two steps of [upkeep](super::upkeep), so that clients have their turn.
+    fn pause(&self) -> impl Future<Output = ()> + Send;
+
+    /// The version that all nodes understand, as far as this node knows.
+    fn cluster_version(&self) -> ClusterVersion;
+
+    /// Milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+
+    /// A fresh random UUID.
+    fn uuid(&self) -> String;
+}
+
+/// Decodes the reply of a range.
+pub fn decode(reply: &[u8]) -> Result<Reply, DynamoError> {
+    Reply::decode(reply).ok_or_else(|| {
+        let why = "the range's leader is of another version: its answer is not understood";
+        DynamoError::new(Exception::Internal, why)
+    })
+}
+
+/// The error for an answer that only another version of this program gives.
+pub fn not_understood(reply: &Reply) -> DynamoError {
+    let why = match reply {
+        Reply::Failed(why) => why.clone(),
+        other => format!("an unexpected answer from a range: {other:?}"),
+    };
+    DynamoError::new(Exception::Internal, why)
+}

@@ -1,0 +1,134 @@
+//! Capacity units: what DynamoDB would charge for a request ("Read and write capacity consumption",
+//! Amazon DynamoDB Developer Guide).
+//!
+//! All our reads are strongly consistent. A read that did not ask for that is charged half, as in
+//! DynamoDB.
+
+use super::error::DynamoError;
+use super::request::Parameters;
+use rangekv_model_dynamo::command::Done;
+use rangekv_proto::internal::TableRecord;
+use serde_json::{json, Value as Json};
+use std::collections::BTreeMap;
+
+/// `ReturnConsumedCapacity`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Wanted {
+    /// Nothing.
+    #[default]
+    None,
+    /// By table.
+    Total,
+    /// By table and index.
+    Indexes,
+}
+
+impl Wanted {
+    /// The choice that `request` makes.
+    pub fn of(request: &Parameters<'_>) -> Result<Wanted, DynamoError> {
+        let choice = request.choice("ReturnConsumedCapacity", &["NONE", "TOTAL", "INDEXES"])?;
+        Ok(Wanted::named(choice).unwrap_or(Wanted::None))
+    }
+
+    /// The choice of this name.
+    pub fn named(name: &str) -> Option<Wanted> {
+        match name {
+            "NONE" => Some(Wanted::None),
+            "TOTAL" => Some(Wanted::Total),
+            "INDEXES" => Some(Wanted::Indexes),
+            _ => None,
+        }
+    }
+
+    /// `ConsumedCapacity` of one table; `None` if it was not asked for.
+    pub fn json(self, table: &TableRecord, units: &Units) -> Option<Json> {
+        if self == Wanted::None {
+            return None;
+        }
+        let mut json = json!({ "TableName": table.name, "CapacityUnits": units.total() });
+        if self == Wanted::Indexes {
+            json["Table"] = json!({ "CapacityUnits": units.table });
+            for index in &table.indexes {
+                let kind = if index.local {
+                    "LocalSecondaryIndexes"
+                } else {
+                    "GlobalSecondaryIndexes"
+                };
+                if let Some(units) = units.indexes.get(&index.id) {
+                    json[kind][&index.name] = json!({ "CapacityUnits": units });
+                }
+            }
+        }
+        Some(json)
+    }
+
+    /// `ConsumedCapacity` of a transaction's part.
+    pub fn transaction_json(self, table: &TableRecord, units: &Units, reads: bool) -> Option<Json> {
+        let mut json = self.json(table, units)?;
+        let kind = if reads {
+            "ReadCapacityUnits"
+        } else {
+            "WriteCapacityUnits"
+        };
+        json[kind] = units.total().into();
+        if self == Wanted::Indexes {
+            json["Table"][kind] = units.table.into();
+        }
+        Some(json)
+    }
+}
+
+/// The units of a request in one table.
+#[derive(Clone, Debug, Default)]
+pub struct Units {
+    /// Those for items.
+    pub table: f64,
+    /// Those for entries, by the id of their index.
+    pub indexes: BTreeMap<u32, f64>,
+}
+
+impl Units {
+    /// Units for items alone.
+    pub fn of(table: f64) -> Units {
+        Units {
+            table,
+            ..Units::default()
+        }
+    }
+
+    /// Units for writing an item and its entries. Those for the item count `times` times.
+    pub fn of_write(done: &Done, times: f64) -> Units {
+        let mut units = Units::of(times * write(done.old_bytes.max(done.new_bytes)));
+        for (index, bytes) in &done.entries {
+            *units.indexes.entry(*index).or_default() += write(*bytes);
+        }
+        units
+    }
+
+    /// Adds further units.
+    pub fn add(&mut self, more: Units) {
+        self.table += more.table;
+        for (index, units) in more.indexes {
+            *self.indexes.entry(index).or_default() += units;
+        }
+    }
+
+    fn total(&self) -> f64 {
+        self.table + self.indexes.values().sum::<f64>()
+    }
+}
+
+/// Units for reading `bytes`.
+pub fn read(bytes: u64, consistent: bool) -> f64 {
+    let units = bytes.div_ceil(4096).max(1) as f64;
+    if consistent {
+        units
+    } else {
+        units / 2.0
+    }
+}
+
+/// Units for writing `bytes`.
+fn write(bytes: u32) -> f64 {
+    f64::from(bytes.div_ceil(1024).max(1))
+}

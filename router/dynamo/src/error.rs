@@ -1,0 +1,273 @@
+//! Errors in DynamoDB's dialect.
+
+use rangekv_proto::HELD;
+use rangekv_router::retry::DoorError;
+use serde_json::{json, Value as Json};
+
+/// What went wrong with a request, and the HTTP status that goes with it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct DynamoError {
+    /// AWS's name for the error.
+    pub kind: Exception,
+    /// For people, and for tests of client libraries.
+    pub message: String,
+    /// The item that failed a condition, or the reasons of a cancellation.
+    pub detail: Option<(&'static str, Json)>,
+}
+
+/// The exceptions that we answer with ("Error handling", Amazon DynamoDB API Reference).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exception {
+    /// The request can't be read.
+    Serialization,
+    /// No such operation.
+    UnknownOperation,
+    /// The request contradicts the rules.
+    Validation,
+    /// No such table.
+    ResourceNotFound,
+    /// The same, for an operation about backups.
+    TableNotFound,
+    /// The table exists, or is being made or deleted.
+    ResourceInUse,
+    /// The table has too many indexes, or too many that change.
+    LimitExceeded,
+    /// A shard's iterator is too old.
+    ExpiredIterator,
+    /// A shard's records are no longer kept.
+    TrimmedDataAccess,
+    /// The item does not fulfil the condition.
+    ConditionalCheckFailed,
+    /// A part of a transaction failed.
+    TransactionCanceled,
+    /// A transaction holds the item; nothing was done.
+    TransactionConflict,
+    /// The token was used for a transaction with other content.
+    IdempotentParameterMismatch,
+    /// The transaction with the same token goes on.
+    TransactionInProgress,
+    /// The range is busy; nothing was done.
+    Throttling,
+    /// No leader could be reached; nothing was done.
+    Unavailable,
+    /// The outcome is unknown, or this is our fault.
+    Internal,
+    /// An `INSERT` has found an item with its key.
+    DuplicateItem,
+    /// The request is not signed.
+    MissingAuthenticationToken,
+    /// The signature can't be read, or covers too little.
+    IncompleteSignature,
+    /// The signature is wrong, or its time is.
+    InvalidSignature,
+    /// No such access key.
+    UnrecognizedClient,
+    /// The access key does not allow the request.
+    AccessDenied,
+    /// The request has more than [`REQUEST_BYTES_MAX`](super::REQUEST_BYTES_MAX) bytes.
+    RequestTooLarge,
+}
+
+impl Exception {
+    fn name(self) -> &'static str {
+        match self {
+            Exception::Serialization => "com.amazon.coral.service#SerializationException",
+            Exception::UnknownOperation => "com.amazon.coral.service#UnknownOperationException",
+            Exception::Validation => "com.amazon.coral.validate#ValidationException",
+            Exception::ResourceNotFound => {
+                "com.amazonaws.dynamodb.v20120810#ResourceNotFoundException"
+            }
+            Exception::TableNotFound => "com.amazonaws.dynamodb.v20120810#TableNotFoundException",
+            Exception::ResourceInUse => "com.amazonaws.dynamodb.v20120810#ResourceInUseException",
+            Exception::LimitExceeded => "com.amazonaws.dynamodb.v20120810#LimitExceededException",
+            Exception::ExpiredIterator => {
+                "com.amazonaws.dynamodb.v20120810#ExpiredIteratorException"
+            }
+            Exception::TrimmedDataAccess => {
+                "com.amazonaws.dynamodb.v20120810#TrimmedDataAccessException"
+            }
+            Exception::ConditionalCheckFailed => {
+                "com.amazonaws.dynamodb.v20120810#ConditionalCheckFailedException"
+            }
+            Exception::TransactionCanceled => {
+                "com.amazonaws.dynamodb.v20120810#TransactionCanceledException"
+            }
+            Exception::TransactionConflict => {
+                "com.amazonaws.dynamodb.v20120810#TransactionConflictException"
+            }
+            Exception::IdempotentParameterMismatch => {
+                "com.amazonaws.dynamodb.v20120810#IdempotentParameterMismatchException"
+            }
+            Exception::TransactionInProgress => {
+                "com.amazonaws.dynamodb.v20120810#TransactionInProgressException"
+            }
+            Exception::Throttling => "com.amazon.coral.availability#ThrottlingException",
+            Exception::Unavailable => "com.amazon.coral.availability#ServiceUnavailableException",
+            Exception::Internal => "com.amazonaws.dynamodb.v20120810#InternalServerError",
+            Exception::DuplicateItem => "com.amazonaws.dynamodb.v20120810#DuplicateItemException",
+            Exception::MissingAuthenticationToken => {
+                "com.amazon.coral.service#MissingAuthenticationTokenException"
+            }
+            Exception::IncompleteSignature => {
+                "com.amazon.coral.service#IncompleteSignatureException"
+            }
+            Exception::InvalidSignature => "com.amazon.coral.service#InvalidSignatureException",
+            Exception::UnrecognizedClient => "com.amazon.coral.service#UnrecognizedClientException",
+            Exception::AccessDenied => "com.amazon.coral.service#AccessDeniedException",
+            Exception::RequestTooLarge => "com.amazon.coral.service#RequestEntityTooLargeException",
+        }
+    }
+
+    /// All values of [`Exception::short_name`].
+    pub const SHORT_NAMES: &[&str] = &[
+        "SerializationException",
+        "UnknownOperationException",
+        "ValidationException",
+        "ResourceNotFoundException",
+        "TableNotFoundException",
+        "ResourceInUseException",
+        "LimitExceededException",
+        "ExpiredIteratorException",
+        "TrimmedDataAccessException",
+        "ConditionalCheckFailedException",
+        "TransactionCanceledException",
+        "TransactionConflictException",
+        "IdempotentParameterMismatchException",
+        "TransactionInProgressException",
+        "ThrottlingException",
+        "ServiceUnavailableException",
+        "InternalServerError",
+        "DuplicateItemException",
+        "MissingAuthenticationTokenException",
+        "IncompleteSignatureException",
+        "InvalidSignatureException",
+        "UnrecognizedClientException",
+        "AccessDeniedException",
+        "RequestEntityTooLargeException",
+    ];
+
+    /// The name without its name space.
+    pub fn short_name(self) -> &'static str {
+        let name = self.name();
+        name.rsplit('#').next().unwrap_or(name)
+    }
+
+    /// The HTTP status.
+    pub fn status(self) -> u16 {
+        match self {
+            Exception::RequestTooLarge => 413,
+            Exception::Internal => 500,
+            Exception::Unavailable => 503,
+            _ => 400,
+        }
+    }
+}
+
+impl DynamoError {
+    /// An error without further detail.
+    pub fn new(kind: Exception, message: impl Into<String>) -> Self {
+        DynamoError {
+            kind,
+            message: message.into(),
+            detail: None,
+        }
+    }
+
+    /// The request contradicts the rules.
+    pub fn validation(message: impl Into<String>) -> Self {
+        Self::new(Exception::Validation, message)
+    }
+
+    /// The request can't be read.
+    pub fn serialization(message: impl Into<String>) -> Self {
+        Self::new(Exception::Serialization, message)
+    }
+
+    /// A transaction had no effect. `reasons` has a `Code` for each of its parts.
+    pub fn cancelled(reasons: Vec<Json>) -> Self {
+        let codes = reasons.iter().filter_map(|reason| reason["Code"].as_str());
+        let mut error = DynamoError::new(
+            Exception::TransactionCanceled,
+            format!(
+                "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
+                codes.collect::<Vec<_>>().join(", ")
+            ),
+        );
+        error.detail = Some(("CancellationReasons", reasons.into()));
+        error
+    }
+
+    /// The body of the response.
+    pub fn to_json(&self) -> Json {
+        let mut body = json!({ "__type": self.kind.name() });
+        // The older services of AWS write it with a capital, and so do transactions.
+        let key = match self.kind {
+            Exception::Serialization
+            | Exception::AccessDenied
+            | Exception::TransactionCanceled
+            | Exception::TransactionInProgress
+            | Exception::IdempotentParameterMismatch => "Message",
+            _ => "message",
+        };
+        if !self.message.is_empty() {
+            body[key] = self.message.clone().into();
+        }
+        if let Some((name, detail)) = &self.detail {
+            body[*name] = detail.clone();
+        }
+        body
+    }
+}
+
+impl From<DoorError> for DynamoError {
+    fn from(error: DoorError) -> Self {
+        let kind = match &error {
+            DoorError::Unavailable(_) => Exception::Unavailable,
+            DoorError::Busy(why) if why == HELD => {
+                let why = "Transaction is ongoing for the item";
+                return DynamoError::new(Exception::TransactionConflict, why);
+            }
+            DoorError::Busy(_) => Exception::Throttling,
+            DoorError::OutcomeUnknown(_) | DoorError::ReplyLost(_) | DoorError::Invalid(_) => {
+                Exception::Internal
+            }
+        };
+        DynamoError::new(kind, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Exception;
+
+    #[test]
+    fn each_exception_is_counted_by_its_name() {
+        let all = [
+            Exception::Serialization,
+            Exception::UnknownOperation,
+            Exception::Validation,
+            Exception::ResourceNotFound,
+            Exception::TableNotFound,
+            Exception::ResourceInUse,
+            Exception::LimitExceeded,
+            Exception::ExpiredIterator,
+            Exception::TrimmedDataAccess,
+            Exception::ConditionalCheckFailed,
+            Exception::TransactionCanceled,
+            Exception::TransactionConflict,
+            Exception::IdempotentParameterMismatch,
+            Exception::TransactionInProgress,
+            Exception::Throttling,
+            Exception::Unavailable,
+            Exception::Internal,
+            Exception::DuplicateItem,
+            Exception::MissingAuthenticationToken,
+            Exception::IncompleteSignature,
+            Exception::InvalidSignature,
+            Exception::UnrecognizedClient,
+            Exception::AccessDenied,
+            Exception::RequestTooLarge,
+        ];
+        assert_eq!(all.map(Exception::short_name), Exception::SHORT_NAMES);
+    }
+}

@@ -1,0 +1,192 @@
+//! Reads the expressions of a request. The older parameters are translated into expressions first.
+
+use super::error::DynamoError;
+use super::request::Parameters;
+use super::{json, legacy};
+use rangekv_model_dynamo::command::Expressions;
+use rangekv_model_dynamo::expr::ast::{Condition, Update};
+use rangekv_model_dynamo::expr::path::Path;
+use rangekv_model_dynamo::expr::{
+    check_size, parse_condition, parse_projection, parse_update, Kind, Placeholders,
+};
+use rangekv_model_dynamo::schema::KeySchema;
+use std::collections::BTreeMap;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most bytes of a placeholder, with its `#` or `:`.
+const PLACEHOLDER_BYTES_MAX: usize = 255;
+
+/// The expressions of a request: as they are sent to a range, and parsed.
+#[derive(Default)]
+pub struct Parsed {
+    /// As they are sent. A filter is sent as the condition; a key condition is not sent.
+    pub expressions: Expressions,
+    /// Condition or filter.
+    pub condition: Option<Condition>,
+    /// Which keys a `Query` visits.
+    pub key_condition: Option<Condition>,
+    /// What an `UpdateItem` changes.
+    pub update: Option<Update>,
+    /// The attributes that are answered; `None` = all.
+    pub projection: Option<Vec<Path>>,
+}
+
+/// Reads the expressions of the kinds that an operation allows.
+pub fn read(request: &Parameters<'_>, kinds: &[Kind]) -> Result<Parsed> {
+    check_dialect(request, kinds)?;
+    let texts: Vec<(Kind, Option<&str>)> = kinds
+        .iter()
+        .map(|kind| Ok((*kind, request.text(kind.name())?)))
+        .collect::<Result<_>>()?;
+    for (kind, text) in &texts {
+        let checked = text.map_or(Ok(()), |text| check_size(*kind, text));
+        checked.map_err(DynamoError::validation)?;
+    }
+    let names = request.names("ExpressionAttributeNames")?;
+    let values = request.values("ExpressionAttributeValues")?;
+    check_placeholders(&texts, names.as_ref(), values.as_ref())?;
+    let given = Placeholders::new(names.unwrap_or_default(), values.unwrap_or_default());
+    let (translated, made) = legacy::translate(request, kinds)?;
+    let find = |kind: Kind| match texts.iter().find(|(other, _)| *other == kind)? {
+        (_, Some(text)) => Some((*text, &given)),
+        (_, None) => Some((translated.get(kind.name())?.as_str(), &made)),
+    };
+    let mut parsed = Parsed::default();
+    let wrong = DynamoError::validation;
+    if let Some((text, placeholders)) = find(Kind::KeyCondition) {
+        let condition = parse_condition(Kind::KeyCondition, text, placeholders).map_err(wrong)?;
+        parsed.key_condition = Some(condition);
+    }
+    for kind in [Kind::Condition, Kind::Filter] {
+        if let Some((text, placeholders)) = find(kind) {
+            parsed.condition = Some(parse_condition(kind, text, placeholders).map_err(wrong)?);
+            parsed.expressions.condition = Some(text.to_owned());
+        }
+    }
+    if let Some((text, placeholders)) = find(Kind::Update) {
+        parsed.update = Some(parse_update(text, placeholders).map_err(wrong)?);
+        parsed.expressions.update = Some(text.to_owned());
+    }
+    if let Some((text, placeholders)) = find(Kind::Projection) {
+        parsed.projection = Some(parse_projection(text, placeholders).map_err(wrong)?);
+        parsed.expressions.projection = Some(text.to_owned());
+    }
+    given.check_used().map_err(wrong)?;
+    // Only the key condition may be in the other dialect, and it is not sent.
+    let has_expressions = texts.iter().any(|(_, text)| text.is_some());
+    let sent = if has_expressions { given } else { made };
+    parsed.expressions.names = sent.names;
+    parsed.expressions.values = sent.values;
+    Ok(parsed)
+}
+
+/// Refuses a request that has both expressions and older parameters. But `KeyConditions` goes with every expression
+/// except the one that has replaced it.
+fn check_dialect(request: &Parameters<'_>, kinds: &[Kind]) -> Result<()> {
+    let older: Vec<&str> = legacy::parameters(kinds)
+        .into_iter()
+        .filter(|name| request.has(name))
+        .filter(|name| *name != "KeyConditions" || request.has(Kind::KeyCondition.name()))
+        .collect();
+    let newer: Vec<&str> = kinds
+        .iter()
+        .map(|kind| kind.name())
+        .filter(|name| request.has(name))
+        .collect();
+    if older.is_empty() || newer.is_empty() {
+        return Ok(());
+    }
+    Err(DynamoError::validation(format!(
+        "Can not use both expression and non-expression parameters in the same request: Non-expression parameters: {{{}}} Expression parameters: {{{}}}",
+        older.join(", "),
+        newer.join(", ")
+    )))
+}
+
+fn check_placeholders(
+    texts: &[(Kind, Option<&str>)],
+    names: Option<&BTreeMap<String, String>>,
+    values: Option<&rangekv_model_dynamo::value::Item>,
+) -> Result<()> {
+    let any = texts.iter().any(|(_, text)| text.is_some());
+    if let Some(names) = names {
+        if !any {
+            let why = "ExpressionAttributeNames can only be specified when using expressions";
+            return Err(DynamoError::validation(why));
+        }
+        if names.is_empty() {
+            let why = "ExpressionAttributeNames must not be empty";
+            return Err(DynamoError::validation(why));
+        }
+        for (placeholder, name) in names {
+            check_placeholder("ExpressionAttributeNames", '#', placeholder)?;
+            json::check_name(name).map_err(|error| {
+                DynamoError::validation(format!(
+                    "ExpressionAttributeNames contains invalid value: {} for key {placeholder}",
+                    error.message
+                ))
+            })?;
+        }
+    }
+    let Some(values) = values else {
+        return Ok(());
+    };
+    let with_values: Vec<(Kind, Option<&str>)> = texts
+        .iter()
+        .filter(|(kind, _)| *kind != Kind::Projection)
+        .copied()
+        .collect();
+    if with_values.iter().all(|(_, text)| text.is_none()) {
+        let why = match &with_values[..] {
+            [] => String::new(),
+            kinds => {
+                let absent: Vec<&str> = kinds.iter().map(|(kind, _)| kind.name()).collect();
+                let verb = if absent.len() == 1 { "is" } else { "are" };
+                format!(": {} {verb} null", absent.join(" and "))
+            }
+        };
+        return Err(DynamoError::validation(format!(
+            "ExpressionAttributeValues can only be specified when using expressions{why}"
+        )));
+    }
+    if values.is_empty() {
+        let why = "ExpressionAttributeValues must not be empty";
+        return Err(DynamoError::validation(why));
+    }
+    let mut placeholders = values.keys();
+    placeholders.try_for_each(|one| check_placeholder("ExpressionAttributeValues", ':', one))
+}
+
+/// Refuses a key of `parameter` unless it is `mark` and a word.
+fn check_placeholder(parameter: &str, mark: char, placeholder: &str) -> Result<()> {
+    let is_word = |rest: &str| {
+        !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+    };
+    let why = if placeholder.len() > PLACEHOLDER_BYTES_MAX {
+        format!(
+            "The expression attribute map contains a key that is too long; size of key: {}",
+            placeholder.len()
+        )
+    } else if placeholder.strip_prefix(mark).is_some_and(is_word) {
+        return Ok(());
+    } else {
+        format!("Syntax error; key: \"{placeholder}\"")
+    };
+    Err(DynamoError::validation(format!(
+        "{parameter} contains invalid key: {why}"
+    )))
+}
+
+/// Refuses an update that changes the key.
+pub fn check_update_keys(update: &Update, schema: &KeySchema) -> Result<()> {
+    for path in update.targets() {
+        if let Some(key) = schema.find(&path.attribute) {
+            return Err(DynamoError::validation(format!(
+                "One or more parameter values were invalid: Cannot update attribute {}. This attribute is part of the key",
+                key.name
+            )));
+        }
+    }
+    Ok(())
+}

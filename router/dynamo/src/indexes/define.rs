@@ -1,0 +1,409 @@
+//! Reads the definitions of keys and indexes in CreateTable and UpdateTable.
+//!
+//! The bounds are those of "Quotas in Amazon DynamoDB", Developer Guide.
+
+use crate::api::tables::{in_use, read_units, unchanged, INVALID};
+use crate::api::throughput;
+use crate::error::{DynamoError, Exception};
+use crate::refused;
+use crate::request::{check_table_name, constraint, missing, Parameters};
+use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most global indexes of a table.
+const GLOBAL_MAX: usize = 20;
+/// Most local indexes of a table.
+const LOCAL_MAX: usize = 5;
+/// Most attributes of the partition key of a global index, and of its sort key.
+const KEY_ATTRIBUTES_MAX: usize = 4;
+/// Most `NonKeyAttributes` of one index.
+const INCLUDED_MAX: usize = 20;
+/// Most `NonKeyAttributes` of all indexes of a table.
+const ALL_INCLUDED_MAX: usize = 100;
+
+/// `AttributeDefinitions`: types by name.
+type Types<'a> = BTreeMap<&'a str, &'static str>;
+
+fn invalid(why: impl std::fmt::Display) -> DynamoError {
+    DynamoError::validation(format!("{INVALID}{why}"))
+}
+
+/// Reads the key and the indexes of a new table.
+pub fn create(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+    let types = read_types(request)?;
+    let (mut partition, mut sort) = read_keys(request, &types, 1)?;
+    let (partition, sort) = (partition.remove(0), sort.pop().unwrap_or_default());
+    (record.partition_name, record.partition_type) = (partition.name, partition.kind);
+    (record.sort_name, record.sort_type) = (sort.name, sort.kind);
+    for (parameter, local, max) in [
+        ("LocalSecondaryIndexes", true, LOCAL_MAX),
+        ("GlobalSecondaryIndexes", false, GLOBAL_MAX),
+    ] {
+        let Some(all) = request.array(parameter)? else {
+            continue;
+        };
+        if all.is_empty() {
+            return Err(invalid(format!("List of {parameter} is empty")));
+        }
+        if all.len() > max {
+            let what = if local {
+                "Number of LocalSecondaryIndexes exceeds"
+            } else {
+                "GlobalSecondaryIndex count exceeds the"
+            };
+            return Err(invalid(format!("{what} per-table limit of {max}")));
+        }
+        for one in all {
+            let index = read_index(&Parameters::of(one)?, &types, local)?;
+            add(record, index)?;
+        }
+    }
+    let used = used_types(record);
+    if used.len() == types.len() {
+        return Ok(());
+    }
+    if record.indexes.is_empty() {
+        return Err(invalid("Number of attributes in KeySchema does not exactly match number of attributes defined in AttributeDefinitions"));
+    }
+    Err(invalid(format!(
+        "Some AttributeDefinitions are not used. AttributeDefinitions: [{}], keys used: [{}]",
+        list(types.keys().copied()),
+        list(used.keys().copied())
+    )))
+}
+
+/// Makes the changes of `GlobalSecondaryIndexUpdates`.
+pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    let version = record.plan_version;
+    for update in request
+        .array("GlobalSecondaryIndexUpdates")?
+        .into_iter()
+        .flatten()
+    {
+        let update = Parameters::of(update)?;
+        let actions = ["Create", "Update", "Delete"].into_iter();
+        let mut actions = actions.filter_map(|action| Some((action, update.get(action)?)));
+        let Some((action, body)) = actions.next() else {
+            return Err(invalid("One of GlobalSecondaryIndexUpdate.Update, GlobalSecondaryIndexUpdate.Create, GlobalSecondaryIndexUpdate.Delete must not be null"));
+        };
+        if actions.next().is_some() {
+            return Err(invalid("Only one global secondary index action is allowed per GlobalSecondaryIndexUpdate object"));
+        }
+        let body = Parameters::of(body)?;
+        let name = read_name(&body)?;
+        if !seen.insert(name) {
+            return Err(invalid(format!("Only one global secondary index update per index is allowed simultaneously. Index: {name}")));
+        }
+        match action {
+            "Create" => create_later(request, &body, record)?,
+            "Update" => {
+                let units = read_throughput(&body)?;
+                let index = global(record, name, "update")?;
+                match (units, throughput::read(&body, &mut index.throughput)?) {
+                    (Some(units), false) if units == (index.read_units, index.write_units) => {
+                        return Err(unchanged(&format!("index {name}"), units.0, units.1));
+                    }
+                    (Some(units), _) => (index.read_units, index.write_units) = units,
+                    (None, true) => {}
+                    (None, false) => return Err(missing("ProvisionedThroughput")),
+                }
+                continue;
+            }
+            _ => {
+                let index = global(record, name, "delete")?;
+                (index.deleting, index.backfill) = (true, None);
+            }
+        }
+        record.plan_version += 1;
+    }
+    let filled = record.indexes.iter().filter(|i| i.backfill.is_some());
+    if record.plan_version > version + 1 || filled.count() > 1 {
+        let why = "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table";
+        return Err(DynamoError::new(Exception::LimitExceeded, why));
+    }
+    Ok(())
+}
+
+/// Whether `GlobalSecondaryIndexUpdates` creates or deletes an index.
+pub fn adds_or_removes(request: &Parameters<'_>) -> Result<bool> {
+    let updates = request.array("GlobalSecondaryIndexUpdates")?;
+    let mut updates = updates.into_iter().flatten();
+    Ok(updates.any(|update| !update["Create"].is_null() || !update["Delete"].is_null()))
+}
+
+/// Refuses global indexes whose throughput contradicts the billing mode of their table. `is_new`: the table is being
+/// created.
+pub fn check_throughput(record: &TableRecord, is_new: bool) -> Result<()> {
+    let mut global = record.indexes.iter().filter(|i| !i.local && !i.deleting);
+    let Some(IndexRecord { name, .. }) = global.find(|i| record.on_demand != (i.read_units == 0))
+    else {
+        return Ok(());
+    };
+    Err(invalid(match (is_new, record.on_demand) {
+        (true, true) => format!("ProvisionedThroughput should not be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (true, false) => format!("ProvisionedThroughput is not specified for index: {name}"),
+        (false, true) => format!("Neither ReadCapacityUnits nor WriteCapacityUnits can be specified for index: {name} when BillingMode is PAY_PER_REQUEST"),
+        (false, false) => format!("ProvisionedThroughput must be specified for index: {name}"),
+    }))
+}
+
+/// Adds a global index to a table that may have items.
+fn create_later(
+    request: &Parameters<'_>,
+    body: &Parameters<'_>,
+    record: &mut TableRecord,
+) -> Result<()> {
+    if !request.has("AttributeDefinitions") {
+        let name = read_name(body)?;
+        return Err(invalid(format!(
+            "AttributeDefinitions is not specified for index: {name}"
+        )));
+    }
+    let mut index = read_index(body, &read_types(request)?, false)?;
+    // Definitions that the new index does not use are ignored.
+    let used = used_types(record);
+    for KeyRecord { name, kind } in index.partition.iter().chain(&index.sort) {
+        if let Some(old) = used.get(name.as_str()).filter(|old| *old != kind) {
+            return Err(invalid(format!("Attributes cannot be redefined. Please check that your attribute has the same type as previously defined. Attribute: {name} Existing type: {old} New type: {kind}")));
+        }
+    }
+    if record.indexes.iter().any(|other| other.name == index.name) {
+        return Err(DynamoError::validation(format!(
+            "Attempting to create an index which already exists: {}",
+            index.name
+        )));
+    }
+    if record.indexes.iter().filter(|other| !other.local).count() >= GLOBAL_MAX {
+        let why = format!("Subscriber limit exceeded: Number of global secondary indexes exceeds per-table limit of {GLOBAL_MAX}");
+        return Err(DynamoError::new(Exception::LimitExceeded, why));
+    }
+    index.backfill = Some(Backfill::default());
+    add(record, index)
+}
+
+/// The global index of this name, for a change. `verb` is `update` or `delete`.
+fn global<'a>(record: &'a mut TableRecord, name: &str, verb: &str) -> Result<&'a mut IndexRecord> {
+    match record.indexes.iter_mut().find(|i| i.name == name) {
+        Some(index) if index.local => Err(DynamoError::validation(format!(
+            "Cannot {verb} an index that is not a GlobalSecondaryIndex: {name}"
+        ))),
+        Some(index) if index.deleting => Err(in_use(format!(
+            "Attempt to change a resource which is still in use: Index is being deleted: {name}"
+        ))),
+        Some(index) => Ok(index),
+        None => {
+            let why = format!(
+                "Requested resource not found: Index {name} for table {}",
+                record.name
+            );
+            Err(DynamoError::new(Exception::ResourceNotFound, why))
+        }
+    }
+}
+
+/// Adds an index if it goes with its table.
+fn add(record: &mut TableRecord, index: IndexRecord) -> Result<()> {
+    let (name, partition) = (&index.name, &index.partition[0].name);
+    let all = || record.indexes.iter().chain([&index]);
+    let why = if record.indexes.iter().any(|other| other.name == *name) {
+        format!("Duplicate index name: {name}")
+    } else if all().map(|index| index.included.len()).sum::<usize>() > ALL_INCLUDED_MAX {
+        format!("Number of projected attributes in all indexes exceeds limit of {ALL_INCLUDED_MAX}")
+    } else if index.local && record.sort_name.is_empty() {
+        "Table KeySchema does not have a range key, which is required when specifying a LocalSecondaryIndex".into()
+    } else if index.local && index.sort.is_empty() {
+        format!("Index KeySchema does not have a range key for index: {name}")
+    } else if index.local && *partition != record.partition_name {
+        format!(
+            "Index KeySchema does not have the same leading hash key as table KeySchema for index: {name}. index hash key: {partition}, table hash key: {}",
+            record.partition_name
+        )
+    } else {
+        record.indexes.push(index);
+        return Ok(());
+    };
+    Err(invalid(why))
+}
+
+/// The types of all key attributes of a table and its indexes, by name.
+fn used_types(record: &TableRecord) -> BTreeMap<&str, &str> {
+    let own = [
+        (&record.partition_name, &record.partition_type),
+        (&record.sort_name, &record.sort_type),
+    ];
+    let keys = record
+        .indexes
+        .iter()
+        .flat_map(|index| index.partition.iter().chain(&index.sort));
+    let all = keys.map(|key| (&key.name, &key.kind)).chain(own);
+    let all = all.filter(|(name, _)| !name.is_empty());
+    all.map(|(name, kind)| (name.as_str(), kind.as_str()))
+        .collect()
+}
+
+fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    names.collect::<Vec<_>>().join(", ")
+}
+
+fn read_name<'a>(body: &Parameters<'a>) -> Result<&'a str> {
+    check_table_name(
+        body.text("IndexName")?
+            .ok_or_else(|| missing("IndexName"))?,
+    )
+}
+
+fn read_index(body: &Parameters<'_>, types: &Types<'_>, local: bool) -> Result<IndexRecord> {
+    let name = read_name(body)?.to_owned();
+    let (partition, sort) = read_keys(body, types, if local { 1 } else { KEY_ATTRIBUTES_MAX })?;
+    let projection = Parameters::of(
+        body.get("Projection")
+            .ok_or_else(|| missing("Projection"))?,
+    )?;
+    if !projection.has("ProjectionType") {
+        return Err(invalid("Unknown ProjectionType: null"));
+    }
+    let kind = projection.choice("ProjectionType", &["ALL", "INCLUDE", "KEYS_ONLY"])?;
+    let included = projection.texts("NonKeyAttributes")?;
+    if let Some(names) = &included {
+        check_length(names.len(), "NonKeyAttributes", INCLUDED_MAX)?;
+        for (at, name) in names.iter().enumerate() {
+            check_attribute_name(name)?;
+            if names[..at].contains(name) {
+                return Err(invalid(format!(
+                    "Duplicate element in NonKeyAttributes: {name}"
+                )));
+            }
+        }
+    }
+    if included.is_some() != (kind == "INCLUDE") {
+        let is = if included.is_some() { "is" } else { "is not" };
+        return Err(invalid(format!(
+            "ProjectionType is {kind}, but NonKeyAttributes {is} specified"
+        )));
+    }
+    let (read_units, write_units) = read_throughput(body)?.unwrap_or_default();
+    let mut throughput = None;
+    throughput::read(body, &mut throughput)?;
+    Ok(IndexRecord {
+        throughput,
+        name,
+        local,
+        partition,
+        sort,
+        projection: kind.to_owned(),
+        included: included.unwrap_or_default(),
+        read_units,
+        write_units,
+        ..IndexRecord::default()
+    })
+}
+
+fn read_throughput(body: &Parameters<'_>) -> Result<Option<(u64, u64)>> {
+    refused::check_table(body)?;
+    let units = |throughput| read_units(&Parameters::of(throughput)?);
+    body.get("ProvisionedThroughput").map(units).transpose()
+}
+
+fn read_types<'a>(request: &Parameters<'a>) -> Result<Types<'a>> {
+    let definitions = request.array("AttributeDefinitions")?;
+    let mut types = Types::new();
+    for definition in definitions.ok_or_else(|| missing("AttributeDefinitions"))? {
+        let definition = Parameters::of(definition)?;
+        let name = definition
+            .text("AttributeName")?
+            .ok_or_else(|| missing("AttributeName"))?;
+        if !definition.has("AttributeType") {
+            return Err(missing("AttributeType"));
+        }
+        let kind = definition.choice("AttributeType", &["B", "N", "S"])?;
+        if types.insert(name, kind).is_some() {
+            return Err(invalid(format!(
+                "Duplicate AttributeName in AttributeDefinitions: {name}"
+            )));
+        }
+    }
+    Ok(types)
+}
+
+/// Reads a `KeySchema`: 1 to `max` attributes of the partition key, and 0 to `max` of the sort key.
+fn read_keys(
+    body: &Parameters<'_>,
+    types: &Types<'_>,
+    max: usize,
+) -> Result<(Vec<KeyRecord>, Vec<KeyRecord>)> {
+    let schema = body
+        .array("KeySchema")?
+        .ok_or_else(|| missing("KeySchema"))?;
+    let length_max = if max == 1 { 2 } else { usize::MAX };
+    check_length(schema.len(), "KeySchema", length_max)?;
+    let (mut names, mut hashes) = (Vec::new(), 0);
+    for (at, key) in schema.iter().enumerate() {
+        let key = Parameters::of(key)?;
+        let name = key
+            .text("AttributeName")?
+            .ok_or_else(|| missing("AttributeName"))?;
+        check_attribute_name(name)?;
+        if !key.has("KeyType") {
+            return Err(missing("KeyType"));
+        }
+        let is_hash = key.choice("KeyType", &["HASH", "RANGE"])? == "HASH";
+        hashes += usize::from(is_hash);
+        let why = if hashes == 0 {
+            "Invalid KeySchema: The first KeySchemaElement is not a HASH key type".into()
+        } else if hashes > 1 && max == 1 {
+            "Invalid KeySchema: The second KeySchemaElement is not a RANGE key type".into()
+        } else if is_hash && hashes <= at {
+            format!("{INVALID}All HASH key attributes must precede RANGE key attributes in the KeySchema")
+        } else if hashes.max(at + 1 - hashes) > max {
+            let role = if is_hash { "HASH" } else { "RANGE" };
+            format!("{INVALID}The KeySchema exceeds the maximum allowed number of {role} key attributes")
+        } else if names.contains(&name) && schema.len() == 2 && !is_hash {
+            "Both the Hash Key and the Range Key element in the KeySchema have the same name".into()
+        } else if names.contains(&name) {
+            "The KeySchema contains multiple key attributes with the same name".into()
+        } else {
+            names.push(name);
+            continue;
+        };
+        return Err(DynamoError::validation(why));
+    }
+    let key = |name: &&str| {
+        Some(KeyRecord {
+            name: (*name).to_owned(),
+            kind: (*types.get(name)?).to_owned(),
+        })
+    };
+    let Some(mut partition) = names.iter().map(key).collect::<Option<Vec<_>>>() else {
+        return Err(invalid(format!(
+            "Some index key attributes are not defined in AttributeDefinitions. Keys: [{}], AttributeDefinitions: [{}]",
+            names.join(", "),
+            list(types.keys().copied())
+        )));
+    };
+    let sort = partition.split_off(hashes);
+    Ok((partition, sort))
+}
+
+fn check_attribute_name(name: &str) -> Result<()> {
+    if (1..=255).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(constraint(
+        name,
+        "AttributeName",
+        "Member must have length between 1 and 255",
+    ))
+}
+
+/// Refuses a list that is empty, or longer than `max`.
+fn check_length(length: usize, parameter: &str, max: usize) -> Result<()> {
+    let rule = match length {
+        0 => "Member must have length greater than or equal to 1".into(),
+        _ if length > max => format!("Member must have length less than or equal to {max}"),
+        _ => return Ok(()),
+    };
+    Err(constraint("[]", parameter, &rule))
+}

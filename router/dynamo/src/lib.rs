@@ -1,0 +1,191 @@
+//! DynamoDB's API, version 2012-08-10: requests in JSON to commands of ranges, and back.
+//!
+//! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
+//! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
+//! `transact`, `tables` and `tags` are the operations, and `partiql` translates statements into them. [`access`]
+//! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
+//! `plain` is a short way for the most common requests.
+//! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
+//!
+//! Checks come in DynamoDB's order: the request can be read, the values are within bounds, the
+//! parameters go together, the expressions are valid, the table exists, the key fits the table.
+//!
+//! Sources: Amazon DynamoDB API Reference and Developer Guide.
+
+pub mod access;
+mod apart;
+pub mod api;
+pub mod backend;
+mod capacity;
+pub mod error;
+mod expressions;
+pub mod indexes;
+pub mod json;
+mod key_condition;
+mod legacy;
+mod partiql;
+mod plain;
+mod refused;
+pub mod request;
+pub mod streams;
+pub mod table;
+pub mod upkeep;
+
+use api::batch;
+use api::items;
+use api::pages;
+use api::tables;
+use api::tags;
+use api::transact;
+use backend::Backend;
+use error::DynamoError;
+use rangekv_model_dynamo::command::Verb;
+pub(crate) use rangekv_model_dynamo::expr::Kind;
+use request::Parameters;
+use serde_json::Value as Json;
+
+pub use apart::Items;
+pub use api::transact::{Memory, BESIDE_FOR_MS};
+
+/// Prefix of the `X-Amz-Target` header.
+pub const TARGET: &str = "DynamoDB_20120810.";
+
+/// Most bytes of a request.
+pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// The origin of a request, as far as answers depend on it.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// Taken from the request's signature; shown in ARNs.
+    pub region: String,
+    /// `Host` header.
+    pub host: String,
+    /// What its access key allows; `None` = there are no access keys, and everything is allowed.
+    pub access: Option<access::Access>,
+}
+
+/// The operations, by name.
+pub const OPERATIONS: [&str; 30] = [
+    "BatchExecuteStatement",
+    "BatchGetItem",
+    "BatchWriteItem",
+    "CreateTable",
+    "DeleteItem",
+    "DeleteTable",
+    "DescribeContinuousBackups",
+    "DescribeEndpoints",
+    "DescribeLimits",
+    "DescribeStream",
+    "DescribeTable",
+    "DescribeTimeToLive",
+    "ExecuteStatement",
+    "ExecuteTransaction",
+    "GetItem",
+    "GetRecords",
+    "GetShardIterator",
+    "ListStreams",
+    "ListTables",
+    "ListTagsOfResource",
+    "PutItem",
+    "Query",
+    "Scan",
+    "TagResource",
+    "TransactGetItems",
+    "TransactWriteItems",
+    "UntagResource",
+    "UpdateItem",
+    "UpdateTable",
+    "UpdateTimeToLive",
+];
+
+/// What precedes an operation's name in the `X-Amz-Target` header. Streams are a service of their own.
+pub fn target_of(operation: &str) -> &'static str {
+    match operation {
+        "DescribeStream" | "GetRecords" | "GetShardIterator" | "ListStreams" => {
+            "DynamoDBStreams_20120810."
+        }
+        _ => TARGET,
+    }
+}
+
+/// Answers one request: the body of the response.
+pub async fn answer<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    target: &str,
+    body: &[u8],
+) -> Result<String, DynamoError> {
+    let prefix = target_of(target.rsplit('.').next().unwrap_or_default());
+    let operation = target.strip_prefix(prefix).unwrap_or_default();
+    if !OPERATIONS.contains(&operation) {
+        return Err(refused::operation(operation));
+    }
+    if let Some(answer) = plain::answer(backend, caller, operation, body).await {
+        return answer;
+    }
+    // This future is copied several times, and is as large as the largest one within it.
+    Box::pin(answer_generally(backend, caller, operation, body)).await
+}
+
+async fn answer_generally<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    operation: &str,
+    body: &[u8],
+) -> Result<String, DynamoError> {
+    let json: Json = serde_json::from_slice(body)
+        .map_err(|e| DynamoError::serialization(format!("the body is not JSON: {e}")))?;
+    let request = Parameters::of(&json)?;
+    if let Some(access) = &caller.access {
+        access.check_request(&caller.region, operation, &request)?;
+    }
+    let answer = match operation {
+        // Items are written directly to the body, not converted to a JSON tree first.
+        "GetItem" => return items::get(backend, request).await,
+        "Query" => return Box::pin(pages::query(backend, request)).await,
+        "Scan" => return Box::pin(pages::scan(backend, request)).await,
+        "PutItem" => Box::pin(items::write(backend, request, Verb::Put)).await,
+        "UpdateItem" => Box::pin(items::write(backend, request, Verb::Update)).await,
+        "DeleteItem" => Box::pin(items::write(backend, request, Verb::Delete)).await,
+        "BatchWriteItem" => Box::pin(batch::write(backend, request)).await,
+        _ => Box::pin(answer_other(backend, caller, operation, request)).await,
+    };
+    answer.map(|json| match json {
+        Json::Null => String::new(),
+        json => json.to_string(),
+    })
+}
+
+async fn answer_other<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    operation: &str,
+    request: Parameters<'_>,
+) -> Result<Json, DynamoError> {
+    match operation {
+        "BatchGetItem" => batch::get(backend, request).await,
+        "TransactGetItems" => transact::get(backend, request).await,
+        "TransactWriteItems" => transact::write(backend, request).await,
+        "ExecuteStatement" => partiql::execute(backend, caller, request).await,
+        "BatchExecuteStatement" => partiql::batch(backend, caller, request).await,
+        "ExecuteTransaction" => partiql::transaction(backend, caller, request).await,
+        "CreateTable" => tables::create(backend, caller, request).await,
+        "DeleteTable" => tables::delete(backend, caller, request).await,
+        "DescribeTable" => tables::describe_table(backend, caller, request).await,
+        "ListTables" => tables::list(backend, request).await,
+        "UpdateTable" => tables::update_table(backend, caller, request).await,
+        "TagResource" => tags::tag(backend, request).await,
+        "UntagResource" => tags::untag(backend, request).await,
+        "ListTagsOfResource" => tags::list(backend, request).await,
+        "UpdateTimeToLive" => tables::update_ttl(backend, request).await,
+        "DescribeTimeToLive" => tables::describe_ttl(backend, request).await,
+        "DescribeContinuousBackups" => tables::describe_backups(backend, request).await,
+        "ListStreams" => streams::api::list(backend, caller, request).await,
+        "DescribeStream" => streams::api::describe(backend, caller, request).await,
+        "GetShardIterator" => streams::api::iterator(backend, request).await,
+        "GetRecords" => streams::api::records(backend, caller, request).await,
+        "DescribeLimits" => Ok(tables::limits()),
+        "DescribeEndpoints" => Ok(tables::endpoints(caller)),
+        _ => Err(refused::operation(operation)),
+    }
+}

@@ -1,0 +1,223 @@
+//! BatchExecuteStatement and ExecuteTransaction. Each statement concerns one item. Either all read, or none does.
+
+use super::single::{Single, DUPLICATE};
+use super::statement::Action;
+use super::{add_units, check_length, invalid, pass_on, read, Result, EXISTS_ALONE};
+use crate::api::transact;
+use crate::backend::Backend;
+use crate::capacity::Wanted;
+use crate::error::{DynamoError, Exception};
+use crate::request::{missing, Parameters};
+use crate::Caller;
+use futures::future::join_all;
+use rangekv_model_dynamo::command::Verb;
+use serde_json::{json, Value as Json};
+
+/// Most statements of a batch.
+const BATCH_MAX: usize = 25;
+/// Most statements of a transaction.
+const TRANSACTION_MAX: usize = 100;
+
+/// BatchExecuteStatement. The statements run at the same time, and each has its own outcome.
+pub async fn batch<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let wanted = Wanted::of(&request)?;
+    let mut singles = Vec::new();
+    for entry in entries(&request, "Statements", BATCH_MAX)? {
+        singles.push(match read(caller, &entry) {
+            Ok(statement) if matches!(statement.action, Action::Exists) => invalid(EXISTS_ALONE),
+            Ok(statement) => Single::of(backend, &statement, &entry, "BatchExecuteStatement").await,
+            Err(error) => Err(error),
+        });
+        // Nothing was done yet, so the client may send the whole batch again.
+        if let Some(Err(
+            error @ DynamoError {
+                kind: Exception::Unavailable,
+                ..
+            },
+        )) = singles.last()
+        {
+            return Err(error.clone());
+        }
+    }
+    let valid: Vec<&Single> = singles.iter().flatten().collect();
+    for (at, single) in valid.iter().enumerate() {
+        if reads(single) != reads(valid[0]) {
+            return invalid("Read and write requests together in the same batch is not supported.");
+        }
+        if valid[..at]
+            .iter()
+            .any(|other| other.table == single.table && other.key == single.key)
+        {
+            return invalid("Provided list of item keys contains duplicates");
+        }
+    }
+    let outcomes = join_all(
+        singles
+            .into_iter()
+            .map(|single| outcome(backend, single, request)),
+    )
+    .await;
+    let (responses, capacities): (Vec<Json>, Vec<Json>) = outcomes.into_iter().unzip();
+    let mut response = json!({ "Responses": responses });
+    if wanted != Wanted::None {
+        let mut tables: Vec<Json> = Vec::new();
+        for capacity in capacities.into_iter().filter(Json::is_object) {
+            match tables
+                .iter_mut()
+                .find(|sum| sum["TableName"] == capacity["TableName"])
+            {
+                Some(sum) => add_units(sum, &capacity),
+                None => tables.push(capacity),
+            }
+        }
+        response["ConsumedCapacity"] = tables.into();
+    }
+    Ok(response)
+}
+
+/// Runs one statement of a batch. Returns its entry in `Responses`, and its capacity.
+async fn outcome<B: Backend>(
+    backend: &B,
+    single: Result<Single>,
+    request: Parameters<'_>,
+) -> (Json, Json) {
+    let (mut entry, ran) = match single {
+        Ok(single) => (
+            json!({ "TableName": single.table }),
+            single.run(backend, &request).await,
+        ),
+        Err(error) => (json!({}), Err(error)),
+    };
+    let (item, capacity) = ran.unwrap_or_else(|error| {
+        entry["Error"] = reason(error);
+        (None, Json::Null)
+    });
+    if let Some(item) = item {
+        entry["Item"] = item;
+    }
+    (entry, capacity)
+}
+
+/// ExecuteTransaction.
+pub async fn transaction<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let entries = entries(&request, "TransactStatements", TRANSACTION_MAX)?;
+    let mut singles = Vec::new();
+    for (at, entry) in entries.iter().enumerate() {
+        let single = part(backend, caller, entry).await;
+        singles.push(single.map_err(|error| at_statement(error, at, entries.len()))?);
+        if reads(&singles[at]) != reads(&singles[0]) {
+            return invalid("ExecuteTransaction API does not support both read and write operations in the same request.");
+        }
+    }
+    let parts = singles.iter_mut().map(|single| {
+        let member = match single.verb {
+            Verb::Get => "Get",
+            Verb::Put => "Put",
+            Verb::Update => "Update",
+            Verb::Delete | Verb::Expire => "Delete",
+            Verb::Check | Verb::Fill => "ConditionCheck",
+        };
+        Json::from_iter([(member, single.request.take())])
+    });
+    let mut translated = Json::from_iter([("TransactItems", Json::from_iter(parts))]);
+    pass_on(
+        &request,
+        &["ClientRequestToken", "ReturnConsumedCapacity"],
+        &mut translated,
+    );
+    let translated = Parameters::of(&translated)?;
+    if !reads(&singles[0]) {
+        let written = transact::write(backend, translated).await;
+        let mut response = written.map_err(|error| with_duplicates(error, &singles))?;
+        response["Responses"] = json!([]);
+        return Ok(response);
+    }
+    let mut response = transact::get(backend, translated).await?;
+    for (single, entry) in singles
+        .iter()
+        .zip(response["Responses"].as_array_mut().into_iter().flatten())
+    {
+        if let Some(item) = entry.get_mut("Item") {
+            *item = single.columns.row(item.take())?;
+        }
+    }
+    Ok(response)
+}
+
+async fn part<B: Backend>(backend: &B, caller: &Caller, entry: &Parameters<'_>) -> Result<Single> {
+    let statement = read(caller, entry)?;
+    if statement.returning.is_some() {
+        return invalid("RETURNING clause is not supported in ExecuteTransaction.");
+    }
+    if statement.index.is_some() {
+        return invalid("Reads on indices are not supported within transactions.");
+    }
+    Single::of(backend, &statement, entry, "ExecuteTransaction").await
+}
+
+/// The error of a transaction with `count` statements, of which the one at index `at` can't be translated.
+fn at_statement(error: DynamoError, at: usize, count: usize) -> DynamoError {
+    match error.kind {
+        Exception::Validation => DynamoError::validation(format!(
+            "Validation failed in TransactStatements[{at}]: {}",
+            error.message
+        )),
+        Exception::ResourceNotFound => {
+            let mut reasons = vec![json!({ "Code": "None" }); count];
+            reasons[at] = reason(error);
+            DynamoError::cancelled(reasons)
+        }
+        _ => error,
+    }
+}
+
+/// Reports the failed condition of each `INSERT` of a cancelled transaction as a duplicate.
+fn with_duplicates(mut error: DynamoError, singles: &[Single]) -> DynamoError {
+    let Some(("CancellationReasons", Json::Array(reasons))) = &mut error.detail else {
+        return error;
+    };
+    for (single, one) in singles.iter().zip(reasons.iter_mut()) {
+        if single.verb == Verb::Put && one["Code"] == "ConditionalCheckFailed" {
+            *one = reason(DynamoError::new(Exception::DuplicateItem, DUPLICATE));
+        }
+    }
+    DynamoError::cancelled(std::mem::take(reasons))
+}
+
+/// The error of one statement among several.
+fn reason(error: DynamoError) -> Json {
+    let code = match error.kind {
+        Exception::Validation | Exception::Serialization => "ValidationError",
+        Exception::ConditionalCheckFailed => "ConditionalCheckFailed",
+        Exception::DuplicateItem => "DuplicateItem",
+        Exception::ResourceNotFound => "ResourceNotFound",
+        Exception::TransactionConflict => "TransactionConflict",
+        Exception::AccessDenied => "AccessDenied",
+        // Of the codes that a batch has, this one says that nothing was done, and that trying again helps.
+        Exception::Throttling | Exception::Unavailable => "ThrottlingError",
+        _ => "InternalServerError",
+    };
+    let mut reason = json!({ "Code": code, "Message": error.message });
+    if let Some((name, detail)) = error.detail {
+        reason[name] = detail;
+    }
+    reason
+}
+
+fn entries<'a>(request: &Parameters<'a>, name: &str, most: usize) -> Result<Vec<Parameters<'a>>> {
+    let entries = request.array(name)?.ok_or_else(|| missing(name))?;
+    check_length(name, entries.len(), most)?;
+    entries.iter().map(Parameters::of).collect()
+}
+
+fn reads(single: &Single) -> bool {
+    single.verb == Verb::Get
+}

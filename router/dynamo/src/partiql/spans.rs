@@ -1,0 +1,276 @@
+//! Finds the stretches of partitions that a `SELECT` must read.
+//!
+//! Invariants: every item that fulfils the `WHERE` lies in a span, and no item lies in two. A span may hold other items
+//! as well, so the `WHERE` is still evaluated for each.
+
+use super::single::check_type;
+use super::statement::{is_attribute, Clause};
+use super::writer::Writer;
+use super::{invalid, Result};
+use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
+use rangekv_model_dynamo::schema::KeySchema;
+use rangekv_model_dynamo::value::{Item, Value};
+use std::cmp::Ordering;
+
+/// Most spans of a statement, as in DynamoDB.
+const SPANS_MAX: usize = 50;
+/// Most spans of a part of a statement. This bounds the work for a product of lists.
+const PART_SPANS_MAX: usize = 200;
+/// Most bytes of a value that is copied into spans. No key is longer.
+const VALUE_BYTES_MAX: usize = rangekv_model_dynamo::schema::PARTITION_KEY_BYTES_MAX;
+
+const TOO_MANY: &str = "Too many decomposed read operations for a given query.";
+
+/// The items of a partition whose sort keys lie between two cuts. It is never empty.
+#[derive(Clone)]
+pub struct Span {
+    /// `None` = every partition. [`of`] returns no such span.
+    pub partition: Option<Key>,
+    low: Cut,
+    high: Cut,
+}
+
+/// The value of a key attribute. Only values of the same type are ever compared.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Key(Value);
+
+impl Ord for Key {
+    fn cmp(&self, other: &Key) -> Ordering {
+        self.0.compare(&other.0).unwrap_or(Ordering::Equal)
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// A place between two sort keys.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Cut {
+    First,
+    At(Key, Side),
+    Last,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Before,
+    After,
+}
+
+const EVERYTHING: Span = Span {
+    partition: None,
+    low: Cut::First,
+    high: Cut::Last,
+};
+
+/// Whether a `WHERE` lists the values that the partition key, called `name`, may have.
+pub fn is_keyed(clauses: &[Clause], name: &str) -> bool {
+    clauses
+        .iter()
+        .any(|clause| names_partitions(&clause.condition, name))
+}
+
+/// The spans of a `WHERE`; `None` if it does not name the partitions. Partitions come in the order of the statement,
+/// and the spans of one partition in ascending order.
+pub fn of(clauses: &[Clause], schema: &KeySchema) -> Result<Option<Vec<Span>>> {
+    if !is_keyed(clauses, &schema.partition.name) {
+        return Ok(None);
+    }
+    let mut all = vec![EVERYTHING];
+    for clause in clauses {
+        all = intersection(&all, &spans(&clause.condition, schema)?)?;
+    }
+    if all.len() > SPANS_MAX {
+        return invalid(TOO_MANY);
+    }
+    Ok(Some(all))
+}
+
+impl Span {
+    /// The key condition of a `Query` that reads the span. With two bounds it reads both, even if they lie outside.
+    pub fn key_condition(&self, schema: &KeySchema, writer: &mut Writer) -> String {
+        let mut parts = Vec::new();
+        if let Some(Key(value)) = &self.partition {
+            parts.push(format!(
+                "{} = {}",
+                writer.name(&schema.partition.name),
+                writer.value(value)
+            ));
+        }
+        let mut value = |key: &Key| writer.value(&key.0);
+        let bounds = match (&self.low, &self.high) {
+            (Cut::At(low, _), Cut::At(high, _)) => {
+                Some(format!("BETWEEN {} AND {}", value(low), value(high)))
+            }
+            (Cut::At(low, Side::Before), _) => Some(format!(">= {}", value(low))),
+            (Cut::At(low, Side::After), _) => Some(format!("> {}", value(low))),
+            (_, Cut::At(high, Side::Before)) => Some(format!("< {}", value(high))),
+            (_, Cut::At(high, Side::After)) => Some(format!("<= {}", value(high))),
+            _ => None,
+        };
+        if let (Some(sort), Some(bounds)) = (&schema.sort, bounds) {
+            parts.push(format!("{} {bounds}", writer.name(&sort.name)));
+        }
+        parts.join(" AND ")
+    }
+
+    /// Whether an item of the span's partition lies in the span.
+    pub fn contains(&self, schema: &KeySchema, item: &Item) -> bool {
+        let sort = schema.sort.as_ref().and_then(|sort| item.get(&sort.name));
+        sort.is_none_or(|value| (&self.low..&self.high).contains(&&cut(value, Side::Before)))
+    }
+
+    /// Whether all items of the span have the same key.
+    pub fn is_point(&self, schema: &KeySchema) -> bool {
+        schema.sort.is_none()
+            || matches!((&self.low, &self.high), (Cut::At(low, _), Cut::At(high, _)) if low == high)
+    }
+}
+
+fn names_partitions(condition: &Condition, name: &str) -> bool {
+    let is_value = |operand: &Operand| matches!(operand, Operand::Value(_));
+    match condition {
+        Condition::And(a, b) => names_partitions(a, name) || names_partitions(b, name),
+        Condition::Or(a, b) => names_partitions(a, name) && names_partitions(b, name),
+        Condition::Compare(Comparator::Eq, a, Operand::Value(_))
+        | Condition::Compare(Comparator::Eq, Operand::Value(_), a) => is_attribute(a, name),
+        Condition::In(a, list) => is_attribute(a, name) && list.iter().all(is_value),
+        _ => false,
+    }
+}
+
+fn spans(condition: &Condition, schema: &KeySchema) -> Result<Vec<Span>> {
+    let compared = |comparator, a, b: &Operand| comparison(schema, comparator, a, b);
+    match condition {
+        Condition::And(a, b) => intersection(&spans(a, schema)?, &spans(b, schema)?),
+        Condition::Or(a, b) => union(spans(a, schema)?.into_iter().chain(spans(b, schema)?)),
+        Condition::Compare(comparator, a @ Operand::Value(_), b) => {
+            Ok(vec![compared(comparator.turned(), b, a)?])
+        }
+        Condition::Compare(comparator, a, b) => Ok(vec![compared(*comparator, a, b)?]),
+        Condition::In(a, list) => union(
+            list.iter()
+                .map(|b| compared(Comparator::Eq, a, b))
+                .collect::<Result<Vec<_>>>()?,
+        ),
+        Condition::Between(a, low, high) => intersection(
+            &[compared(Comparator::Ge, a, low)?],
+            &[compared(Comparator::Le, a, high)?],
+        ),
+        Condition::BeginsWith(a, low @ Operand::Value(prefix)) => {
+            let high = match after_prefix(prefix) {
+                Some(end) => compared(Comparator::Lt, a, &Operand::Value(end))?,
+                None => EVERYTHING,
+            };
+            intersection(&[compared(Comparator::Ge, a, low)?], &[high])
+        }
+        _ => Ok(vec![EVERYTHING]),
+    }
+}
+
+fn comparison(
+    schema: &KeySchema,
+    comparator: Comparator,
+    a: &Operand,
+    b: &Operand,
+) -> Result<Span> {
+    let key = schema.attributes().find(|key| is_attribute(a, &key.name));
+    let (Some(key), Operand::Value(value), false) = (key, b, comparator == Comparator::Ne) else {
+        return Ok(EVERYTHING);
+    };
+    check_type(key, value)?;
+    if value.size() > VALUE_BYTES_MAX {
+        return invalid(format!("One or more parameter values were invalid: Size of key {} has exceeded the maximum size limit", key.name));
+    }
+    if *key == schema.partition {
+        let partition = (comparator == Comparator::Eq).then(|| Key(value.clone()));
+        return Ok(Span {
+            partition,
+            ..EVERYTHING
+        });
+    }
+    let (low, high) = match comparator {
+        Comparator::Eq => (cut(value, Side::Before), cut(value, Side::After)),
+        // A key condition takes no empty value.
+        _ if value.length() == Some(0) => return Ok(EVERYTHING),
+        Comparator::Lt => (Cut::First, cut(value, Side::Before)),
+        Comparator::Le => (Cut::First, cut(value, Side::After)),
+        Comparator::Gt => (cut(value, Side::After), Cut::Last),
+        Comparator::Ge => (cut(value, Side::Before), Cut::Last),
+        Comparator::Ne => return Ok(EVERYTHING),
+    };
+    Ok(Span {
+        partition: None,
+        low,
+        high,
+    })
+}
+
+fn cut(value: &Value, side: Side) -> Cut {
+    Cut::At(Key(value.clone()), side)
+}
+
+/// The least value that is greater than all values with this prefix, if there is one.
+fn after_prefix(prefix: &Value) -> Option<Value> {
+    match prefix {
+        Value::S(text) => {
+            let mut text = text.trim_end_matches(char::MAX).to_owned();
+            let next = (text.pop()?..=char::MAX).nth(1)?;
+            text.push(next);
+            Some(Value::S(text))
+        }
+        Value::B(bytes) => {
+            let last = bytes.iter().rposition(|byte| *byte != u8::MAX)?;
+            Some(Value::B(
+                [&bytes[..last], &[bytes[last] + 1]].concat().into(),
+            ))
+        }
+        _ => None,
+    }
+}
+
+fn intersection(left: &[Span], right: &[Span]) -> Result<Vec<Span>> {
+    let pairs = left.iter().flat_map(|a| right.iter().map(move |b| (a, b)));
+    union(pairs.filter_map(|(a, b)| {
+        let (low, high) = ((&a.low).max(&b.low), (&a.high).min(&b.high));
+        let partition = match (&a.partition, &b.partition) {
+            (Some(a), Some(b)) if a != b => return None,
+            (a, b) => a.as_ref().or(b.as_ref()),
+        };
+        (low < high).then(|| Span {
+            partition: partition.cloned(),
+            low: low.clone(),
+            high: high.clone(),
+        })
+    }))
+}
+
+/// Sorts the spans, and joins those that overlap.
+fn union(spans: impl IntoIterator<Item = Span>) -> Result<Vec<Span>> {
+    let spans: Vec<Span> = spans.into_iter().take(PART_SPANS_MAX + 1).collect();
+    if spans.len() > PART_SPANS_MAX {
+        return invalid(TOO_MANY);
+    }
+    let mut sorted: Vec<&Span> = spans.iter().collect();
+    sorted.sort_by_cached_key(|span| {
+        (
+            spans
+                .iter()
+                .position(|first| first.partition == span.partition),
+            &span.low,
+        )
+    });
+    let mut joined: Vec<Span> = Vec::new();
+    for span in sorted {
+        match joined.last_mut() {
+            Some(last) if last.partition == span.partition && span.low <= last.high => {
+                last.high = (&last.high).max(&span.high).clone();
+            }
+            _ => joined.push(span.clone()),
+        }
+    }
+    Ok(joined)
+}

@@ -1,0 +1,139 @@
+//! A parsed statement. Its parameters have taken the places of the question marks.
+
+use super::{invalid, Result};
+use crate::json::{self, value_json};
+use rangekv_model_dynamo::expr::ast::{Comparator, Condition, Operand};
+use rangekv_model_dynamo::expr::path::{Path, PathStep};
+use rangekv_model_dynamo::value::{Item, Value};
+use serde_json::Value as Json;
+
+/// See the module's documentation.
+pub struct Statement {
+    pub action: Action,
+    /// A valid name. The table may not exist.
+    pub table: String,
+    /// Only `SELECT` and `EXISTS` have one.
+    pub index: Option<String>,
+    /// The parts of `WHERE`. All of them must hold.
+    pub clauses: Vec<Clause>,
+    /// `RETURNING`, as a value of the parameter `ReturnValues`.
+    pub returning: Option<&'static str>,
+}
+
+/// What a statement does.
+pub enum Action {
+    /// `order` has the attributes of `ORDER BY`, and whether each is descending.
+    Select {
+        columns: Columns,
+        order: Vec<(String, bool)>,
+    },
+    /// `EXISTS(SELECT …)`, the condition check of a transaction.
+    Exists,
+    Insert(Item),
+    /// Paths and what they are set to; `None` = `REMOVE`.
+    Update(Vec<(Path, Option<Term>)>),
+    Delete,
+}
+
+impl Action {
+    /// The action that an access key must allow.
+    pub fn permission(&self) -> &'static str {
+        match self {
+            Action::Select { .. } => "PartiQLSelect",
+            Action::Exists => "ConditionCheckItem",
+            Action::Insert(_) => "PartiQLInsert",
+            Action::Update(_) => "PartiQLUpdate",
+            Action::Delete => "PartiQLDelete",
+        }
+    }
+}
+
+/// An expression of PartiQL, whether or not DynamoDB allows it in its place.
+pub enum Term {
+    Path(Path),
+    Value(Value),
+    /// A function, named in lower case. `IS` becomes one, too.
+    Call(String, Vec<Term>),
+    /// `+`, `-`, or an operator of this kind that DynamoDB refuses.
+    Arithmetic(&'static str, Box<[Term; 2]>),
+    Compare(&'static str, Box<[Term; 2]>),
+    Between(Box<[Term; 3]>),
+    In(Box<Term>, Vec<Term>),
+    Not(Box<Term>),
+    And(Vec<Term>),
+    Or(Vec<Term>),
+}
+
+/// A part of `WHERE`: as it was written, and as it is evaluated.
+pub struct Clause {
+    pub term: Term,
+    pub condition: Condition,
+}
+
+impl Clause {
+    /// The value, if the clause says that `attribute` equals it.
+    pub fn equality(&self, attribute: &str) -> Option<&Value> {
+        match &self.condition {
+            Condition::Compare(Comparator::Eq, a, Operand::Value(value))
+            | Condition::Compare(Comparator::Eq, Operand::Value(value), a) => {
+                is_attribute(a, attribute).then_some(value)
+            }
+            Condition::In(a, list) => match &list[..] {
+                [Operand::Value(value)] if is_attribute(a, attribute) => Some(value),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// The top-level attributes that the clause looks at.
+    pub fn attributes(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        self.condition
+            .paths(&mut |path| names.push(path.attribute.as_str()));
+        names
+    }
+}
+
+/// Whether `operand` is the whole attribute `name`.
+pub fn is_attribute(operand: &Operand, name: &str) -> bool {
+    matches!(operand, Operand::Path(path) if path.attribute == name && path.steps.is_empty())
+}
+
+/// The paths after `SELECT`, with the names under which they are answered. Empty for `*`.
+#[derive(Clone, Default)]
+pub struct Columns(Vec<(String, Path)>);
+
+impl Columns {
+    /// Adds a column. Its name is the end of the path: `c` for `a.b.c`, and `b[1]` for `a.b[1]`.
+    pub fn push(&mut self, path: Path) -> Result<()> {
+        let name = path
+            .steps
+            .iter()
+            .fold(path.attribute.clone(), |name, step| match step {
+                PathStep::Name(inner) => inner.clone(),
+                PathStep::Index(index) => format!("{name}[{index}]"),
+            });
+        if self.0.iter().any(|(other, _)| *other == name) {
+            return invalid(format!("Duplicate identifiers in select clause: {name}"));
+        }
+        self.0.push((name, path));
+        Ok(())
+    }
+
+    /// The paths, in the order of the statement.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.iter().map(|(_, path)| path)
+    }
+
+    /// The columns of `item`. Those that it lacks are left out.
+    pub fn row(&self, item: Json) -> Result<Json> {
+        if self.0.is_empty() {
+            return Ok(item);
+        }
+        let item = json::stored_item(&item)?;
+        let cell =
+            |(name, path): &(String, Path)| Some((name.clone(), value_json(path.find(&item)?)));
+        Ok(Json::Object(self.0.iter().filter_map(cell).collect()))
+    }
+}

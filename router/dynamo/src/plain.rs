@@ -1,0 +1,198 @@
+//! The short way for [plain](rangekv_model_dynamo::plain) requests: `GetItem`, `PutItem`, `DeleteItem` and
+//! `BatchWriteItem` without expressions. Their JSON is read by serde, and their items stay encoded.
+//!
+//! Invariants:
+//! - A request gets the same answer on either way (plain-is-the-same).
+//! - A request leaves the short way only while nothing is written.
+
+use super::backend::{not_understood, Backend, Destination};
+use super::capacity::{self, Units, Wanted};
+use super::error::DynamoError;
+use super::request::check_table_name;
+use super::Caller;
+use crate::api::batch;
+use crate::api::items::{only, usable};
+use crate::api::items_read::read;
+use crate::api::items_text;
+use crate::api::pages::damaged;
+use rangekv_model_dynamo::command::{Reply, Verb};
+use rangekv_model_dynamo::plain::{EncodedItem, Found};
+use rangekv_model_dynamo::value::ITEM_BYTES_MAX;
+use serde::de::{Deserializer, Error};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+struct Single<'a> {
+    table_name: &'a str,
+    item: Option<Encoded>,
+    key: Option<Encoded>,
+    #[serde(default)]
+    consistent_read: bool,
+    #[serde(default, deserialize_with = "wanted")]
+    return_consumed_capacity: Wanted,
+}
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Encoded(#[serde(deserialize_with = "read")] EncodedItem);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+struct Batch<'a> {
+    #[serde(borrow)]
+    request_items: BTreeMap<&'a str, Vec<Write>>,
+    #[serde(default, deserialize_with = "wanted")]
+    return_consumed_capacity: Wanted,
+}
+
+// These are enums, because serde reads a struct from an array as well.
+#[derive(Deserialize)]
+enum Write {
+    PutRequest(Put),
+    DeleteRequest(Delete),
+}
+
+#[derive(Deserialize)]
+enum Put {
+    Item(Encoded),
+}
+
+#[derive(Deserialize)]
+enum Delete {
+    Key(Encoded),
+}
+
+fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Wanted, D::Error> {
+    Wanted::named(Deserialize::deserialize(input)?).ok_or_else(|| Error::custom("no such choice"))
+}
+
+/// Answers a request if it is plain and valid. `None` = it must go the general way.
+pub async fn answer<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    operation: &str,
+    body: &[u8],
+) -> Option<Result<String>> {
+    let verb = match operation {
+        "GetItem" => Some(Verb::Get),
+        "PutItem" => Some(Verb::Put),
+        "DeleteItem" => Some(Verb::Delete),
+        "BatchWriteItem" => None,
+        _ => return None,
+    };
+    // No item in such a body is too large.
+    let body = Some(body).filter(|body| body.len() <= ITEM_BYTES_MAX)?;
+    let text = std::str::from_utf8(body).ok()?;
+    // Most requests that are not plain need not be read twice.
+    if !text.starts_with('{') || text.contains("Expression\"") {
+        return None;
+    }
+    let may_use = |table: &str| {
+        let access = caller.access.as_ref();
+        check_table_name(table).is_ok() && access.is_none_or(|it| it.allows(operation, table, None))
+    };
+    if let Some(verb) = verb {
+        let request = serde_json::from_str::<Single<'_>>(text).ok();
+        let request = request.filter(|request| may_use(request.table_name))?;
+        return single(backend, verb, &request).await.transpose();
+    }
+    let request: Batch<'_> = serde_json::from_str(text).ok()?;
+    let tables = request.request_items;
+    if tables.is_empty() || !tables.keys().all(|table| may_use(table)) {
+        return None;
+    }
+    let write = |write| match write {
+        Write::PutRequest(Put::Item(item)) => (Verb::Put, item.0),
+        Write::DeleteRequest(Delete::Key(key)) => (Verb::Delete, key.0),
+    };
+    let of_table = |(name, all): (_, Vec<_>)| (name, all.into_iter().map(write).collect());
+    let tables: Vec<(_, Vec<_>)> = tables.into_iter().map(of_table).collect();
+    if tables.iter().any(|(_, writes)| writes.is_empty()) {
+        return None;
+    }
+    let wanted = request.return_consumed_capacity;
+    let answer = Box::pin(batch::write_all(backend, tables, wanted, false)).await;
+    Some(answer.map(|json| json.to_string()))
+}
+
+async fn single<B: Backend>(
+    backend: &B,
+    verb: Verb,
+    request: &Single<'_>,
+) -> Result<Option<String>> {
+    let read_only = verb == Verb::Get;
+    let item = match (verb, &request.item, &request.key) {
+        (Verb::Put, Some(item), None) | (Verb::Get | Verb::Delete, None, Some(item)) => &item.0,
+        _ => return Ok(None),
+    };
+    let (record, table) = usable(backend, request.table_name).await?;
+    // Writes to a table with indexes or a stream may have to begin as transactions.
+    let key = item.key(verb, &table);
+    let Some(key) = key.filter(|_| read_only || record.plan_version == 0) else {
+        return Ok(None);
+    };
+    let (place, command) = (Destination::At(key), item.command(verb, &table));
+    let reply = backend.encoded_command(place, read_only, command).await?;
+    let mut text = Vec::with_capacity(2 * reply.len());
+    text.push(b'{');
+    let units = if read_only {
+        let Some(found) = Found::read(&reply) else {
+            return Err(not_understood(&backend.decode(&reply, true)?));
+        };
+        if let Some(item) = found.item {
+            text.extend_from_slice(br#""Item":"#);
+            items_text::write_one(&mut text, item).ok_or_else(damaged)?;
+            backend.claim(text.capacity())?;
+        }
+        Units::of(capacity::read(
+            found.old_bytes.into(),
+            request.consistent_read,
+        ))
+    } else {
+        match backend.decode(&reply, false)? {
+            Reply::Spreads => return Ok(None),
+            reply => Units::of_write(&only(reply)?, 1.0),
+        }
+    };
+    if let Some(capacity) = request.return_consumed_capacity.json(&record, &units) {
+        let comma = if text.len() > 1 { "," } else { "" };
+        text.extend_from_slice(format!(r#"{comma}"ConsumedCapacity":{capacity}"#).as_bytes());
+    }
+    text.push(b'}');
+    String::from_utf8(text).map(Some).map_err(|_| damaged())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ITEM: &str = r#"{"s": {"S": "\u00e9\n"}, "n": {"N": "1"}, "m": {"M": {"x": {"NULL": true}}}, "b": {"BOOL": true}}"#;
+
+    #[test]
+    fn requests_as_sdks_write_them_are_plain() {
+        let put =
+            format!(r#"{{"TableName": "tab", "Item": {ITEM}, "ReturnConsumedCapacity": "TOTAL"}}"#);
+        let put: Single<'_> = serde_json::from_str(&put).unwrap();
+        let item = super::super::json::item(&serde_json::from_str(ITEM).unwrap()).unwrap();
+        assert_eq!(put.item.unwrap().0, EncodedItem::from(&item));
+        let batch =
+            format!(r#"{{"RequestItems": {{"tab": [{{"PutRequest": {{"Item": {ITEM}}}}}]}}}}"#);
+        assert!(serde_json::from_str::<Batch<'_>>(&batch).is_ok());
+    }
+
+    #[test]
+    fn what_a_tree_of_json_would_read_otherwise_is_not_plain() {
+        for item in [
+            r#"{"a": {"S": "1"}, "a": {"S": "2"}}"#,
+            r#"{"a": {"S": "1", "S": "2"}}"#,
+            r#"{"a": "S"}"#,
+            r#"[["a", {"S": "1"}]]"#,
+        ] {
+            assert!(serde_json::from_str::<Encoded>(item).is_err(), "{item}");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! A table's catalog record, as evaluation sees it and as clients see it.
+
+use super::error::{DynamoError, Exception};
+use super::{indexes, streams};
+use crate::api::throughput;
+use rangekv_model_dynamo::command::Table;
+use rangekv_model_dynamo::plan::Plan;
+use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, KeySchema, KeyType, EMPTY_KEY};
+use rangekv_model_dynamo::value::{Item, Value};
+use rangekv_proto::internal::TableRecord;
+use serde_json::{json, Value as Json};
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// There are no accounts. ARNs name this one.
+pub const ACCOUNT: &str = "000000000000";
+
+/// The table, as evaluation sees it.
+pub fn model(record: &TableRecord) -> Result<Table> {
+    let sort = if record.sort_name.is_empty() {
+        None
+    } else {
+        Some(attribute(&record.sort_name, &record.sort_type)?)
+    };
+    Ok(Table {
+        id: record.id,
+        schema: KeySchema {
+            partition: attribute(&record.partition_name, &record.partition_type)?,
+            sort,
+        },
+    })
+}
+
+/// A key attribute of a record, as evaluation sees it.
+pub(super) fn attribute(name: &str, kind: &str) -> Result<KeyAttribute> {
+    let kind = KeyType::named(kind).ok_or_else(|| {
+        let why = format!("the key {name} is of the unknown type {kind:?}");
+        DynamoError::new(Exception::Internal, why)
+    })?;
+    let name = name.to_owned();
+    Ok(KeyAttribute { name, kind })
+}
+
+/// The plan that follows from a record. That of a deleted table is empty.
+pub fn plan(record: &TableRecord) -> Result<Plan> {
+    let kept = record
+        .indexes
+        .iter()
+        .filter(|index| !index.deleting && !record.deleting);
+    Ok(Plan {
+        version: record.plan_version,
+        stream: streams::model(record),
+        indexes: kept.map(indexes::model).collect::<Result<_>>()?,
+    })
+}
+
+/// Whether all ranges of the table have the [`plan`] of this record.
+pub fn is_published(record: &TableRecord) -> bool {
+    record.published_version == record.plan_version
+}
+
+fn status(record: &TableRecord) -> &'static str {
+    match record {
+        TableRecord { deleting: true, .. } => "DELETING",
+        TableRecord { creating: true, .. } => "CREATING",
+        _ if is_published(record) => "ACTIVE",
+        _ => "UPDATING",
+    }
+}
+
+/// The name that clients know, also of a table that is gone.
+pub(super) fn name(record: &TableRecord) -> &str {
+    record
+        .name
+        .split_once('#')
+        .map_or(&record.name, |(name, _)| name)
+}
+
+/// The table's ARN.
+pub fn arn(record: &TableRecord, region: &str) -> String {
+    format!("arn:aws:dynamodb:{region}:{ACCOUNT}:table/{}", name(record))
+}
+
+/// `TableDescription`. `size` gives the items and bytes under the id of the table or of an index.
+pub fn describe(record: &TableRecord, region: &str, size: impl Fn(u32) -> (u64, u64)) -> Json {
+    let (items, bytes) = size(record.id);
+    let mut attributes = vec![json!({
+        "AttributeName": record.partition_name, "AttributeType": record.partition_type,
+    })];
+    let mut keys = vec![json!({ "AttributeName": record.partition_name, "KeyType": "HASH" })];
+    if !record.sort_name.is_empty() {
+        attributes.push(json!({
+            "AttributeName": record.sort_name, "AttributeType": record.sort_type,
+        }));
+        keys.push(json!({ "AttributeName": record.sort_name, "KeyType": "RANGE" }));
+    }
+    let mut description = json!({
+        "AttributeDefinitions": attributes,
+        "TableName": record.name,
+        "KeySchema": keys,
+        "TableStatus": status(record),
+        "CreationDateTime": seconds(record.created_ms),
+        "ProvisionedThroughput": {
+            "NumberOfDecreasesToday": 0,
+            "ReadCapacityUnits": record.read_units,
+            "WriteCapacityUnits": record.write_units,
+        },
+        "TableSizeBytes": bytes,
+        "ItemCount": items,
+        "TableArn": arn(record, region),
+        "TableId": record.uuid,
+        "DeletionProtectionEnabled": record.deletion_protection,
+    });
+    if record.on_demand {
+        description["BillingModeSummary"] = json!({
+            "BillingMode": "PAY_PER_REQUEST",
+            "LastUpdateToPayPerRequestDateTime": seconds(record.billing_changed_ms),
+        });
+    }
+    if !record.table_class.is_empty() {
+        description["TableClassSummary"] = json!({ "TableClass": record.table_class });
+    }
+    let provisioned = (!record.on_demand).then_some((record.read_units, record.write_units));
+    throughput::describe(
+        record.throughput,
+        provisioned,
+        status(record),
+        &mut description,
+    );
+    indexes::describe(record, region, &size, &mut description);
+    streams::describe(record, region, &mut description);
+    description
+}
+
+/// A time as DynamoDB writes it: seconds with three decimals.
+pub fn seconds(ms: u64) -> Json {
+    json!(ms as f64 / 1000.0)
+}
+
+/// `Requested resource not found`, for operations on items.
+pub fn not_found() -> DynamoError {
+    DynamoError::new(Exception::ResourceNotFound, "Requested resource not found")
+}
+
+/// The same, for operations on tables.
+pub fn table_not_found(name: &str) -> DynamoError {
+    let why = format!("Requested resource not found: Table: {name} not found");
+    DynamoError::new(Exception::ResourceNotFound, why)
+}
+
+/// The error for a key with other attributes or types than its table has.
+pub const NOT_THE_SCHEMA: &str = "The provided key element does not match the schema";
+
+/// Refuses an item (or a key, if `exact`) that does not fit the schema.
+pub fn check_key(schema: &KeySchema, item: &Item, exact: bool) -> Result<()> {
+    if exact && item.len() != schema.attributes().count() {
+        return Err(DynamoError::validation(NOT_THE_SCHEMA));
+    }
+    for key in schema.attributes() {
+        let Some(value) = item.get(&key.name) else {
+            return Err(DynamoError::validation(if exact {
+                NOT_THE_SCHEMA.to_string()
+            } else {
+                format!(
+                    "One or more parameter values were invalid: Missing the key {} in the item",
+                    key.name
+                )
+            }));
+        };
+        if !key.kind.fits(value) {
+            return Err(DynamoError::validation(if exact {
+                NOT_THE_SCHEMA.to_string()
+            } else {
+                format!(
+                    "One or more parameter values were invalid: Type mismatch for key {} expected: {} actual: {}",
+                    key.name,
+                    key.kind.name(),
+                    value.type_name()
+                )
+            }));
+        }
+        let (kind, length) = match value {
+            Value::S(s) => ("string", s.len()),
+            Value::B(b) => ("binary", b.len()),
+            _ => continue,
+        };
+        if length == 0 {
+            return Err(DynamoError::validation(format!(
+                "One or more parameter values are not valid. {EMPTY_KEY} {kind} value. Key: {}",
+                key.name
+            )));
+        }
+    }
+    let bytes = |key: &KeyAttribute| item[&key.name].size();
+    let sort = schema.sort.as_ref().map(bytes);
+    check_key_sizes(&[bytes(&schema.partition)], sort.as_slice()).map_err(DynamoError::validation)
+}

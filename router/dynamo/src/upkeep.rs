@@ -1,0 +1,276 @@
+//! Work on tables that no client waits for: publishing plans, filling indexes, and removing what is deleted or expired.
+//!
+//! Each function may run twice, on several nodes at once, or with a record that is out of date, and may be cut off at
+//! any point. So the node that does this work needs no handover.
+//!
+//! Invariants:
+//! - published-before-filled: a backfill begins when all ranges have a plan with the index. From then on each write keeps
+//!   its own entry.
+//! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
+
+use super::backend::{not_understood, Backend, Destination};
+use super::error::DynamoError;
+use super::{streams, table};
+use crate::api::{items, tables};
+use bytes::Bytes;
+use rangekv_model_dynamo::command::{
+    Command, Ended, Expressions, Operation, Page, Reply, Table, Verb,
+};
+use rangekv_model_dynamo::number::Number;
+use rangekv_model_dynamo::value::Value;
+use rangekv_model_dynamo::{keys, EXPIRY_AGE_MAX_SECONDS};
+use rangekv_proto::internal::placement_command::{Kind, RemoveTable};
+use rangekv_proto::internal::TableRecord;
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Records that one command removes at most.
+pub(super) const DROP_MAX: u32 = 1_000;
+/// Bytes of the items that one step of a backfill or of expiry looks at.
+const STEP_BYTES_MAX: u32 = 512 << 10;
+/// Steps of a backfill between two notes of its progress in the catalog.
+const FILL_STEPS: usize = 25;
+
+/// Gives all ranges of a table the plan of `record`, unless they have it. Returns the record as it is then.
+pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<TableRecord> {
+    if table::is_published(record) {
+        return Ok(record.clone());
+    }
+    let command = Command::Publish(record.id, table::plan(record)?);
+    // plan-never-goes-back: from left to right.
+    let mut at = keys::table_start(record.id);
+    while at < keys::table_end(record.id) {
+        at = match backend
+            .command(Destination::At(at), false, &command)
+            .await?
+        {
+            Reply::Published(next) => next,
+            other => return Err(not_understood(&other)),
+        };
+    }
+    let closed = streams::close(backend, record).await?;
+    amend(backend, record, |current| {
+        current.published_version = current.published_version.max(record.plan_version);
+        current.creating = false;
+        let all = current.streams.iter_mut().flat_map(|s| &mut s.generations);
+        for generation in all.filter(|g| g.closed_ms == 0 && closed.contains(&g.id)) {
+            generation.closed_ms = backend.now_ms();
+        }
+    })
+    .await
+}
+
+/// Fills the table's new index, if it has one, in steps of `step_items` items. Returns how many items it has looked at.
+pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32) -> Result<u64> {
+    let (table, end) = (table::model(record)?, keys::table_end(record.id));
+    let (mut record, mut filled) = (record.clone(), 0);
+    loop {
+        // published-before-filled
+        record = publish(backend, &record).await?;
+        if !table::is_published(&record) {
+            continue;
+        }
+        let mut indexes = record.indexes.iter().filter(|_| !record.deleting);
+        let Some((id, mut backfill)) = indexes.find_map(|i| Some((i.id, i.backfill.clone()?)))
+        else {
+            return Ok(filled);
+        };
+        for _ in 0..FILL_STEPS {
+            let all = Expressions::default();
+            let (count, next) = step(
+                backend,
+                &table,
+                &backfill.next,
+                step_items,
+                Verb::Fill,
+                &all,
+            )
+            .await?;
+            filled += count;
+            backfill.items += count;
+            backfill.next = next;
+            if backfill.next >= end {
+                break;
+            }
+        }
+        record = amend(backend, &record, |current| {
+            for index in current.indexes.iter_mut().filter(|index| index.id == id) {
+                if index
+                    .backfill
+                    .as_ref()
+                    .is_some_and(|b| b.next < backfill.next)
+                {
+                    index.backfill = (backfill.next < end).then(|| backfill.clone());
+                }
+            }
+        })
+        .await?;
+    }
+}
+
+/// Removes the items whose time to live is over, in steps of `step_items` items. Returns their number.
+pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u32) -> Result<u64> {
+    let table = table::model(record)?;
+    let now = (backend.now_ms() / 1000) as i64;
+    let number = |n: i64| Value::N(Number::parse(&n.to_string()).expect("an integer"));
+    let is_over = Expressions {
+        condition: Some("#at >= :oldest AND #at < :now".into()),
+        names: [("#at".into(), record.ttl_attribute.clone())].into(),
+        values: [
+            (":oldest".into(), number(now - EXPIRY_AGE_MAX_SECONDS)),
+            (":now".into(), number(now)),
+        ]
+        .into(),
+        ..Expressions::default()
+    };
+    let (mut at, mut removed) = (Bytes::new(), 0);
+    while at < keys::table_end(table.id) {
+        let (count, next) = step(backend, &table, &at, step_items, Verb::Expire, &is_over).await?;
+        removed += count;
+        at = next;
+    }
+    Ok(removed)
+}
+
+/// Looks at up to `items_max` items of one range, and does `verb` to those that fulfil `condition`. Returns their
+/// number, and where to go on.
+async fn step<B: Backend>(
+    backend: &B,
+    table: &Table,
+    from: &Bytes,
+    items_max: u32,
+    verb: Verb,
+    condition: &Expressions,
+) -> Result<(u64, Bytes)> {
+    let mut expressions = condition.clone();
+    let names: Vec<_> = ["#p", "#s"]
+        .into_iter()
+        .zip(table.schema.attributes())
+        .collect();
+    expressions.projection = Some(
+        names
+            .iter()
+            .map(|(name, _)| *name)
+            .collect::<Vec<_>>()
+            .join(","),
+    );
+    expressions.names.extend(
+        names
+            .iter()
+            .map(|(name, key)| ((*name).to_owned(), key.name.clone())),
+    );
+    let start = keys::table_start(table.id).max(from.clone());
+    let page = Command::Page(Page {
+        table: table.clone(),
+        start: start.clone(),
+        end: keys::table_end(table.id),
+        reverse: false,
+        items_max,
+        bytes_max: STEP_BYTES_MAX,
+        expressions,
+        count_only: false,
+    });
+    let found = match backend.command(Destination::At(start), true, &page).await? {
+        Reply::Page(found) => found,
+        other => return Err(not_understood(&other)),
+    };
+    // An item may change meanwhile. So its leader reads it again, and checks the condition again.
+    let operation = |key| Operation {
+        expressions: condition.clone(),
+        ..items::about(verb, table, key)
+    };
+    let keys = found
+        .items
+        .decode()
+        .ok_or_else(crate::api::pages::damaged)?;
+    let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
+    let done = ended
+        .iter()
+        .filter(|one| matches!(one, Ended::Done(_)))
+        .count();
+    backend.pause().await;
+    let next = found.stopped_at.map(|key| keys::after_prefix(&key));
+    Ok((done as u64, next.unwrap_or(found.covered_to)))
+}
+
+/// Removes the entries of the deleted index `id`, and then its name. Returns how many records it has seen go.
+pub async fn drop_index<B: Backend>(backend: &B, record: &TableRecord, id: u32) -> Result<u64> {
+    // published-before-dropped
+    publish(backend, record).await?;
+    let removed = drop_records(backend, id).await?;
+    amend(backend, record, |current| {
+        current.indexes.retain(|index| index.id != id)
+    })
+    .await?;
+    Ok(removed)
+}
+
+/// Removes the items and indexes of a deleted table, and then its name. Returns how many records it has seen go.
+pub async fn drop_table<B: Backend>(backend: &B, record: &TableRecord) -> Result<u64> {
+    // published-before-dropped
+    publish(backend, record).await?;
+    let mut removed = drop_records(backend, record.id).await?;
+    for index in &record.indexes {
+        removed += drop_records(backend, index.id).await?;
+    }
+    forget(backend, record).await?;
+    Ok(removed)
+}
+
+/// Frees the name of a deleted table. Its record goes too, unless it has streams.
+pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Result<()> {
+    let remove = Kind::RemoveTable(RemoveTable { id: record.id });
+    let refused = |why| not_understood(&Reply::Failed(why));
+    backend.change(remove).await?.map(drop).map_err(refused)
+}
+
+async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
+    let span = keys::table_start(table)..keys::table_end(table);
+    remove(backend, span, false, |_| Command::Drop {
+        table,
+        max: DROP_MAX,
+    })
+    .await
+}
+
+/// Sends commands that remove records to all of `span`, each from where the last one ended. Returns how many went.
+pub async fn remove<B: Backend>(
+    backend: &B,
+    mut span: std::ops::Range<Bytes>,
+    read_only: bool,
+    command: impl Fn(Bytes) -> Command,
+) -> Result<u64> {
+    let mut removed = 0;
+    while !span.is_empty() {
+        let place = Destination::At(span.start.clone());
+        match backend
+            .command(place, read_only, &command(span.start))
+            .await?
+        {
+            Reply::Removed(count, next) => {
+                removed += u64::from(count);
+                span.start = next;
+            }
+            other => return Err(not_understood(&other)),
+        }
+        backend.pause().await;
+    }
+    Ok(removed)
+}
+
+/// Changes the current record of the table of `record`, but not that of a later table with the same name.
+pub(super) async fn amend<B: Backend>(
+    backend: &B,
+    record: &TableRecord,
+    edit: impl Fn(&mut TableRecord),
+) -> Result<TableRecord> {
+    let absent = || table::table_not_found(&record.name);
+    tables::change(backend, &record.name, absent, |current| {
+        if current.id != record.id {
+            return Err(absent());
+        }
+        edit(current);
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,80 @@
+//! Where streams end, for an `XREAD` that waits for what comes after that (`$`).
+
+use crate::reply as parse;
+use crate::session::jobs::gather;
+use bytes::Bytes;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::types::stream::follow::ENDS;
+use rangekv_proto::EvaluatorId;
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+
+/// See the module's documentation. The reply has an id for each stream.
+pub struct Ends {
+    /// Record keys.
+    keys: Vec<Bytes>,
+    /// Indexes of the keys that each range was asked for.
+    asked: Vec<Vec<u32>>,
+}
+
+impl Ends {
+    /// Asks for the last ids of the streams at these record keys.
+    pub fn new(keys: Vec<Bytes>) -> Self {
+        Ends {
+            keys,
+            asked: Vec::new(),
+        }
+    }
+
+    /// The ids in the order of the keys; `None` if a reply can't be read.
+    fn in_order(&self, replies: &[Bytes]) -> Option<Bytes> {
+        let mut ids = vec![Bytes::new(); self.keys.len()];
+        for (of, reply) in self.asked.iter().zip(replies) {
+            for (index, id) in of.iter().zip(parse::array(reply)?) {
+                ids[*index as usize] = parse::bulk(&id)??;
+            }
+        }
+        let mut reply = Reply::new(Protocol::Resp2);
+        reply.array(ids.len());
+        for id in &ids {
+            reply.bulk(id);
+        }
+        Some(reply.finish())
+    }
+}
+
+impl Work for Ends {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, _: u32) {
+        self.asked.clear();
+    }
+
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if !self.asked.is_empty() {
+            let error = replies.iter().find(|reply| parse::is_error(reply)).cloned();
+            let reply = error.or_else(|| self.in_order(&replies));
+            return Next::Reply(reply.unwrap_or_else(super::apart::unreadable));
+        }
+        let groups = gather::group_all(routes, &self.keys);
+        self.asked = groups.into_iter().map(|(_, of)| of).collect();
+        let ask = |of: &Vec<u32>| {
+            let keys = of.iter().map(|i| self.keys[*i as usize].clone());
+            let args: Vec<Bytes> = std::iter::once(Bytes::from_static(ENDS))
+                .chain(keys.clone())
+                .collect();
+            Ask {
+                units: keys.map(|key| (key, false)).collect(),
+                command: encode_command(Protocol::Resp2, 0, &args),
+            }
+        };
+        Next::Look(self.asked.iter().map(ask).collect())
+    }
+
+    fn refused(&mut self, _: Vec<Vote>) -> Next {
+        Next::Again
+    }
+}

@@ -1,0 +1,518 @@
+//! Redis commands over several ranges, as the work of a [`Run`](rangekv_router::txn::Run): one command, or those of an `EXEC`.
+//!
+//! Each command is cut into pieces ([`apart`]). The pieces of successive commands travel together, in their order within
+//! each range, until one command needs a reply before it can go on. So an `EXEC` whose commands each lie in one range is
+//! prepared at once, and most others take one more hop.
+//!
+//! Commands that only read hold nothing. Each range answers with a stamp, as for `WATCH`. Then all ranges say whether their
+//! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
+//! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
+
+pub mod apart;
+mod ends;
+mod streams;
+mod wait;
+mod watch;
+
+pub use ends::Ends;
+pub use wait::Wait;
+pub use watch::Watch;
+
+use crate::reply as parse;
+use crate::session::commands::scripting::Inquiry;
+use crate::session::Door;
+use apart::{Apart, Piece, Round};
+use bytes::Bytes;
+use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::exec;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::script::messages::{self, Message};
+use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_proto::{EvaluatorId, RangeId};
+use rangekv_router::bugs::{self, Bug};
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::{Ask, Next, Vote, Work, LOOKS_MAX};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// See the module's documentation.
+pub struct Commands {
+    /// Answers what scripts ask about this node.
+    door: Arc<Door>,
+    protocol: Protocol,
+    /// Record keys with the stamps of their `WATCH`.
+    watched: Vec<(Bytes, Bytes)>,
+    commands: Vec<One>,
+    is_exec: bool,
+    /// See [`Origin::author`].
+    author: u64,
+    /// It holds nothing while it reads.
+    reads: bool,
+    // Of the current try:
+    looks: bool,
+    /// The first command that has not sent its last pieces.
+    at: usize,
+    /// Commands with pieces in the current round.
+    asked: Vec<usize>,
+    round: Vec<Group>,
+    /// The units that were read, with their stamps, by range.
+    seen: BTreeMap<RangeId, Vec<(Bytes, Bytes)>>,
+    /// Something was sent in an earlier round.
+    has_begun: bool,
+    stage: Stage,
+    /// It goes on where it stopped, on another thread.
+    resumes: bool,
+    /// What a script has asked other nodes.
+    inquiry: Option<Inquiry>,
+    /// What scripts have published.
+    messages: Vec<Message>,
+}
+
+/// What a transaction is given when it begins. It stays the same however often the transaction is tried.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// Microseconds since the Unix epoch.
+    pub unix_us: u64,
+    /// For random numbers.
+    pub seed: u64,
+    /// Who does not want to hear of the keys that it writes: a client's number, or 0 = nobody.
+    pub author: u64,
+    /// Somebody sees all commands, those of scripts included.
+    pub is_monitored: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Commands,
+    Confirming,
+    Committing,
+}
+
+/// One of the commands.
+struct One {
+    db: u8,
+    protocol: Protocol,
+    /// `None`: the session answers it.
+    spec: Option<&'static Spec>,
+    args: Vec<Bytes>,
+    origin: Origin,
+    /// The reply of a script that was killed. Later tries go without the script.
+    killed: Option<Bytes>,
+    // Of the current try:
+    apart: Option<Apart>,
+    /// The replies to its pieces in this round.
+    pieces: Vec<Bytes>,
+    reply: Option<Bytes>,
+}
+
+/// What one range gets in a round.
+struct Group {
+    range: Option<RangeId>,
+    units: BTreeMap<Bytes, bool>,
+    watched: Vec<(Bytes, Bytes)>,
+    commands: Vec<Bytes>,
+    /// For each of `commands`: the command that it is a piece of, and its place among the pieces.
+    of: Vec<(usize, usize)>,
+}
+
+impl Commands {
+    /// A command that a client has sent alone.
+    pub fn one(
+        door: Arc<Door>,
+        protocol: Protocol,
+        db: u8,
+        spec: &'static Spec,
+        args: Vec<Bytes>,
+        origin: Origin,
+    ) -> Self {
+        let one = One::new(protocol, db, Some(spec), args, origin);
+        Commands::new(door, protocol, Vec::new(), vec![one], false, origin.author)
+    }
+
+    /// The transaction in [`exec::arguments`]; `None` if they are malformed. The reply has a null in place of each command
+    /// that the session answers.
+    pub fn exec(
+        door: Arc<Door>,
+        protocol: Protocol,
+        args: &[Bytes],
+        origin: Origin,
+    ) -> Option<Self> {
+        let watched = exec::watched(args)?;
+        let mut count = 0;
+        let one = |command: Command| {
+            count += 1;
+            let origin = Origin {
+                seed: origin.seed.wrapping_add(count),
+                ..origin
+            };
+            let is_ours = !exec::is_answered_by_router(&command.args);
+            let spec = spec::lookup(&command.args[0]).filter(|_| is_ours);
+            One::new(
+                command.protocol,
+                command.db,
+                spec,
+                command.args.to_vec(),
+                origin,
+            )
+        };
+        let commands = exec::commands(args)?.into_iter().map(one).collect();
+        let author = origin.author;
+        Some(Commands::new(
+            door, protocol, watched, commands, true, author,
+        ))
+    }
+
+    fn new(
+        door: Arc<Door>,
+        protocol: Protocol,
+        watched: Vec<(Bytes, Bytes)>,
+        commands: Vec<One>,
+        is_exec: bool,
+        author: u64,
+    ) -> Self {
+        let reads = |one: &One| one.spec.is_none_or(Spec::is_readonly);
+        Commands {
+            door,
+            protocol,
+            watched,
+            reads: commands.iter().all(reads),
+            commands,
+            is_exec,
+            author,
+            looks: false,
+            at: 0,
+            asked: Vec::new(),
+            round: Vec::new(),
+            seen: BTreeMap::new(),
+            has_begun: false,
+            stage: Stage::Commands,
+            resumes: false,
+            inquiry: None,
+            messages: Vec::new(),
+        }
+    }
+
+    /// Adds pieces of a command to the round.
+    fn add(&mut self, command: usize, pieces: Vec<Piece>, routes: &Routes) {
+        self.commands[command].pieces = vec![Bytes::new(); pieces.len()];
+        self.asked.push(command);
+        for (place, piece) in pieces.into_iter().enumerate() {
+            let group = self.group(&piece.units[0].0, routes);
+            for (unit, write) in piece.units {
+                *group.units.entry(unit).or_default() |= write;
+            }
+            group.commands.push(piece.command);
+            group.of.push((command, place));
+        }
+    }
+
+    fn group(&mut self, unit: &Bytes, routes: &Routes) -> &mut Group {
+        let range = routes.lookup(unit).map(|route| route.range.id);
+        let at = self.round.iter().position(|group| group.range == range);
+        let at = at.unwrap_or_else(|| {
+            self.round.push(Group {
+                range,
+                units: BTreeMap::new(),
+                watched: Vec::new(),
+                commands: Vec::new(),
+                of: Vec::new(),
+            });
+            self.round.len() - 1
+        });
+        &mut self.round[at]
+    }
+
+    /// Makes the replies to the commands whose last pieces are answered.
+    fn finish(&mut self, routes: &Routes) {
+        for command in std::mem::take(&mut self.asked) {
+            // The first of the others goes on with the replies to its pieces.
+            if command == self.at {
+                continue;
+            }
+            let one = &mut self.commands[command];
+            let pieces = std::mem::take(&mut one.pieces);
+            if let Some(apart) = &mut one.apart {
+                match apart.next(pieces, routes) {
+                    Round::Reply(reply) => one.reply = Some(reply),
+                    round => unreachable!("after its last pieces: {round:?}"),
+                }
+            }
+        }
+    }
+
+    /// Lets commands go on until one needs replies.
+    fn go_on(&mut self, routes: &Routes) -> Next {
+        while let Some(one) = self.commands.get_mut(self.at) {
+            let (at, pieces) = (self.at, std::mem::take(&mut one.pieces));
+            let round = match (&one.killed, &mut one.apart) {
+                (Some(reply), _) => Round::Reply(reply.clone()),
+                (None, Some(apart)) => apart.next(pieces, routes),
+                (None, None) => {
+                    self.messages.push(Message::Turn);
+                    Round::Reply(reply::nil(self.protocol))
+                }
+            };
+            match round {
+                Round::Reply(reply) => {
+                    let Some((mut messages, reply)) = messages::unwrap(reply) else {
+                        return Next::GiveUp(reply::error("ERR a reply can't be read"));
+                    };
+                    self.messages.append(&mut messages);
+                    one.reply = Some(reply);
+                }
+                Round::Killed(reply) if self.is_exec => {
+                    one.killed = Some(reply);
+                    return Next::Again;
+                }
+                Round::Killed(reply) | Round::GiveUp(reply) => return Next::GiveUp(reply),
+                Round::Aside => {
+                    self.resumes = true;
+                    return Next::Aside;
+                }
+                Round::Inquire(protocol, args) => {
+                    let inquiry = Inquiry::new(&self.door, &args, protocol);
+                    return Next::Inquire(self.inquiry.insert(inquiry).question());
+                }
+                Round::Last(pieces) => self.add(at, pieces, routes),
+                Round::More(_) if self.looks && one.apart.as_ref().is_some_and(Apart::walks) => {
+                    self.reads = false;
+                    return Next::Again;
+                }
+                Round::More(pieces) => {
+                    self.add(at, pieces, routes);
+                    return self.send(false, routes);
+                }
+            }
+            self.at += 1;
+        }
+        self.send(true, routes)
+    }
+
+    /// Sends the round. With `all`, nothing follows it.
+    fn send(&mut self, all: bool, routes: &Routes) -> Next {
+        let checks = if self.looks { !self.has_begun } else { all };
+        if checks {
+            for (key, stamp) in self.watched.clone() {
+                let group = self.group(&key, routes);
+                group.units.entry(key.clone()).or_default();
+                group.watched.push((key, stamp));
+            }
+        }
+        if self.round.is_empty() && !self.has_begun {
+            return Next::Reply(self.reply());
+        }
+        if self.looks && self.round.is_empty() {
+            return self.confirm();
+        }
+        self.has_begun = true;
+        let asks = self.round.iter_mut().map(|group| {
+            let commands = std::mem::take(&mut group.commands);
+            let mut watched = std::mem::take(&mut group.watched);
+            let args = if self.looks {
+                let units = group.units.keys();
+                watched.extend(units.map(|unit| (unit.clone(), Bytes::new())));
+                exec::look_arguments(&watched, commands)
+            } else {
+                exec::arguments(&watched, commands)
+            };
+            let command = encode_command(Protocol::Resp2, 0, &args);
+            Ask {
+                units: group
+                    .units
+                    .iter()
+                    .map(|(u, write)| (u.clone(), *write))
+                    .collect(),
+                command: match self.author {
+                    author if author != 0 && !self.looks => with_author(author, &command),
+                    _ => command,
+                },
+            }
+        });
+        let asks = asks.collect();
+        if self.looks {
+            return Next::Look(asks);
+        }
+        if all {
+            self.stage = Stage::Committing;
+            return Next::Commit(asks);
+        }
+        Next::Step(asks)
+    }
+
+    /// Asks whether everything is still as it was read.
+    fn confirm(&mut self) -> Next {
+        if self.seen.len() == 1 && self.seen.values().all(|units| same_stamp(units)) {
+            return Next::Reply(self.reply());
+        }
+        self.stage = Stage::Confirming;
+        let asks = self.seen.values().map(|units| Ask {
+            units: units
+                .iter()
+                .map(|(unit, _)| (unit.clone(), false))
+                .collect(),
+            command: encode_command(Protocol::Resp2, 0, &exec::arguments(units, Vec::new())),
+        });
+        Next::Look(asks.collect())
+    }
+
+    /// Hands the replies of the ranges to the commands. `Err` ends the try.
+    fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), Next> {
+        for (group, whole) in std::mem::take(&mut self.round).into_iter().zip(replies) {
+            let Some((mut messages, mut replies)) = messages::unwrap(whole) else {
+                return Err(Next::Again);
+            };
+            self.messages.append(&mut messages);
+            if self.looks {
+                let both = parse::array(&replies);
+                let Some([stamp, inner]) = both.as_deref() else {
+                    return Err(self.refusal(replies));
+                };
+                let stamp = parse::bulk(stamp).flatten().unwrap_or_default();
+                let units = group.units.into_keys().map(|unit| (unit, stamp.clone()));
+                let range = group.range.unwrap_or_default();
+                self.seen.entry(range).or_default().extend(units);
+                replies = inner.clone();
+            }
+            let each = parse::array(&replies).filter(|each| each.len() == group.of.len());
+            let Some(each) = each else {
+                return Err(self.refusal(replies));
+            };
+            for ((command, place), reply) in group.of.into_iter().zip(each) {
+                self.commands[command].pieces[place] = reply;
+            }
+        }
+        Ok(())
+    }
+
+    /// What the client gets if a range has refused its part with this reply.
+    fn refusal(&self, reply: Bytes) -> Next {
+        if reply == CommandError::OutsideRange.to_reply() {
+            return Next::Again;
+        }
+        Next::Reply(match parse::bulk(&reply) {
+            // A watched key has changed.
+            Some(None) => reply::nil_array(self.protocol),
+            _ => reply,
+        })
+    }
+
+    fn reply(&self) -> Bytes {
+        // Nothing waits for the last turns.
+        let last = self.messages.iter().rposition(|it| *it != Message::Turn);
+        let messages = &self.messages[..last.map_or(0, |last| last + 1)];
+        messages::wrap(messages, self.own_reply())
+    }
+
+    fn own_reply(&self) -> Bytes {
+        let of = |one: &One| one.reply.clone().unwrap_or_default();
+        if !self.is_exec {
+            return self.commands.first().map(of).unwrap_or_default();
+        }
+        let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
+        let bytes = replies.iter().map(Bytes::len).sum::<usize>();
+        let mut whole = Reply::with_capacity(self.protocol, bytes + 16);
+        whole.array(replies.len());
+        for reply in &replies {
+            whole.raw(reply);
+        }
+        whole.finish()
+    }
+}
+
+fn same_stamp(units: &[(Bytes, Bytes)]) -> bool {
+    units.windows(2).all(|two| two[0].1 == two[1].1)
+}
+
+impl One {
+    fn new(
+        protocol: Protocol,
+        db: u8,
+        spec: Option<&'static Spec>,
+        args: Vec<Bytes>,
+        origin: Origin,
+    ) -> Self {
+        One {
+            db,
+            protocol,
+            spec,
+            args,
+            origin,
+            killed: None,
+            apart: None,
+            pieces: Vec::new(),
+            reply: None,
+        }
+    }
+}
+
+impl Work for Commands {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, repeats: u32) {
+        for one in &mut self.commands {
+            let apart = |spec| {
+                let args = one.args.clone();
+                Apart::new(one.protocol, one.db, spec, args, !self.is_exec, one.origin)
+            };
+            let before = one.apart.take();
+            one.apart = one.spec.map(apart);
+            if let (true, Some(apart), Some(before)) =
+                (bugs::active(Bug::ScriptGoesOn), &mut one.apart, before)
+            {
+                apart.go_on_as(before);
+            }
+            one.pieces.clear();
+            one.reply = None;
+        }
+        self.looks = self.reads && repeats < LOOKS_MAX;
+        self.at = 0;
+        self.asked.clear();
+        self.round.clear();
+        self.seen.clear();
+        self.has_begun = false;
+        self.stage = Stage::Commands;
+        self.resumes = false;
+        self.inquiry = None;
+        self.messages.clear();
+    }
+
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if self.stage == Stage::Confirming {
+            let is_same = |reply: &Bytes| reply[..] == b"*0\r\n"[..];
+            return if replies.iter().all(is_same) {
+                Next::Reply(self.reply())
+            } else {
+                Next::Again
+            };
+        }
+        if let Some(inquiry) = self.inquiry.take() {
+            self.commands[self.at].pieces = vec![inquiry.reply(&replies)];
+        } else if !std::mem::take(&mut self.resumes) {
+            if let Err(next) = self.take_in(replies) {
+                return next;
+            }
+            self.finish(routes);
+        }
+        match self.stage {
+            Stage::Committing => Next::Reply(self.reply()),
+            _ => self.go_on(routes),
+        }
+    }
+
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        let reply = votes.into_iter().find_map(|vote| match vote {
+            Vote::No(reply) => Some(reply),
+            Vote::Yes(_) | Vote::Missing => None,
+        });
+        self.refusal(reply.unwrap_or_else(|| reply::error("ERR a range has refused its part")))
+    }
+
+    fn without_replies(&self) -> Option<Bytes> {
+        let one = self.commands.first().filter(|_| !self.is_exec)?;
+        let certain = || one.apart.as_ref().and_then(Apart::certain);
+        one.reply.clone().or_else(certain)
+    }
+}

@@ -1,0 +1,105 @@
+//! `XREAD` and `XREADGROUP` over streams in several ranges. See [`apart`](super::apart).
+
+use super::apart::{unreadable, Apart, Piece, Round};
+use crate::reply as parse;
+use crate::session::jobs::gather;
+use bytes::Bytes;
+use rangekv_model_redis::codec::encode_command;
+use rangekv_model_redis::internal::records;
+use rangekv_model_redis::types::stream::follow;
+use rangekv_model_redis::types::stream::reply_streams;
+use rangekv_router::cache::Routes;
+use std::collections::VecDeque;
+
+/// The keys of a range's streams with their entries, in the order of its reply.
+type StreamEntries = VecDeque<(Bytes, Bytes)>;
+
+impl Apart {
+    pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>) -> Round {
+        // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
+        let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
+        if parse::is_error(&empty) && !empty.starts_with(b"-NOGROUP") {
+            return Round::Reply(empty);
+        }
+        if self.spec.name == "xread" {
+            return self.read_in_parts(groups);
+        }
+        // A group can be in any range, so all are asked before anything is delivered.
+        self.then = |this, replies, routes| {
+            for (key, reply) in replies.iter().enumerate() {
+                let at = this.positions[key];
+                if let Some(error) =
+                    follow::delivery_error(&this.args, at, this.positions.len(), reply)
+                {
+                    return Round::Reply(error);
+                }
+            }
+            let groups = gather::group_all(routes, &this.keys);
+            this.read_in_parts(groups.into_iter().map(|(_, of)| of).collect())
+        };
+        let group = follow::group_of(&self.args);
+        let ask = |key| self.on(key, true, b"XPENDING", &follow::nothing_of(&group));
+        Round::More((0..self.keys.len()).map(ask).collect())
+    }
+
+    /// The same command for the keys of each range.
+    fn read_in_parts(&mut self, groups: Vec<Vec<u32>>) -> Round {
+        let count = self.positions.len();
+        let write = !self.spec.is_readonly();
+        let piece = |of: &Vec<u32>| {
+            let at = |i: &u32| self.positions[*i as usize];
+            let mut args = self.args[..self.positions[0]].to_vec();
+            args.extend(of.iter().map(|i| self.args[at(i)].clone()));
+            args.extend(of.iter().map(|i| self.args[at(i) + count].clone()));
+            let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+            Piece {
+                units: units.collect(),
+                command: encode_command(self.protocol, self.db, &args),
+            }
+        };
+        let pieces = groups.iter().map(piece).collect();
+        self.groups = groups;
+        self.then = Apart::streams_read;
+        Round::Last(pieces)
+    }
+
+    fn streams_read(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+        if let Some(error) = replies.iter().find(|reply| parse::is_error(reply)) {
+            return Round::Reply(error.clone());
+        }
+        let parts = replies.iter().map(part);
+        let Some(mut parts) = parts.collect::<Option<Vec<StreamEntries>>>() else {
+            return Round::Reply(unreadable());
+        };
+        let mut streams = Vec::new();
+        for (index, position) in (0..).zip(&self.positions) {
+            let found = self.groups.iter().position(|of| of.contains(&index));
+            let part = found.and_then(|found| parts.get_mut(found));
+            let is_next = |part: &&mut StreamEntries| {
+                part.front()
+                    .is_some_and(|(key, _)| *key == self.args[*position])
+            };
+            streams.extend(part.filter(is_next).and_then(|part| part.pop_front()));
+        }
+        Round::Reply(reply_streams(self.protocol, &streams))
+    }
+}
+
+/// The streams in a range's reply, in either protocol. `None` if it can't be read.
+fn part(reply: &Bytes) -> Option<StreamEntries> {
+    if parse::bulk(reply).is_some() {
+        return Some(StreamEntries::new());
+    }
+    let pairs = match reply.first()? {
+        b'*' => parse::array(reply)?
+            .iter()
+            .map(parse::array)
+            .collect::<Option<Vec<_>>>()?,
+        _ => {
+            let pairs = parse::map(reply)?;
+            pairs.chunks_exact(2).map(<[Bytes]>::to_vec).collect()
+        }
+    };
+    let stream = |pair: Vec<Bytes>| Some((parse::bulk(pair.first()?)??, pair.get(1)?.clone()));
+    pairs.into_iter().map(stream).collect()
+}

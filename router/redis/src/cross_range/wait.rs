@@ -1,0 +1,92 @@
+//! Waits until one of several keys has been written, for a blocking command that has found nothing.
+
+use crate::session::jobs::gather;
+use bytes::Bytes;
+use rangekv_model_redis::blocking::{await_command, wait_name};
+use rangekv_model_redis::layout::value::Kind;
+use rangekv_model_redis::types::stream::follow::follow_command;
+use rangekv_proto::{AttemptId, EvaluatorId};
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+
+/// See the module's documentation. The reply is 1 if a leader has found something to take, else
+/// [`WOKEN`](rangekv_model::eval::WOKEN). The run ends with an error when its time is over.
+pub struct Wait {
+    /// Record keys.
+    keys: Vec<Bytes>,
+    /// No other wait has it.
+    name: Bytes,
+    /// For so long the client has waited before, in milliseconds.
+    waited_ms: u64,
+    /// For streams: the group as [`Follow`](rangekv_model_redis::types::stream::follow::Follow) has it, and the ids after which
+    /// entries are wanted.
+    entries: Option<(Bytes, Vec<Bytes>)>,
+}
+
+impl Wait {
+    /// Waits for values of a type at these record keys. No other wait has this `id`. The client has waited for `waited_ms`
+    /// before.
+    pub fn new(keys: Vec<Bytes>, kind: Kind, id: AttemptId, waited_ms: u64) -> Self {
+        let parts = [id.store.0, id.boot, id.number];
+        let id: Vec<u8> = parts.iter().flat_map(|part| part.to_be_bytes()).collect();
+        Wait {
+            keys,
+            name: wait_name(kind, &id),
+            waited_ms,
+            entries: None,
+        }
+    }
+
+    /// The keys are those of streams. Waits for entries after these ids, or for new ones of a group.
+    pub fn for_entries(self, group: Bytes, ids: Vec<Bytes>) -> Self {
+        Wait {
+            entries: Some((group, ids)),
+            ..self
+        }
+    }
+}
+
+/// Whether a leader has seen no write in the time for which it waits.
+fn is_nothing(reply: &Bytes) -> bool {
+    matches!(&reply[..], b"" | b":0\r\n")
+}
+
+impl Work for Wait {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, _: u32) {}
+
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if let Some(reply) = replies.into_iter().find(|reply| !is_nothing(reply)) {
+            return Next::Reply(reply);
+        }
+        let ask = |of: Vec<u32>| {
+            let keys = of.iter().map(|i| self.keys[*i as usize].clone());
+            let units = keys.clone().map(|key| (key, false)).collect();
+            let command = match &self.entries {
+                None => await_command(&self.name, self.waited_ms, keys),
+                Some((group, ids)) => {
+                    let streams = keys.zip(of.iter().map(|i| ids[*i as usize].clone()));
+                    follow_command(&self.name, self.waited_ms, group, streams)
+                }
+            };
+            Ask { units, command }
+        };
+        let groups = gather::group_all(routes, &self.keys);
+        Next::Look(groups.into_iter().map(|(_, of)| ask(of)).collect())
+    }
+
+    fn refused(&mut self, _: Vec<Vote>) -> Next {
+        Next::Again
+    }
+
+    fn is_enough(&self, reply: &Bytes) -> bool {
+        !is_nothing(reply)
+    }
+
+    fn farewell(&self) -> Option<Bytes> {
+        Some(await_command(&self.name, 0, std::iter::empty()))
+    }
+}

@@ -1,0 +1,70 @@
+//! `WATCH` of keys in several ranges. Each key is watched from the moment at which its range has answered.
+
+use crate::reply as parse;
+use crate::session::jobs::gather;
+use bytes::Bytes;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::exec;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_proto::EvaluatorId;
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+
+/// See the module's documentation. The reply has the record keys, each followed by its stamp.
+pub struct Watch {
+    /// Record keys.
+    keys: Vec<Bytes>,
+    /// The keys of each range that was asked.
+    groups: Vec<Vec<Bytes>>,
+}
+
+impl Watch {
+    /// Watches these record keys.
+    pub fn new(keys: Vec<Bytes>) -> Self {
+        let groups = Vec::new();
+        Watch { keys, groups }
+    }
+}
+
+impl Work for Watch {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, _: u32) {
+        self.groups.clear();
+    }
+
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if self.groups.is_empty() {
+            let groups = gather::group_all(routes, &self.keys).into_iter();
+            let keys = |of: Vec<u32>| of.iter().map(|i| self.keys[*i as usize].clone()).collect();
+            self.groups = groups.map(|(_, of)| keys(of)).collect();
+            let ask = |keys: &Vec<Bytes>| {
+                let units = keys.iter().map(|key| (key.clone(), Bytes::new()));
+                let args = exec::look_arguments(&units.collect::<Vec<_>>(), Vec::new());
+                Ask {
+                    units: keys.iter().map(|key| (key.clone(), false)).collect(),
+                    command: encode_command(Protocol::Resp2, 0, &args),
+                }
+            };
+            return Next::Look(self.groups.iter().map(ask).collect());
+        }
+        let mut pairs = Reply::new(Protocol::Resp2);
+        pairs.array(2 * self.keys.len());
+        for (keys, reply) in self.groups.iter().zip(replies) {
+            let stamp = parse::array(&reply).and_then(|both| parse::bulk(both.first()?)?);
+            let Some(stamp) = stamp else {
+                return Next::Again;
+            };
+            for key in keys {
+                pairs.bulk(key).bulk(&stamp);
+            }
+        }
+        Next::Reply(pairs.finish())
+    }
+
+    fn refused(&mut self, _: Vec<Vote>) -> Next {
+        Next::Reply(reply::error("ERR a range has refused to watch a key"))
+    }
+}

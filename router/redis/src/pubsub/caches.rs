@@ -1,0 +1,339 @@
+//! Which keys the clients of this node may have in their caches, and how they hear that those have changed.
+//!
+//! A client that [tracks](crate::session) keys is told of each key that it has read, once, when the key is written: it may
+//! read it again then. A client that listens to prefixes is told of every written key with one of them. As in Redis, the
+//! databases are not told apart.
+//!
+//! Invariant: a key is [remembered](Caches::read) before it is read. So a write after the read finds it here.
+//! What a script reads is known only afterwards. Then [`Stamp`]s say whether a key may have been written meanwhile.
+
+use super::changes::Change;
+use crate::session::Client;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::script::memory_max;
+use rangekv_proto::varint;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+
+/// Memory of a remembered key besides its own bytes.
+const KEY_BYTES: usize = 200;
+
+/// Keys share so many [`Stamp`]s, by their hashes.
+const STAMPS: usize = 1 << 14;
+
+/// A client that tracks keys.
+pub struct Cacher {
+    /// The connection that has read the keys.
+    pub client: Arc<Client>,
+    /// Its id if it does not want to hear of its own writes; otherwise 0.
+    pub author: u64,
+    /// It hears of all keys with one of these prefixes; `None`: of the keys that it has read.
+    pub prefixes: Option<BTreeSet<Bytes>>,
+}
+
+/// See the module's documentation.
+#[derive(Default)]
+pub struct Caches {
+    clients: AtomicUsize,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    clients: BTreeMap<u64, Cacher>,
+    /// Clients that have read a key.
+    keys: BTreeMap<Bytes, BTreeSet<u64>>,
+    /// At least the memory of `keys`. Removals count only when it is added up again.
+    bytes: usize,
+    /// `tracking-table-max-keys`; 0 = only memory bounds the keys.
+    keys_max: usize,
+    /// Counts the writes that this node has heard of.
+    clock: u64,
+    /// When any key may have been written, by `clock`.
+    all_written_at: u64,
+    /// Empty until a client runs a script.
+    stamps: Vec<Stamp>,
+}
+
+/// When the keys with one hash were last written, by [`Table::clock`]. It errs only towards later, like CockroachDB's
+/// timestamp cache.
+#[derive(Clone, Copy, Default)]
+struct Stamp {
+    at: u64,
+    /// The client with `NOLOOP` that wrote then; otherwise 0.
+    author: u64,
+    /// The last write that was not by `author`.
+    by_other_at: u64,
+}
+
+/// Sizes of the table, for `INFO`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheFigures {
+    /// Keys that clients have read.
+    pub keys: usize,
+    /// The same, once for each client.
+    pub items: usize,
+    /// Prefixes that clients listen to.
+    pub prefixes: usize,
+}
+
+impl Caches {
+    /// Number of clients that track keys.
+    pub fn clients(&self) -> usize {
+        self.clients.load(Ordering::Relaxed)
+    }
+
+    /// The client tracks keys from now on, or in another way.
+    pub fn add(&self, cacher: Cacher) {
+        let mut table = self.table.lock();
+        table.clients.insert(cacher.client.id, cacher);
+        self.clients.store(table.clients.len(), Ordering::Relaxed);
+    }
+
+    /// The client no longer tracks keys.
+    pub fn remove(&self, id: u64) {
+        let mut table = self.table.lock();
+        table.clients.remove(&id);
+        if table.clients.is_empty() {
+            table.keys.clear();
+        }
+        self.clients.store(table.clients.len(), Ordering::Relaxed);
+    }
+
+    /// The client is about to read these user keys.
+    pub fn read<'k>(&self, id: u64, keys: impl Iterator<Item = &'k Bytes>) {
+        let mut table = self.table.lock();
+        for key in keys {
+            match table.keys.get_mut(key) {
+                Some(readers) => {
+                    readers.insert(id);
+                }
+                None => {
+                    // A copy: a slice would keep the whole buffer in which it was received.
+                    let key = Bytes::copy_from_slice(key);
+                    table.bytes += KEY_BYTES + key.len();
+                    table.keys.insert(key, BTreeSet::from([id]));
+                }
+            }
+        }
+        let mut bytes_max = memory_max();
+        if table.bytes > bytes_max {
+            table.bytes = table.keys.keys().map(|key| KEY_BYTES + key.len()).sum();
+            // So that they are not added up for each further key.
+            bytes_max -= bytes_max / 8;
+        }
+        table.evict(bytes_max);
+    }
+
+    /// Remembers at most so many keys from now on; 0 = no limit. Keys beyond that count as changed.
+    pub fn set_keys_max(&self, keys_max: usize) {
+        let mut table = self.table.lock();
+        table.keys_max = keys_max;
+        table.evict(usize::MAX);
+    }
+
+    /// The moment before a script is sent, for [`has_read`](Self::has_read).
+    pub fn now(&self) -> u64 {
+        let mut table = self.table.lock();
+        table.stamps.resize(STAMPS, Stamp::default());
+        table.clock
+    }
+
+    /// The client has read these user keys at some moment after `since`. It is told at once of those that may have been
+    /// written since then.
+    pub fn has_read(&self, id: u64, keys: &[Bytes], since: u64) {
+        // First, so that no write falls between the two steps.
+        self.read(id, keys.iter());
+        let mut table = self.table.lock();
+        let author = table.clients.get(&id).map_or(0, |cacher| cacher.author);
+        for key in keys {
+            if table.written_at(key, author) <= since {
+                continue;
+            }
+            let Some(readers) = table.keys.get_mut(key) else {
+                continue;
+            };
+            let is_untold = readers.remove(&id);
+            if readers.is_empty() {
+                table.keys.remove(key);
+            }
+            if is_untold {
+                table.tell(&Bytes::copy_from_slice(key), BTreeSet::from([id]));
+            }
+        }
+    }
+
+    /// Units were written. A client that does not hear of its own write is still told of the next one by another.
+    pub(super) fn written(&self, mut units: Bytes) {
+        let mut table = self.table.lock();
+        let mut all = BTreeSet::new();
+        while let Some((unit, author)) = take_name(&mut units).zip(varint::take(&mut units).ok()) {
+            if let Some((_, _, key)) = keys::decode(&unit) {
+                all.insert((Bytes::copy_from_slice(&key), author));
+            }
+        }
+        for (key, author) in &all {
+            table.stamp(key, *author);
+            let Some(mut readers) = table.keys.remove(key) else {
+                continue;
+            };
+            let is_author = |id: &u64| {
+                let cacher = table.clients.get(id);
+                *author != 0 && cacher.is_some_and(|cacher| cacher.author == *author)
+            };
+            if let Some(id) = readers.iter().copied().find(is_author) {
+                readers.remove(&id);
+                table.keys.insert(key.clone(), BTreeSet::from([id]));
+            }
+            table.tell(key, readers);
+        }
+        for cacher in table.clients.values() {
+            let Some(prefixes) = &cacher.prefixes else {
+                continue;
+            };
+            let wanted = all.iter().filter(|(key, author)| {
+                let is_own = *author != 0 && cacher.author == *author;
+                !is_own && prefixes.iter().any(|prefix| key.starts_with(prefix))
+            });
+            let mut wanted: Vec<Bytes> = wanted.map(|(key, _)| key.clone()).collect();
+            wanted.dedup();
+            if !wanted.is_empty() {
+                cacher.tell(Some(wanted));
+            }
+        }
+    }
+
+    /// Anything may have been written between the bounds of a range.
+    pub(super) fn taken_over(&self, mut bounds: Bytes) {
+        let (start, end) = (take_name(&mut bounds), take_name(&mut bounds));
+        let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
+        let last = if end.is_empty() {
+            keys::SLOTS
+        } else {
+            keys::slot_at(&end)
+        };
+        let slots = keys::slot_at(&start)..=last;
+        let mut table = self.table.lock();
+        table.stamp_all();
+        let here = table.keys.keys();
+        let here = here.filter(|key| slots.contains(&keys::slot(key)));
+        let here: Vec<Bytes> = here.cloned().collect();
+        for key in here {
+            if let Some(readers) = table.keys.remove(&key) {
+                table.tell(&key, readers);
+            }
+        }
+        let listeners = table.clients.values();
+        let listeners = listeners.filter(|cacher| cacher.prefixes.is_some());
+        listeners.for_each(|cacher| cacher.tell(None));
+    }
+
+    /// All keys are being removed (`FLUSHALL`): every client hears of it.
+    pub(super) fn flushed(&self) {
+        let mut table = self.table.lock();
+        table.stamp_all();
+        table.keys.clear();
+        table.clients.values().for_each(|cacher| cacher.tell(None));
+    }
+
+    /// Changes may have been missed. Clients that have nothing in their caches need not know.
+    pub(super) fn forget_all(&self) {
+        let mut table = self.table.lock();
+        table.stamp_all();
+        let readers: BTreeSet<u64> = std::mem::take(&mut table.keys)
+            .into_values()
+            .flatten()
+            .collect();
+        for (id, cacher) in &table.clients {
+            if cacher.prefixes.is_some() || readers.contains(id) {
+                cacher.tell(None);
+            }
+        }
+    }
+
+    /// The current sizes.
+    pub fn figures(&self) -> CacheFigures {
+        let table = self.table.lock();
+        let clients = table.clients.values();
+        let prefixes = clients.filter_map(|cacher| cacher.prefixes.as_ref());
+        CacheFigures {
+            keys: table.keys.len(),
+            items: table.keys.values().map(BTreeSet::len).sum(),
+            prefixes: prefixes.flatten().collect::<BTreeSet<_>>().len(),
+        }
+    }
+}
+
+fn take_name(from: &mut Bytes) -> Option<Bytes> {
+    let length = usize::try_from(varint::take(from).ok()?).ok()?;
+    (length <= from.len()).then(|| from.split_to(length))
+}
+
+fn stamp_index(key: &[u8]) -> usize {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish() as usize % STAMPS
+}
+
+impl Table {
+    /// Invalidates keys until the table is within its bounds.
+    fn evict(&mut self, bytes_max: usize) {
+        while (1..self.keys.len()).contains(&self.keys_max) || self.bytes > bytes_max {
+            let Some((key, readers)) = self.keys.pop_first() else {
+                break;
+            };
+            self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.len());
+            self.tell(&key, readers);
+        }
+    }
+
+    /// Notes that a key was written.
+    fn stamp(&mut self, key: &[u8], author: u64) {
+        if self.stamps.is_empty() {
+            return;
+        }
+        self.clock += 1;
+        let stamp = &mut self.stamps[stamp_index(key)];
+        if stamp.author != author {
+            stamp.by_other_at = stamp.at;
+        }
+        (stamp.at, stamp.author) = (self.clock, author);
+    }
+
+    /// Notes that any key may have been written.
+    fn stamp_all(&mut self) {
+        self.clock += 1;
+        self.all_written_at = self.clock;
+    }
+
+    /// When a key may last have been written. Writes of `author` don't count, unless that is 0.
+    fn written_at(&self, key: &[u8], author: u64) -> u64 {
+        let at = match self.stamps.get(stamp_index(key)) {
+            Some(stamp) if author != 0 && stamp.author == author => stamp.by_other_at,
+            Some(stamp) => stamp.at,
+            None => u64::MAX,
+        };
+        at.max(self.all_written_at)
+    }
+
+    /// A key has changed.
+    fn tell(&self, key: &Bytes, readers: BTreeSet<u64>) {
+        for id in readers {
+            // Others have stopped to track keys.
+            if let Some(cacher) = self.clients.get(&id).filter(|c| c.prefixes.is_none()) {
+                cacher.tell(Some(vec![key.clone()]));
+            }
+        }
+    }
+}
+
+impl Cacher {
+    /// Leaves a change with the client's session, which decides when and where it goes.
+    fn tell(&self, change: Change) {
+        self.client.leave_change(change);
+    }
+}

@@ -1,0 +1,360 @@
+//! Messages between nodes about changed keys: for keyspace notifications, client-side caches and `MONITOR`.
+//!
+//! The leader of a key's range [notes](rangekv_model_redis::events) what happens there. Its process passes the notices on
+//! ([`Herald`]): events to all nodes, if `notify-keyspace-events` asks for any; written keys to nodes whose clients track
+//! keys.
+//!
+//! Nodes *greet* each other for that. A greeting says what the node listens to. The node that changes this greets before it
+//! answers its client, and each node that listens repeats it every second.
+//!
+//! Invariants:
+//! - While nobody listens and the setting is empty, [`wishes`](News::wishes) are 0, and stores do nothing for all this.
+//! - A listener that may have missed a written key is told so by the answer to its next greeting, and then empties its
+//!   clients' caches (missed-means-flushed).
+
+use super::wire::Ask;
+use super::{Answer, Hub};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
+use rangekv_model::eval::UNITS;
+use rangekv_model_redis::events::{Classes, CALLS};
+use rangekv_proto::{PeerCall, ReplySink, Response, StoreId};
+use rangekv_router::stores::Stores;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::Arc;
+
+/// Written keys, for client-side caches.
+pub const CACHES: u32 = 1;
+/// Commands, for `MONITOR`.
+pub const COMMANDS: u32 = 2;
+
+/// A listener that has not greeted for so many seconds is forgotten.
+const SILENT_MAX: u32 = 10;
+
+/// What a node says to the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Greeting {
+    /// The store of the node that greets.
+    pub from: StoreId,
+    /// A number that no earlier process of this store had.
+    pub boot: u64,
+    /// What it listens to: [`CACHES`] and [`COMMANDS`].
+    pub listens: u32,
+}
+
+/// Bytes behind the fields are zeros, and are ignored. Release 0.1 has its `notify-keyspace-events` there.
+const GREETING_BYTES: usize = 32;
+
+impl Greeting {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(GREETING_BYTES);
+        out.put_u64_le(self.from.0);
+        out.put_u64_le(self.boot);
+        out.put_u32_le(self.listens);
+        out.resize(GREETING_BYTES, 0);
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut bytes: Bytes) -> Option<Self> {
+        (bytes.len() == GREETING_BYTES).then(|| Greeting {
+            from: StoreId(bytes.get_u64_le()),
+            boot: bytes.get_u64_le(),
+            listens: bytes.get_u32_le(),
+        })
+    }
+}
+
+/// What a node knows of the others' wishes.
+#[derive(Default)]
+pub struct News {
+    wishes: Arc<AtomicU32>,
+    is_monitored: AtomicBool,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    me: StoreId,
+    boot: u64,
+    classes: Classes,
+    listeners: BTreeMap<StoreId, Listener>,
+    /// Nodes that have confirmed that they know this one's wishes.
+    confirmed: BTreeMap<StoreId, bool>,
+}
+
+struct Listener {
+    boot: u64,
+    listens: u32,
+    /// Seconds since its last greeting.
+    silent: u32,
+    /// Something did not reach it.
+    has_missed: bool,
+}
+
+impl News {
+    /// What evaluations on this store have to [note](rangekv_model::eval::Txn::with_wishes), kept up to date.
+    pub fn wishes(&self) -> Arc<AtomicU32> {
+        self.wishes.clone()
+    }
+
+    /// Says who this node is. `boot` is greater than that of all earlier processes of this store.
+    pub fn introduce(&self, me: StoreId, boot: u64) {
+        let mut known = self.known.lock();
+        (known.me, known.boot) = (me, boot);
+    }
+
+    /// The events that are published.
+    pub fn classes(&self) -> Classes {
+        self.known.lock().classes
+    }
+
+    /// Changes the events that are published: [`Values::events`](crate::settings::Values::events).
+    pub fn set_classes(&self, classes: Classes) {
+        let mut known = self.known.lock();
+        known.classes = classes;
+        self.weigh(&known);
+    }
+
+    /// Whether some client sees all commands.
+    pub fn is_monitored(&self) -> bool {
+        self.is_monitored.load(Ordering::Relaxed)
+    }
+
+    /// The nodes that listen to any of `what`.
+    pub fn listeners(&self, what: u32) -> Vec<StoreId> {
+        let known = self.known.lock();
+        let listeners = known.listeners.iter();
+        let listeners = listeners.filter(|(_, listener)| listener.listens & what != 0);
+        listeners.map(|(store, _)| *store).collect()
+    }
+
+    /// This node's greeting.
+    fn greeting(&self, listens: u32) -> Greeting {
+        let known = self.known.lock();
+        Greeting {
+            from: known.me,
+            boot: known.boot,
+            listens,
+        }
+    }
+
+    /// Takes in a greeting. Returns whether its sender has heard everything since the last one.
+    pub(super) fn greeted(&self, greeting: &Greeting) -> bool {
+        let mut known = self.known.lock();
+        let listener = Listener {
+            boot: greeting.boot,
+            listens: greeting.listens,
+            silent: 0,
+            has_missed: false,
+        };
+        let before = known.listeners.insert(greeting.from, listener);
+        if greeting.listens == 0 {
+            known.listeners.remove(&greeting.from);
+        }
+        self.weigh(&known);
+        before.is_some_and(|before| {
+            let heard = before.listens & greeting.listens == greeting.listens;
+            before.boot == greeting.boot && heard && !before.has_missed
+        })
+    }
+
+    /// A listener did not get a notice.
+    fn missed(&self, store: StoreId) {
+        if let Some(listener) = self.known.lock().listeners.get_mut(&store) {
+            listener.has_missed = true;
+        }
+    }
+
+    /// Takes in what became of a greeting. Returns whether this node may have missed something.
+    fn confirmed(&self, store: StoreId, has_heard_all: Option<bool>) -> bool {
+        let mut known = self.known.lock();
+        let before = known.confirmed.insert(store, has_heard_all.is_some());
+        match has_heard_all {
+            Some(all) => !all,
+            None => before == Some(true),
+        }
+    }
+
+    /// A second has passed. Forgets listeners that have not been heard for long.
+    fn tick(&self) {
+        let mut known = self.known.lock();
+        known.listeners.retain(|_, listener| {
+            listener.silent += 1;
+            listener.silent <= SILENT_MAX
+        });
+        self.weigh(&known);
+    }
+
+    fn weigh(&self, known: &Known) {
+        let all = known.listeners.values();
+        let all = all.fold(0, |all, listener| all | listener.listens);
+        let units = if all & CACHES != 0 { UNITS } else { 0 };
+        let calls = if all & COMMANDS != 0 { CALLS } else { 0 };
+        self.wishes
+            .store(known.classes.wishes() | units | calls, Ordering::Relaxed);
+        self.is_monitored
+            .store(all & COMMANDS != 0, Ordering::Relaxed);
+    }
+}
+
+impl Hub {
+    /// What this node says to the others now.
+    pub fn greeting(&self) -> Ask {
+        let caches = if self.caches.clients() > 0 { CACHES } else { 0 };
+        let commands = if self.monitors.lock().is_empty() {
+            0
+        } else {
+            COMMANDS
+        };
+        Ask::Greet(self.news.greeting(caches | commands))
+    }
+}
+
+/// What a store's leaders have to tell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// What evaluations have [noted](rangekv_model_redis::events).
+    Events(Bytes),
+    /// Units that were written.
+    Written(Bytes),
+    /// Bounds of a range in which anything may have been written.
+    TakenOver(Bytes),
+}
+
+/// Passes a store's notices on to this node and the others. Its calls are answered to a sink, which hands the answers to
+/// [`on_response`](Self::on_response).
+pub struct Herald {
+    hub: Arc<Hub>,
+    stores: Arc<dyn Stores>,
+    sink: Arc<dyn ReplySink>,
+}
+
+/// Bit in the tokens of greetings. The others are store ids.
+const GREETED: u64 = 1 << 63;
+
+impl Herald {
+    /// For the store that `stores` belong to.
+    pub fn new(hub: Arc<Hub>, stores: Arc<dyn Stores>, sink: Arc<dyn ReplySink>) -> Self {
+        Herald { hub, stores, sink }
+    }
+
+    /// Passes a notice on.
+    pub fn pass_on(&self, notice: Notice) {
+        let (ask, listeners) = match notice {
+            // Nobody knows the subscriptions of another node.
+            Notice::Events(notes) => (Ask::Events(notes), None),
+            Notice::Written(units) => (Ask::Written(units), Some(CACHES)),
+            Notice::TakenOver(bounds) => (Ask::TakenOver(bounds), Some(CACHES)),
+        };
+        let me = self.stores.local();
+        let to = match listeners {
+            Some(what) => self.hub.news.listeners(what),
+            None => {
+                let mut all = self.stores.others();
+                all.push(me);
+                all
+            }
+        };
+        let encoded = ask.encode();
+        for store in to.iter().filter(|store| **store != me) {
+            let call = PeerCall::PubSub(encoded.clone());
+            self.stores.call(*store, call, &self.sink, store.0);
+        }
+        if to.contains(&me) {
+            self.hub.answer(&ask);
+        }
+    }
+
+    /// Notices were dropped. All listeners will hear that they have missed something.
+    pub fn dropped(&self) {
+        for store in self.hub.news.listeners(CACHES) {
+            self.hub.news.missed(store);
+        }
+    }
+
+    /// Called every second: greets the others if there is something to say.
+    pub fn tick(&self) {
+        self.hub.news.tick();
+        let ask = self.hub.greeting();
+        let Ask::Greet(greeting) = &ask else {
+            return;
+        };
+        if greeting.listens == 0 {
+            return;
+        }
+        let me = self.stores.local();
+        if !self.hub.news.greeted(greeting) && greeting.listens & CACHES != 0 {
+            self.hub.caches.forget_all();
+        }
+        for store in self.stores.others().into_iter().filter(|s| *s != me) {
+            let call = PeerCall::PubSub(ask.encode());
+            self.stores.call(store, call, &self.sink, store.0 | GREETED);
+        }
+    }
+
+    /// Takes in what became of a call.
+    pub fn on_response(&self, token: u64, response: &Response) {
+        let store = StoreId(token & !GREETED);
+        if token & GREETED == 0 {
+            if response.is_err() {
+                self.hub.news.missed(store);
+                self.hub.unreached();
+            }
+            return;
+        }
+        let answer = response.as_ref().ok().and_then(Answer::decode);
+        let has_heard_all = answer.map(|answer| answer == Answer::Count(1));
+        if self.hub.news.confirmed(store, has_heard_all) {
+            // missed-means-flushed
+            self.hub.caches.forget_all();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn greeting(from: u64, listens: u32) -> Greeting {
+        Greeting {
+            from: StoreId(from),
+            boot: 7,
+            listens,
+        }
+    }
+
+    #[test]
+    fn wishes_follow_the_setting_and_the_listeners() {
+        let news = News::default();
+        let wishes = news.wishes();
+        news.set_classes(Classes::parse(b"Kg").expect("classes"));
+        assert_eq!(wishes.load(Ordering::Relaxed), 4);
+        news.greeted(&greeting(2, CACHES));
+        assert_eq!(wishes.load(Ordering::Relaxed), 4 | UNITS);
+        news.set_classes(Classes::parse(b"El").expect("classes"));
+        for _ in 0..=SILENT_MAX {
+            news.tick();
+        }
+        assert_eq!(wishes.load(Ordering::Relaxed), 16);
+    }
+
+    #[test]
+    fn whoever_has_missed_something_hears_of_it_once() {
+        let news = News::default();
+        let caches = greeting(2, CACHES);
+        assert!(!news.greeted(&caches), "nothing was sent before");
+        assert!(news.greeted(&caches));
+        news.missed(StoreId(2));
+        assert!(!news.greeted(&caches));
+        assert!(news.greeted(&caches));
+        assert!(!news.greeted(&Greeting { boot: 8, ..caches }));
+        let more = greeting(2, CACHES | COMMANDS);
+        assert!(!news.greeted(&more) && news.is_monitored());
+        // A node that can't be reached may have written.
+        assert!(!news.confirmed(StoreId(3), Some(true)));
+        assert!(news.confirmed(StoreId(3), None));
+        assert!(!news.confirmed(StoreId(3), None));
+        assert!(news.confirmed(StoreId(3), Some(false)));
+    }
+}

@@ -1,0 +1,317 @@
+//! Pub/Sub: the subscriptions of this node's connections, and how a message reaches subscribers,
+//! here and on the other nodes of the cluster.
+//!
+//! A [`Hub`] holds the subscriptions of one node's connections ([`registry`]). A message is encoded
+//! once and left in the [`outbox`] of each subscriber, whose own thread writes it. Other nodes get
+//! the message as an [`Ask`] and reply with an [`Answer`] ([`wire`]). They are asked for their
+//! subscriptions in the same way.
+//!
+//! Delivery is at most once, as in Redis: nothing is kept for a client that is not connected, and a
+//! message that finds no room on its way is lost. Invariant: the messages of one connection arrive
+//! in the order in which it published them, except for those that are lost.
+
+pub mod caches;
+pub mod changes;
+pub mod events;
+pub mod outbox;
+pub mod registry;
+pub mod wire;
+
+pub use outbox::{Limit, Outbox};
+pub use registry::Space;
+pub use wire::{Answer, Ask};
+
+use crate::functions::Functions;
+use crate::scripts::Scripts;
+use crate::session::commands::pause::Pause;
+use crate::session::{Clients, HangUp};
+use bytes::Bytes;
+use caches::Caches;
+use events::News;
+use parking_lot::{Mutex, RwLock};
+use rangekv_model::intake::is_safe;
+use rangekv_model_redis::events::{self as key_events, Classes, Event};
+use rangekv_model_redis::glob;
+use rangekv_model_redis::script::{self, Source};
+use rangekv_proto::{RequestError, Response};
+use registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// The subscriptions of one node's connections, and what else doors ask each other for.
+#[derive(Default)]
+pub struct Hub {
+    // Read while a message is handed out, written when a connection subscribes.
+    registry: RwLock<Registry<Arc<Outbox>>>,
+    counters: Arc<Counters>,
+    /// This node's connections.
+    pub(crate) clients: Arc<Clients>,
+    /// The scripts that this node knows.
+    pub scripts: Scripts,
+    /// This node's copy of the functions.
+    pub functions: Functions,
+    /// `CLIENT PAUSE` of the cluster's clients.
+    pub(crate) pause: Pause,
+    /// What nodes want to hear about keys and commands.
+    pub news: News,
+    /// Keys that clients have in their caches.
+    pub caches: Caches,
+    /// Clients that see all commands, by id.
+    pub monitors: Mutex<BTreeMap<u64, Arc<Outbox>>>,
+}
+
+/// Counters of a hub. They only grow.
+#[derive(Debug, Default)]
+struct Counters {
+    published: AtomicU64,
+    delivered: AtomicU64,
+    dropped: AtomicU64,
+    cut_off: AtomicU64,
+    unreached: AtomicU64,
+}
+
+/// The figures of a hub at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HubFigures {
+    /// Connections with a subscription.
+    pub subscribers: u64,
+    /// Subscriptions to channels, to patterns, and to shard channels.
+    pub subscriptions: [u64; 3],
+    /// Channels, patterns and shard channels that have subscribers.
+    pub names: [u64; 3],
+    /// Messages that clients of this node have published.
+    pub published: u64,
+    /// Messages left for subscribers of this node, once for each subscription.
+    pub delivered: u64,
+    /// Messages among these whose connection ended before they were written.
+    pub dropped: u64,
+    /// Connections closed because they did not read.
+    pub cut_off: u64,
+    /// Messages for which another node did not answer. It may not have received them.
+    pub unreached: u64,
+}
+
+impl Hub {
+    /// Subscribes connection `id`. Returns whether the subscription is new.
+    pub fn subscribe(&self, space: Space, name: &[u8], id: u64, outbox: &Arc<Outbox>) -> bool {
+        let mut registry = self.registry.write();
+        registry.subscribe(space, name, id, outbox.clone())
+    }
+
+    /// Ends a subscription. Returns whether it existed. Afterwards none of its messages reaches the
+    /// outbox.
+    pub fn unsubscribe(&self, space: Space, name: &[u8], id: u64) -> bool {
+        self.registry.write().unsubscribe(space, name, id)
+    }
+
+    /// An outbox whose messages this hub counts.
+    pub fn outbox(&self, thread: Arc<dyn HangUp>, limit: Limit) -> Arc<Outbox> {
+        Arc::new(Outbox::new(thread, limit, self.counters.clone()))
+    }
+
+    /// Publishes a message from a client of this node. Leaves it with the subscribers of this node,
+    /// and returns how many got it.
+    pub fn publish(&self, shard: bool, channel: &[u8], payload: &[u8]) -> u64 {
+        self.counters.published.fetch_add(1, Ordering::Relaxed);
+        self.deliver(shard, channel, payload)
+    }
+
+    /// Counts a message for which another node did not answer.
+    pub fn unreached(&self) {
+        self.counters.unreached.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// As [`publish`](Self::publish), for a message from anywhere.
+    fn deliver(&self, shard: bool, channel: &[u8], payload: &[u8]) -> u64 {
+        let registry = self.registry.read();
+        let mut taken = 0;
+        let named = registry.subscribers(channel_space(shard), channel);
+        if let Some(named) = named {
+            let kind: &[u8] = if shard { b"smessage" } else { b"message" };
+            let message = wire::push(&[kind, channel, payload]);
+            taken += leave(named.values(), &message);
+        }
+        if !shard {
+            for (pattern, subscribers) in registry.names(Space::Pattern) {
+                if !glob::matches(pattern, channel) {
+                    continue;
+                }
+                // Each pattern has a copy of the message.
+                if is_safe(payload.len()) {
+                    let message = wire::push(&[b"pmessage", pattern, channel, payload]);
+                    taken += leave(subscribers.values(), &message);
+                } else {
+                    subscribers.values().for_each(|outbox| outbox.cut_off());
+                }
+            }
+        }
+        self.counters.delivered.fetch_add(taken, Ordering::Relaxed);
+        taken
+    }
+
+    /// Leaves events of keys with the subscribers of this node.
+    fn publish_events(&self, mut notes: Bytes) {
+        let classes = self.news.classes();
+        while let Some(Event {
+            class,
+            name,
+            db,
+            key,
+        }) = key_events::take(&mut notes)
+        {
+            if !classes.has(class) {
+                continue;
+            }
+            if classes.has(Classes::BY_KEY) {
+                let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
+                self.deliver(false, &channel, &name);
+            }
+            if classes.has(Classes::BY_EVENT) {
+                let channel = [format!("__keyevent@{db}__:").as_bytes(), &name].concat();
+                self.deliver(false, &channel, &key);
+            }
+        }
+    }
+
+    /// This node's answer to a question.
+    pub fn answer(&self, ask: &Ask) -> Answer {
+        let registry = self.registry.read();
+        match ask {
+            Ask::Publish {
+                shard,
+                channel,
+                payload,
+            } => {
+                drop(registry);
+                Answer::Count(self.deliver(*shard, channel, payload))
+            }
+            Ask::Receivers { shard, channel } => {
+                let named = registry.subscribers(channel_space(*shard), channel);
+                let patterns = registry.names(Space::Pattern);
+                let matching =
+                    patterns.filter(|(pattern, _)| !shard && glob::matches(pattern, channel));
+                let all = matching.map(|(_, subscribers)| subscribers).chain(named);
+                Answer::Count(all.map(|subscribers| subscribers.len() as u64).sum())
+            }
+            Ask::Channels { shard, pattern } => {
+                let pattern = pattern.as_deref().map(glob::Pattern::new);
+                let asked = |name: &&Bytes| {
+                    let pattern = pattern.as_ref();
+                    pattern.is_none_or(|pattern| pattern.matches(name, &|_| {}))
+                };
+                let names = registry.names(channel_space(*shard)).map(|(name, _)| name);
+                Answer::Names(names.filter(asked).cloned().collect())
+            }
+            Ask::Patterns => {
+                let names = registry.names(Space::Pattern);
+                Answer::Names(names.map(|(name, _)| name.clone()).collect())
+            }
+            Ask::Subscribers { shard, channels } => {
+                let count = |name: &Bytes| {
+                    let found = registry.subscribers(channel_space(*shard), name);
+                    found.map_or(0, |subscribers| subscribers.len() as u64)
+                };
+                Answer::Counts(channels.iter().map(count).collect())
+            }
+            Ask::LoadScript(text) => {
+                // Its node has checked it.
+                let source = Source::new(text.clone()).ok();
+                let known = source.map(|source| self.scripts.add(&source, true));
+                Answer::Count(known.is_some().into())
+            }
+            Ask::FlushScripts => {
+                self.scripts.clear();
+                Answer::Count(1)
+            }
+            Ask::ForgetFunctions => {
+                self.functions.forget();
+                Answer::Count(1)
+            }
+            Ask::KillScripts => Answer::Count(script::kill() as u64),
+            Ask::Pause {
+                now_unix_ms,
+                until_unix_ms,
+                all,
+            } => {
+                self.pause.begin(*now_unix_ms, *until_unix_ms, *all);
+                Answer::Count(1)
+            }
+            Ask::Unpause => {
+                self.pause.end();
+                Answer::Count(1)
+            }
+            Ask::Kill { asker, filter } => Answer::Count(self.clients.kill(filter, *asker)),
+            Ask::Unblock { client, with_error } => {
+                let client = self.clients.get(*client);
+                Answer::Count(client.is_some_and(|it| it.unblock(*with_error)).into())
+            }
+            Ask::Redirect { client, changes } => {
+                let client = self.clients.get(*client);
+                let leave = client.map(|it| it.leave_redirected(changes.clone()));
+                Answer::Count(leave.is_some().into())
+            }
+            Ask::Greet(greeting) => Answer::Count(self.news.greeted(greeting).into()),
+            Ask::Events(notes) => {
+                drop(registry);
+                self.publish_events(notes.clone());
+                Answer::Count(1)
+            }
+            Ask::Written(units) => {
+                self.caches.written(units.clone());
+                Answer::Count(1)
+            }
+            Ask::TakenOver(bounds) => {
+                self.caches.taken_over(bounds.clone());
+                Answer::Count(1)
+            }
+            Ask::Flushed => {
+                self.caches.flushed();
+                Answer::Count(1)
+            }
+            Ask::Command(line) => {
+                leave(self.monitors.lock().values(), line);
+                Answer::Count(1)
+            }
+        }
+    }
+
+    /// Answers another node. An error says what is wrong with its question.
+    pub fn answer_encoded(&self, ask: &Bytes) -> Response {
+        match Ask::decode(ask) {
+            Some(ask) => Ok(self.answer(&ask).encode()),
+            None => Err(RequestError::Invalid(
+                "a Pub/Sub message of another version".into(),
+            )),
+        }
+    }
+
+    /// The current figures.
+    pub fn figures(&self) -> HubFigures {
+        let registry = self.registry.read();
+        let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        HubFigures {
+            subscribers: registry.subscriber_count() as u64,
+            subscriptions: Space::ALL.map(|space| registry.count(space) as u64),
+            names: Space::ALL.map(|space| registry.name_count(space) as u64),
+            published: now(&self.counters.published),
+            delivered: now(&self.counters.delivered),
+            dropped: now(&self.counters.dropped),
+            cut_off: now(&self.counters.cut_off),
+            unreached: now(&self.counters.unreached),
+        }
+    }
+}
+
+fn channel_space(shard: bool) -> Space {
+    if shard {
+        Space::Shard
+    } else {
+        Space::Channel
+    }
+}
+
+/// Leaves a message in each outbox. Returns how many took it.
+fn leave<'a>(outboxes: impl Iterator<Item = &'a Arc<Outbox>>, message: &Bytes) -> u64 {
+    outboxes.filter(|outbox| outbox.push(message)).count() as u64
+}

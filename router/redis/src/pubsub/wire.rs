@@ -1,0 +1,492 @@
+//! Requests between doors about Pub/Sub and scripts, and the messages that subscribers get.
+//!
+//! ```text
+//! ask    = kind:u8 | field*        answer = kind:u8 | field* or u64*
+//! field  = length:u32 | bytes
+//! ```
+//! Integers are little-endian.
+
+use super::changes::Change;
+use super::events::Greeting;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+/// A question or a message from one node to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ask {
+    /// Leaves a message with the node's subscribers, and asks how many got it.
+    Publish {
+        /// Whether the channel is a shard channel (`SPUBLISH`).
+        shard: bool,
+        /// Name of the channel.
+        channel: Bytes,
+        /// Content of the message.
+        payload: Bytes,
+    },
+    /// Asks how many subscribers would get a message.
+    Receivers {
+        /// Whether the channel is a shard channel.
+        shard: bool,
+        /// Name of the channel.
+        channel: Bytes,
+    },
+    /// Asks which channels have subscribers.
+    Channels {
+        /// Whether to list shard channels.
+        shard: bool,
+        /// A glob pattern; `None` = all.
+        pattern: Option<Bytes>,
+    },
+    /// Asks which patterns have subscribers.
+    Patterns,
+    /// Asks how many subscribers channels have.
+    Subscribers {
+        /// Whether they are shard channels.
+        shard: bool,
+        /// Names of the channels.
+        channels: Vec<Bytes>,
+    },
+    /// Makes a script known. Answered with 1.
+    LoadScript(Bytes),
+    /// Makes the node forget all scripts. Answered with 1.
+    FlushScripts,
+    /// Ends the scripts that run for long, and asks how many there were.
+    KillScripts,
+    /// Makes the node read the functions again before it uses one. Answered with 1.
+    ForgetFunctions,
+    /// Lets clients' commands wait. Answered with 1, by nodes that know this question.
+    Pause {
+        /// When the pause began.
+        now_unix_ms: u64,
+        /// When it ends.
+        until_unix_ms: u64,
+        /// Whether reads wait as well as writes.
+        all: bool,
+    },
+    /// Ends the pause. Answered with 1.
+    Unpause,
+    /// Says what the sender wants to hear. Answered with 1 if it has heard everything since it last did.
+    Greet(Greeting),
+    /// Events of keys, as evaluations [note](rangekv_model_redis::events) them. Answered with 1, like those below.
+    Events(Bytes),
+    /// Units that were written.
+    Written(Bytes),
+    /// Bounds of a range in which anything may have been written.
+    TakenOver(Bytes),
+    /// All keys are being removed.
+    Flushed,
+    /// A line for `MONITOR`.
+    Command(Bytes),
+    /// Closes connections, and asks how many.
+    Kill {
+        /// The id of the connection that asks. It is left open.
+        asker: u64,
+        /// The options of `CLIENT KILL`, each with its value.
+        filter: Vec<Bytes>,
+    },
+    /// Ends a connection's blocking command. Answered with 1 if there was one.
+    Unblock {
+        /// The connection's id.
+        client: u64,
+        /// The command gets an error; otherwise it ends as if its time were over.
+        with_error: bool,
+    },
+    /// Tells the target of `CLIENT TRACKING … REDIRECT` of changed keys. Answered with 1 if it exists.
+    Redirect {
+        /// The target's id.
+        client: u64,
+        /// In order; may be empty. Each is one field: a 0 for all keys, or a 1 and a field for each key.
+        changes: Vec<Change>,
+    },
+}
+
+/// The answer to an [`Ask`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Number of subscribers that got a message.
+    Count(u64),
+    /// Channels or patterns, in ascending order.
+    Names(Vec<Bytes>),
+    /// Numbers of subscribers, in the order of the question.
+    Counts(Vec<u64>),
+}
+
+const PUBLISH: u8 = 0;
+const CHANNELS: u8 = 2;
+const SUBSCRIBERS: u8 = 4;
+const PATTERNS: u8 = 6;
+const LOAD_SCRIPT: u8 = 8;
+const FLUSH_SCRIPTS: u8 = 10;
+const KILL_SCRIPTS: u8 = 12;
+const FORGET_FUNCTIONS: u8 = 14;
+const PAUSE: u8 = 32;
+const UNPAUSE: u8 = 34;
+const GREET: u8 = 16;
+const EVENTS: u8 = 18;
+const WRITTEN: u8 = 20;
+const TAKEN_OVER: u8 = 22;
+const FLUSHED: u8 = 24;
+const COMMAND: u8 = 26;
+const RECEIVERS: u8 = 28;
+const KILL: u8 = 48;
+const UNBLOCK: u8 = 50;
+const REDIRECT: u8 = 52;
+const COUNT: u8 = 0;
+const NAMES: u8 = 1;
+const COUNTS: u8 = 2;
+
+impl Ask {
+    /// Encodes the question for another node.
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        let mut one = |kind: u8, field: &Bytes| {
+            out.reserve(5 + field.len());
+            out.put_u8(kind);
+            put(&mut out, field);
+        };
+        match self {
+            Ask::Greet(greeting) => one(GREET, &greeting.encode()),
+            Ask::Events(notes) => one(EVENTS, notes),
+            Ask::Written(units) => one(WRITTEN, units),
+            Ask::TakenOver(bounds) => one(TAKEN_OVER, bounds),
+            Ask::Command(line) => one(COMMAND, line),
+            Ask::Receivers { shard, channel } => one(RECEIVERS + u8::from(*shard), channel),
+            Ask::Flushed => out.put_u8(FLUSHED),
+            Ask::Publish {
+                shard,
+                channel,
+                payload,
+            } => {
+                out.reserve(9 + channel.len() + payload.len());
+                out.put_u8(PUBLISH + u8::from(*shard));
+                put(&mut out, channel);
+                put(&mut out, payload);
+            }
+            Ask::Channels { shard, pattern } => {
+                out.put_u8(CHANNELS + u8::from(*shard));
+                pattern.iter().for_each(|pattern| put(&mut out, pattern));
+            }
+            Ask::Subscribers { shard, channels } => {
+                out.put_u8(SUBSCRIBERS + u8::from(*shard));
+                channels.iter().for_each(|channel| put(&mut out, channel));
+            }
+            Ask::Patterns => out.put_u8(PATTERNS),
+            Ask::LoadScript(text) => {
+                out.put_u8(LOAD_SCRIPT);
+                put(&mut out, text);
+            }
+            Ask::FlushScripts => out.put_u8(FLUSH_SCRIPTS),
+            Ask::KillScripts => out.put_u8(KILL_SCRIPTS),
+            Ask::ForgetFunctions => out.put_u8(FORGET_FUNCTIONS),
+            Ask::Pause {
+                now_unix_ms,
+                until_unix_ms,
+                all,
+            } => {
+                out.put_u8(PAUSE + u8::from(*all));
+                put(&mut out, &now_unix_ms.to_le_bytes());
+                put(&mut out, &until_unix_ms.to_le_bytes());
+            }
+            Ask::Unpause => out.put_u8(UNPAUSE),
+            Ask::Kill { asker, filter } => {
+                out.put_u8(KILL);
+                put(&mut out, &asker.to_le_bytes());
+                filter.iter().for_each(|word| put(&mut out, word));
+            }
+            Ask::Unblock { client, with_error } => {
+                out.put_u8(UNBLOCK + u8::from(*with_error));
+                put(&mut out, &client.to_le_bytes());
+            }
+            Ask::Redirect { client, changes } => {
+                out.put_u8(REDIRECT);
+                put(&mut out, &client.to_le_bytes());
+                for change in changes {
+                    let mut field = BytesMut::new();
+                    field.put_u8(change.is_some().into());
+                    change.iter().flatten().for_each(|key| put(&mut field, key));
+                    put(&mut out, &field);
+                }
+            }
+        }
+        out.freeze()
+    }
+
+    /// The reverse of [`encode`](Self::encode); `None` if the bytes are no question.
+    pub fn decode(bytes: &Bytes) -> Option<Self> {
+        let mut rest = bytes.clone();
+        let kind = rest.try_get_u8().ok()?;
+        let mut fields = fields(rest)?;
+        let shard = kind % 2 == 1;
+        let kind = kind - u8::from(shard);
+        Some(match (kind, fields.len()) {
+            (PUBLISH, 2) => {
+                let payload = fields.pop()?;
+                let channel = fields.pop()?;
+                Ask::Publish {
+                    shard,
+                    channel,
+                    payload,
+                }
+            }
+            (RECEIVERS, 1) => Ask::Receivers {
+                shard,
+                channel: fields.pop()?,
+            },
+            (CHANNELS, 0 | 1) => Ask::Channels {
+                shard,
+                pattern: fields.pop(),
+            },
+            (SUBSCRIBERS, _) => Ask::Subscribers {
+                shard,
+                channels: fields,
+            },
+            (PATTERNS, 0) if !shard => Ask::Patterns,
+            (LOAD_SCRIPT, 1) if !shard => Ask::LoadScript(fields.pop()?),
+            (FLUSH_SCRIPTS, 0) if !shard => Ask::FlushScripts,
+            (KILL_SCRIPTS, 0) if !shard => Ask::KillScripts,
+            (FORGET_FUNCTIONS, 0) if !shard => Ask::ForgetFunctions,
+            (PAUSE, 2) => Ask::Pause {
+                until_unix_ms: number(fields.pop()?)?,
+                now_unix_ms: number(fields.pop()?)?,
+                all: shard,
+            },
+            (UNPAUSE, 0) if !shard => Ask::Unpause,
+            (GREET, 1) if !shard => Ask::Greet(Greeting::decode(fields.pop()?)?),
+            (EVENTS, 1) if !shard => Ask::Events(fields.pop()?),
+            (WRITTEN, 1) if !shard => Ask::Written(fields.pop()?),
+            (TAKEN_OVER, 1) if !shard => Ask::TakenOver(fields.pop()?),
+            (COMMAND, 1) if !shard => Ask::Command(fields.pop()?),
+            (FLUSHED, 0) if !shard => Ask::Flushed,
+            (KILL, 3..) if !shard => Ask::Kill {
+                asker: number(fields.remove(0))?,
+                filter: fields,
+            },
+            (UNBLOCK, 1) => Ask::Unblock {
+                client: number(fields.pop()?)?,
+                with_error: shard,
+            },
+            (REDIRECT, 1..) if !shard => Ask::Redirect {
+                client: number(fields.remove(0))?,
+                changes: fields.into_iter().map(change).collect::<Option<_>>()?,
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl Answer {
+    /// Encodes the answer for another node.
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        match self {
+            Answer::Count(count) => {
+                out.put_u8(COUNT);
+                out.put_u64_le(*count);
+            }
+            Answer::Names(names) => {
+                out.put_u8(NAMES);
+                names.iter().for_each(|name| put(&mut out, name));
+            }
+            Answer::Counts(counts) => {
+                out.put_u8(COUNTS);
+                counts.iter().for_each(|count| out.put_u64_le(*count));
+            }
+        }
+        out.freeze()
+    }
+
+    /// The reverse of [`encode`](Self::encode); `None` if the bytes are no answer.
+    pub fn decode(bytes: &Bytes) -> Option<Self> {
+        let mut rest = bytes.clone();
+        match rest.try_get_u8().ok()? {
+            COUNT if rest.len() == 8 => Some(Answer::Count(rest.get_u64_le())),
+            NAMES => Some(Answer::Names(fields(rest)?)),
+            COUNTS if rest.len().is_multiple_of(8) => {
+                let count = rest.len() / 8;
+                Some(Answer::Counts(
+                    (0..count).map(|_| rest.get_u64_le()).collect(),
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    /// Adds another node's answer to the same question. Returns false if it does not fit the
+    /// question.
+    pub fn add(&mut self, other: Answer) -> bool {
+        match (self, other) {
+            (Answer::Count(mine), Answer::Count(other)) => *mine += other,
+            (Answer::Names(mine), Answer::Names(other)) => {
+                mine.extend(other);
+                mine.sort_unstable();
+                mine.dedup();
+            }
+            (Answer::Counts(mine), Answer::Counts(other)) if mine.len() == other.len() => {
+                mine.iter_mut().zip(other).for_each(|(mine, n)| *mine += n);
+            }
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// A RESP3 push of bulk strings. In RESP2 its first byte is `*`.
+pub fn push(elements: &[&[u8]]) -> Bytes {
+    let bytes: usize = elements.iter().map(|e| e.len() + 16).sum();
+    let mut out = BytesMut::with_capacity(16 + bytes);
+    header(&mut out, b'>', elements.len());
+    for element in elements {
+        bulk(&mut out, element);
+    }
+    out.freeze()
+}
+
+/// Appends `$length` and a bulk string.
+pub(crate) fn bulk(out: &mut BytesMut, bytes: &[u8]) {
+    header(out, b'$', bytes.len());
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a type byte and a number.
+pub(crate) fn header(out: &mut BytesMut, kind: u8, number: usize) {
+    out.put_u8(kind);
+    out.extend_from_slice(number.to_string().as_bytes());
+    out.extend_from_slice(b"\r\n");
+}
+
+fn put(out: &mut BytesMut, bytes: &[u8]) {
+    out.put_u32_le(bytes.len() as u32);
+    out.extend_from_slice(bytes);
+}
+
+fn number(field: Bytes) -> Option<u64> {
+    Some(u64::from_le_bytes(*field.first_chunk::<8>()?))
+}
+
+fn change(mut field: Bytes) -> Option<Change> {
+    match field.try_get_u8().ok()? {
+        0 => Some(None),
+        _ => fields(field).map(Some),
+    }
+}
+
+fn fields(mut rest: Bytes) -> Option<Vec<Bytes>> {
+    let mut fields = Vec::new();
+    while !rest.is_empty() {
+        let length = rest.try_get_u32_le().ok()? as usize;
+        if length > rest.len() {
+            return None;
+        }
+        fields.push(rest.split_to(length));
+    }
+    Some(fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn b(text: &str) -> Bytes {
+        Bytes::copy_from_slice(text.as_bytes())
+    }
+
+    #[test]
+    fn asks_and_answers_round_trip_and_nothing_cut_short_is_one_of_more_fields() {
+        let mut asks = vec![
+            Ask::Patterns,
+            Ask::LoadScript(b("return 1")),
+            Ask::FlushScripts,
+            Ask::KillScripts,
+            Ask::Pause {
+                now_unix_ms: 1,
+                until_unix_ms: 1 << 40,
+                all: true,
+            },
+            Ask::Unpause,
+            Ask::Greet(Greeting {
+                from: rangekv_proto::StoreId(3),
+                boot: 1 << 40,
+                listens: 3,
+            }),
+            Ask::Events(b("x")),
+            Ask::Written(b("")),
+            Ask::TakenOver(b("y")),
+            Ask::Command(b("+")),
+            Ask::Flushed,
+            Ask::Kill {
+                asker: 1 << 52,
+                filter: vec![b("id"), b("7")],
+            },
+            Ask::Unblock {
+                client: 7,
+                with_error: true,
+            },
+            Ask::Redirect {
+                client: 7,
+                changes: vec![Some(vec![b("a"), b("")]), None],
+            },
+        ];
+        for shard in [false, true] {
+            asks.extend([
+                Ask::Publish {
+                    shard,
+                    channel: b(""),
+                    payload: b("\r\n\0x"),
+                },
+                Ask::Channels {
+                    shard,
+                    pattern: None,
+                },
+                Ask::Channels {
+                    shard,
+                    pattern: Some(b("a*")),
+                },
+                Ask::Receivers {
+                    shard,
+                    channel: b("a"),
+                },
+                Ask::Subscribers {
+                    shard,
+                    channels: vec![b("a"), b(""), b("a")],
+                },
+            ]);
+        }
+        for ask in asks {
+            let bytes = ask.encode();
+            assert_eq!(Ask::decode(&bytes), Some(ask.clone()));
+            for end in 0..bytes.len() {
+                assert_ne!(Ask::decode(&bytes.slice(..end)), Some(ask.clone()));
+            }
+        }
+        for answer in [
+            Answer::Count(u64::MAX),
+            Answer::Names(vec![b("a"), b("")]),
+            Answer::Counts(vec![0, 7]),
+        ] {
+            let bytes = answer.encode();
+            assert_eq!(Answer::decode(&bytes), Some(answer));
+        }
+        assert_eq!(Ask::decode(&b("\u{9}")), None);
+        assert_eq!(Answer::decode(&b("\0\0")), None);
+    }
+
+    #[test]
+    fn answers_of_several_nodes_add_up() {
+        let mut names = Answer::Names(vec![b("a"), b("c")]);
+        assert!(names.add(Answer::Names(vec![b("b"), b("c")])));
+        assert_eq!(names, Answer::Names(vec![b("a"), b("b"), b("c")]));
+        let mut counts = Answer::Counts(vec![1, 2]);
+        assert!(counts.add(Answer::Counts(vec![3, 4])));
+        assert_eq!(counts, Answer::Counts(vec![4, 6]));
+        assert!(!counts.add(Answer::Counts(vec![1])));
+        assert!(!counts.add(Answer::Count(1)));
+    }
+
+    #[test]
+    fn a_push_is_resp() {
+        assert_eq!(
+            &push(&[b"message", b"", b"x"])[..],
+            b">3\r\n$7\r\nmessage\r\n$0\r\n\r\n$1\r\nx\r\n"
+        );
+    }
+}

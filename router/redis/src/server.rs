@@ -1,0 +1,183 @@
+//! The Redis door's shell: sockets and the clock around [`Session`](crate::session::Session)s.
+//!
+//! Connections are distributed over a few threads, each with its own epoll (`thread`). A thread
+//! gives a turn to every connection that has something to do. Only then does it send the requests
+//! that they have started, one batch per store. So the requests of many clients cost the worker one
+//! wake-up, and a stream one frame. In the other direction, a worker leaves the responses of a
+//! round in the thread's `inbox` and wakes the thread once. The thread itself reads the responses
+//! of other stores, from the [`ports`](rangekv_net::poll::ports) of its [`Workplace`].
+//!
+//! The caller binds the listener, so that a test can pass port 0. Shutdown is a future.
+#![allow(clippy::disallowed_methods)] // The shell owns the clock and threads.
+
+mod backlog;
+mod connection;
+mod farewell;
+mod inbox;
+mod outgoing;
+mod stranger;
+mod thread;
+
+use crate::session::{Door, SAMPLE_EVERY_MS};
+use connection::Connection;
+use inbox::{Inbox, Mail, Mailbox};
+use rangekv_net::audit::Outcome;
+use rangekv_net::gate::{Gate, Visitor};
+use rangekv_net::poll::ports::Ports;
+use rangekv_net::stream::Stream;
+use rangekv_router::stores::Stores;
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
+
+/// Name of the door's threads. They survive a panic in a connection's turn.
+pub const THREADS: &str = "redis";
+/// How long connections may take after shutdown to answer what they have read.
+const DRAIN: Duration = Duration::from_secs(3);
+
+/// What one thread of the door works with.
+pub struct Workplace {
+    /// Access to stores. Responses should arrive through `ports`.
+    pub stores: Arc<dyn Stores>,
+    /// Sockets that the thread polls besides those of its clients.
+    pub ports: Ports,
+}
+
+impl Workplace {
+    /// A place without ports.
+    pub fn new(stores: Arc<dyn Stores>) -> io::Result<Self> {
+        let ports = Ports::new()?;
+        Ok(Workplace { stores, ports })
+    }
+}
+
+/// Serves Redis clients until `shutdown`, with one thread for each of `places`. Then unanswered
+/// commands have a few seconds to finish. At least one place is needed.
+///
+/// Sessions count their time from `epoch`, as all users of the process's [transactions](rangekv_router::txn) do.
+///
+/// Returns an error only if the listener itself is broken, or if the threads can't be started.
+pub async fn run(
+    gate: impl Into<Gate>,
+    door: Arc<Door>,
+    epoch: Instant,
+    places: Vec<Workplace>,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let mut gate = gate.into();
+    let mut threads = Threads::start(places, epoch)?;
+    tokio::pin!(shutdown);
+    let mut samples = tokio::time::interval(Duration::from_millis(SAMPLE_EVERY_MS));
+    samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let (stream, visitor) = tokio::select! {
+            () = &mut shutdown => break,
+            _ = samples.tick() => {
+                door.sample(epoch.elapsed().as_millis() as u64);
+                continue;
+            }
+            arrival = gate.next() => arrival,
+        };
+        let Some(stream) = admit(stream, &visitor) else {
+            continue;
+        };
+        let stream = stream.into_socket()?;
+        let mailbox = threads.mailbox();
+        if let Some(connection) = Connection::open(stream, &door, &mailbox, epoch) {
+            mailbox.inbox.send(Mail::Open(Box::new(connection)));
+        }
+    }
+    drop(gate);
+    for client in door.clients.all() {
+        client.finish();
+    }
+    threads.inboxes.iter().for_each(|inbox| {
+        inbox.send(Mail::Stop);
+    });
+    if tokio::time::timeout(DRAIN, threads.ended()).await.is_err() {
+        tracing::warn!(
+            connections = door.clients.count(),
+            "Redis connections cut off at shutdown"
+        );
+        threads.cut_off();
+        threads.ended().await;
+    }
+    Ok(())
+}
+
+/// Returns the connection if it keeps the rules of its port. Otherwise tells the client why not, and hangs up.
+pub fn admit(mut stream: Stream, visitor: &Visitor) -> Option<Stream> {
+    let Err(why) = visitor.check() else {
+        return Some(stream);
+    };
+    visitor.audit(None, "connect", "", Outcome::Refused(&why));
+    // The limits of a stranger end this task. Nobody needs to know whether the client has listened.
+    tokio::spawn(async move {
+        stream
+            .write_all(format!("-DENIED {why}\r\n").as_bytes())
+            .await?;
+        stream.shutdown().await?;
+        // Unread bytes would reset the connection before the client has the error.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    });
+    None
+}
+
+/// The threads of a door. Dropping it ends them and all their connections.
+struct Threads {
+    inboxes: Vec<Arc<Inbox>>,
+    /// One per thread. Its sender is dropped when the thread ends.
+    running: Vec<oneshot::Receiver<()>>,
+    /// Number of connections so far.
+    connections: u64,
+}
+
+impl Threads {
+    fn start(places: Vec<Workplace>, epoch: Instant) -> io::Result<Self> {
+        assert!(!places.is_empty(), "a door without threads");
+        let mut threads = Threads {
+            inboxes: Vec::new(),
+            running: Vec::new(),
+            connections: 0,
+        };
+        for place in places {
+            let (ended, running) = oneshot::channel();
+            threads.inboxes.push(thread::start(place, epoch, ended)?);
+            threads.running.push(running);
+        }
+        Ok(threads)
+    }
+
+    /// The mailbox of a new connection. Threads take turns in getting connections.
+    fn mailbox(&mut self) -> Arc<Mailbox> {
+        self.connections += 1;
+        let id = self.connections;
+        let inbox = self.inboxes[id as usize % self.inboxes.len()].clone();
+        Arc::new(Mailbox { inbox, id })
+    }
+
+    /// Returns when all threads have ended.
+    async fn ended(&mut self) {
+        while let Some(running) = self.running.last_mut() {
+            // Nothing is ever sent; the sender is dropped.
+            let _ = running.await;
+            self.running.pop();
+        }
+    }
+
+    fn cut_off(&self) {
+        self.inboxes.iter().for_each(|inbox| {
+            inbox.send(Mail::CutOff);
+        });
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.cut_off();
+    }
+}

@@ -1,0 +1,435 @@
+//! One connection: its socket, its parser and its session, and what it does in a turn.
+//!
+//! Commands that were read are carried out even if the socket breaks, as in Redis. Otherwise a client that sends and closes
+//! would leave a part of its pipeline undone, or a transaction without its messages.
+
+use super::backlog::Backlog;
+use super::inbox::Mailbox;
+use super::stranger::{Stranger, OWN_BYTES};
+use crate::resp::Parser;
+use crate::session::{Client, Door, HangUp, Session};
+use bytes::{Buf, Bytes, BytesMut};
+use rangekv_model::intake::is_safe;
+use rangekv_net::poll::ports::Next;
+use rangekv_net::poll::Readiness;
+use rangekv_net::socket::Socket;
+use rangekv_proto::{ReplySink, Response};
+use rangekv_router::stores::Stores;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Time without a byte after which the kernel checks whether a client is still there.
+const KEEPALIVE: Duration = Duration::from_secs(300);
+/// A connection asks whether the process is still safe each time that it has moved so many bytes. They may have
+/// become subscriptions or a name, which no buffer counts. And thousands of small buffers are a large one.
+const UNASKED_BYTES_MAX: usize = 4 << 10;
+/// So many connections are accepted whatever memory is left: an operator must be able to come in.
+const CLIENTS_MIN: usize = 64;
+/// A connection that has moved more bytes than this in a turn frees its buffers when it has been quiet for [`TIDY_MS`].
+const TIDY_BYTES: usize = 16 << 10;
+const TIDY_MS: u64 = 1_000;
+/// Memory of an argument while its command is carried out, besides its bytes.
+const ARGUMENT_BYTES: usize = 100;
+/// Further copies of a command that the process holds while it carries the command out.
+const COMMAND_COPIES: usize = 4;
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// See the module's documentation.
+pub(super) struct Connection {
+    pub(super) id: u64,
+    pub(super) stream: Socket,
+    door: Arc<Door>,
+    client: Arc<Client>,
+    session: Session,
+    parser: Parser,
+    /// Bytes received and not yet parsed.
+    pub(super) buffer: BytesMut,
+    args: Vec<Bytes>,
+    pub(super) ready: Readiness,
+    /// The socket has failed. Nothing more is read, and replies are dropped.
+    is_broken: bool,
+    backlog: Backlog,
+    /// Bytes that the connection held after its last turn.
+    held_bytes: usize,
+    /// Received, and of replies. See [`UNASKED_BYTES_MAX`].
+    unasked_bytes: (usize, usize),
+    /// The most bytes that the buffer of replies has had. It keeps their memory, however few are left.
+    replies_bytes: usize,
+    /// See [`TIDY_BYTES`].
+    tidy_at_ms: Option<u64>,
+    /// While the client must log in.
+    stranger: Option<Stranger>,
+    /// Until when the client may read the error that ends the connection; `None` = the connection
+    /// goes on.
+    pub(super) farewell_until_ms: Option<u64>,
+    /// Whether the connection is in its thread's queue.
+    pub(super) queued: bool,
+    /// When the thread's timer for the connection goes off: never later than needed, sometimes
+    /// earlier.
+    pub(super) timer_at_ms: Option<u64>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.door.clients.close(self.client.id);
+    }
+}
+
+impl Connection {
+    /// Opens a connection. Returns `None` if there are too many, or if the client is already gone.
+    pub(super) fn open(
+        stream: Socket,
+        door: &Arc<Door>,
+        mailbox: &Arc<Mailbox>,
+        epoch: Instant,
+    ) -> Option<Self> {
+        let tcp = stream.tcp();
+        let (Ok(peer), Ok(local)) = (tcp.peer_addr(), tcp.local_addr()) else {
+            return None;
+        };
+        let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
+        if let Err(error) = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive) {
+            tracing::debug!(%error, %peer, "can't set options of a Redis connection");
+        }
+        let now_ms = epoch.elapsed().as_millis() as u64;
+        let clients_max = door.settings.clients_max();
+        let clients_max = if is_safe(0) {
+            clients_max
+        } else {
+            clients_max.min(CLIENTS_MIN)
+        };
+        let (peer, local) = (peer.to_string(), local.to_string());
+        let hang_up: Arc<dyn HangUp> = mailbox.clone();
+        let Some(client) = door.clients.open(peer, local, hang_up, now_ms, clients_max) else {
+            if let Err(error) = (&stream).write(TOO_MANY) {
+                tracing::debug!(%error, "a refused Redis client was not told why");
+            }
+            return None;
+        };
+        client.socket(tcp.as_raw_fd());
+        let sink: Arc<dyn ReplySink> = mailbox.clone();
+        let seed = door.node.unix_micros() ^ client.id.rotate_left(32);
+        let session = Session::new(door.clone(), client.clone(), sink, seed);
+        let stranger = session
+            .is_stranger()
+            .then(|| Stranger::new(door, client.id, now_ms));
+        // Commands may have come with the handshake.
+        let read = stream.is_tls();
+        Some(Connection {
+            id: mailbox.id,
+            stream,
+            session,
+            stranger,
+            door: door.clone(),
+            client,
+            parser: Parser::new(door.config.limits),
+            buffer: BytesMut::new(),
+            args: Vec::new(),
+            ready: Readiness {
+                read,
+                write: true,
+                ended: false,
+            },
+            is_broken: false,
+            backlog: Backlog::default(),
+            held_bytes: 0,
+            unasked_bytes: (0, 0),
+            replies_bytes: 0,
+            tidy_at_ms: None,
+            farewell_until_ms: None,
+            queued: false,
+            timer_at_ms: None,
+        })
+    }
+
+    pub(super) fn socket(&self) -> &Socket {
+        &self.stream
+    }
+
+    /// Takes in that the socket has become ready.
+    pub(super) fn is_ready(&mut self, ready: Readiness) {
+        self.ready.note(ready);
+        if ready.ended {
+            self.session.end_waits();
+        }
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
+        self.session.on_response(token, response, now_ms, stores);
+    }
+
+    /// Answers what was read, then ends.
+    pub(super) fn finish(&mut self) {
+        self.session.close(None);
+    }
+
+    /// Executes the buffered commands and those that one read brings, starts what can be started,
+    /// and writes the replies that are ready. The read uses `scratch`; times count from `epoch`.
+    pub(super) fn turn(
+        &mut self,
+        scratch: &mut [u8],
+        now_us: u64,
+        epoch: Instant,
+        stores: &dyn Stores,
+    ) -> io::Result<Next> {
+        let now_ms = now_us / 1000;
+        let left_over = self.session.replies().len();
+        // The next bytes may complete a large command.
+        if self.buffer.len() > Client::LARGE_BYTES && self.ready.read {
+            if let Some(next) = self.end_if_memory_is_short() {
+                return Ok(next);
+            }
+        }
+        self.session.begin_turn(now_us);
+        let mut executed = self.execute_buffered(now_ms, stores);
+        let (unread, mut received) = (self.buffer.len(), 0);
+        let room = if self.session.is_stranger() {
+            OWN_BYTES
+        } else {
+            scratch.len()
+        };
+        if executed && self.ready.read && self.read(&mut scratch[..room]) {
+            received = self.buffer.len() - unread;
+            executed = self.execute_buffered(now_ms, stores);
+        }
+        if self.is_due(now_ms) {
+            self.session.on_timer(now_ms, stores);
+        }
+        self.session.pump(now_ms, stores);
+        self.session.end_turn(|| epoch.elapsed().as_micros() as u64);
+        if self.session.is_cut() {
+            return Ok(Next::Close);
+        }
+        let to_send = self.session.replies().len();
+        self.write();
+        let made = to_send.saturating_sub(left_over);
+        if !self.may_stay(received + made, now_ms) {
+            return Ok(Next::Close);
+        }
+        if !self.is_bearable(received, made) {
+            return Ok(self.end_for_memory());
+        }
+        self.tidy(received.max(to_send), now_ms);
+        let written = self
+            .replies_bytes
+            .saturating_sub(self.session.replies().len());
+        let held = self.buffer.len() + self.session.memory_bytes() + written;
+        let has_grown = held > std::mem::replace(&mut self.held_bytes, held);
+        if held > Client::LARGE_BYTES && has_grown {
+            if let Some(next) = self.end_if_memory_is_short() {
+                return Ok(next);
+            }
+        }
+        let unsent = self.session.replies().len();
+        self.client.buffers(self.buffer.len(), unsent);
+        let replies = self.session.replies().capacity();
+        self.client.capacities(self.buffer.capacity(), replies);
+        if self.session.is_finished() && self.session.replies().is_empty() {
+            return if self.session.is_refused() && self.stranger.is_none() && !self.is_broken {
+                self.bid_farewell(scratch, now_ms)
+            } else {
+                Ok(Next::Close)
+            };
+        }
+        self.session.make_room();
+        let is_stuck = unsent > 0 && self.ready.read && !self.session.accepts_more();
+        self.backlog.note(is_stuck, unsent < to_send, now_ms);
+        if self.backlog_ends_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.cut_off(unsent);
+            return Ok(Next::Close);
+        }
+        // Commands may have been held back until replies were written, which may just have
+        // happened.
+        let more = self.session.accepts_more() && (self.ready.read || !executed)
+            || self.session.has_messages() && self.session.replies().is_empty();
+        Ok(if more || self.is_due(now_ms) {
+            Next::Turn
+        } else {
+            Next::Wait
+        })
+    }
+
+    /// The latest time for the next turn.
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        let timers = [
+            self.session.next_timer(),
+            self.backlog_ends_ms(),
+            self.farewell_until_ms,
+            self.tidy_at_ms,
+            self.stranger.as_ref().map(|stranger| stranger.until_ms),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Counts the bytes of a turn if the client must log in. Returns whether it is within its limits.
+    fn may_stay(&mut self, bytes: usize, now_ms: u64) -> bool {
+        if !self.session.is_stranger() {
+            self.stranger = None;
+        } else if let Some(stranger) = &mut self.stranger {
+            return stranger.spend(bytes, now_ms);
+        } else if self.session.is_idle() {
+            // The client has logged out, and its earlier commands are answered.
+            self.stranger = Some(Stranger::new(&self.door, self.client.id, now_ms));
+        }
+        true
+    }
+
+    /// Counts the bytes that a turn has received, and those of its new replies. Returns whether the process can bear the
+    /// connection any longer. Beyond its [safe](is_safe) memory, it only bears those that send little and read all.
+    #[inline]
+    fn is_bearable(&mut self, received: usize, made: usize) -> bool {
+        let is_due = |unasked: &mut usize, bytes| {
+            *unasked += bytes;
+            *unasked > UNASKED_BYTES_MAX && std::mem::take(unasked) > 0
+        };
+        let has_sent_much = is_due(&mut self.unasked_bytes.0, received);
+        let has_got_much = is_due(&mut self.unasked_bytes.1, made);
+        if !(has_sent_much || has_got_much) || is_safe(0) {
+            return true;
+        }
+        self.free_buffers();
+        !has_sent_much && self.session.replies().is_empty()
+    }
+
+    /// Ends the connection if the process has no memory for its next step. Replies are copied once more when their
+    /// buffer grows. A command is also copied into the log and the state engine.
+    #[cold]
+    fn end_if_memory_is_short(&mut self) -> Option<Next> {
+        let command = COMMAND_COPIES * self.buffer.len() + ARGUMENT_BYTES * self.parser.arguments();
+        let fits = self.door.node.has_memory_for(self.held_bytes + command);
+        (!fits).then(|| self.end_for_memory())
+    }
+
+    #[cold]
+    fn end_for_memory(&mut self) -> Next {
+        let is_told = self.session.is_refused();
+        if !is_told {
+            self.count_short_of_memory();
+        }
+        if !self.session.replies().is_empty() && !self.ready.write {
+            // The error would wait behind replies that the client does not take.
+            return Next::Close;
+        }
+        self.buffer = BytesMut::new();
+        self.parser = Parser::new(self.door.config.limits);
+        if !is_told {
+            self.session.close_for_memory();
+        }
+        Next::Turn
+    }
+
+    /// Counts and logs that the connection is closed for want of memory.
+    pub(super) fn count_short_of_memory(&self) {
+        let clients = &self.door.clients;
+        clients.count_short_of_memory(&self.client, self.held_bytes);
+    }
+
+    /// Frees the buffers of a connection that has been quiet. A pool has many, and each once had a large value.
+    fn tidy(&mut self, moved_bytes: usize, now_ms: u64) {
+        if moved_bytes > TIDY_BYTES {
+            self.tidy_at_ms = Some(now_ms + TIDY_MS);
+        } else if self.tidy_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            self.free_buffers();
+        }
+    }
+
+    /// Replaces buffers that hold little by ones of that size.
+    fn free_buffers(&mut self) {
+        // Arguments are slices of the buffer.
+        self.args = Vec::new();
+        for buffer in [&mut self.buffer, self.session.replies()] {
+            if buffer.len() <= TIDY_BYTES {
+                *buffer = BytesMut::from(&buffer[..]);
+            }
+        }
+        self.replies_bytes = self.session.replies().len();
+    }
+
+    fn backlog_ends_ms(&self) -> Option<u64> {
+        self.backlog.ends_ms(self.door.config.replies_ms)
+    }
+
+    /// Counts and logs a client that takes no replies.
+    fn cut_off(&self, unsent: usize) {
+        self.door.clients.cut_off();
+        tracing::warn!(
+            client = %self.client.address,
+            unsent_bytes = unsent,
+            limit_bytes = self.door.config.replies_bytes,
+            "a Redis client sends commands and does not read the replies (client-output-buffer-limit); its connection is cut"
+        );
+    }
+
+    fn is_due(&self, now_ms: u64) -> bool {
+        let timer = self.session.next_timer();
+        timer.is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    /// Executes complete commands. Returns whether the session would take more.
+    fn execute_buffered(&mut self, now_ms: u64, stores: &dyn Stores) -> bool {
+        let (parser, buffer) = (&mut self.parser, &mut self.buffer);
+        self.session
+            .take_in(parser, buffer, &mut self.args, now_ms, stores)
+    }
+
+    /// Reads once. Returns whether any bytes came.
+    fn read(&mut self, scratch: &mut [u8]) -> bool {
+        if self.is_broken {
+            self.session.close(None);
+            return false;
+        }
+        match self.ready.read(&self.stream, scratch) {
+            // What was read before the client closed its side is still answered.
+            Ok(Some(0)) => self.session.close(None),
+            Ok(Some(count)) => {
+                self.buffer.extend_from_slice(&scratch[..count]);
+                self.door.metrics.stripe(self.client.id).received(count);
+                return true;
+            }
+            Ok(None) => {}
+            Err(error) => self.broke(&error),
+        }
+        false
+    }
+
+    /// Writes as many replies as the socket takes.
+    fn write(&mut self) {
+        self.replies_bytes = self.replies_bytes.max(self.session.replies().len());
+        while self.ready.write && !self.is_broken && !self.session.replies().is_empty() {
+            match (&self.stream).write(self.session.replies()) {
+                Ok(0) => self.broke(&ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    self.door.metrics.stripe(self.client.id).sent(written);
+                    self.session.replies().advance(written);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.ready.write = false,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => self.broke(&error),
+            }
+        }
+        let replies = self.session.replies();
+        if self.is_broken {
+            replies.clear();
+        }
+        if replies.is_empty() && self.replies_bytes > Client::LARGE_BYTES {
+            (*replies, self.replies_bytes) = (BytesMut::new(), 0);
+        }
+    }
+
+    /// Takes in that the socket has failed. The next read ends the session.
+    #[cold]
+    fn broke(&mut self, error: &io::Error) {
+        tracing::debug!(%error, client = self.id, "a Redis connection broke");
+        self.is_broken = true;
+        self.ready.read = true;
+        self.session.end_waits();
+    }
+}

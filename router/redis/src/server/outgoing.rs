@@ -1,0 +1,106 @@
+//! Collects the requests that a thread's connections have started, and sends them in one batch per
+//! store.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::intake::Guard;
+use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
+use rangekv_router::stores::{Claim, SentCall, Stores};
+use std::sync::Arc;
+
+/// [`Stores`] for the sessions of one thread: keeps their requests until [`flush`](Self::flush).
+/// Requests of one connection to one store leave in order.
+pub(super) struct Outgoing {
+    stores: Arc<dyn Stores>,
+    // Never contended: only the owning thread sends. A list is enough, as a cluster has few stores.
+    calls: Mutex<Vec<(StoreId, Vec<SentCall>)>>,
+}
+
+impl Outgoing {
+    pub(super) fn new(stores: Arc<dyn Stores>) -> Self {
+        Outgoing {
+            stores,
+            calls: Mutex::default(),
+        }
+    }
+
+    /// Sends the requests that were kept.
+    pub(super) fn flush(&self) {
+        for (store, calls) in &mut *self.calls.lock() {
+            if !calls.is_empty() {
+                self.stores.send_calls(*store, calls);
+                calls.clear();
+            }
+        }
+    }
+
+    fn keep(&self, store: StoreId, calls: impl Iterator<Item = SentCall>) {
+        let mut kept = self.calls.lock();
+        match kept.iter_mut().find(|(to, _)| *to == store) {
+            Some((_, kept)) => kept.extend(calls),
+            None => kept.push((store, calls.collect())),
+        }
+    }
+}
+
+impl Stores for Outgoing {
+    fn local(&self) -> StoreId {
+        self.stores.local()
+    }
+
+    fn others(&self) -> Vec<StoreId> {
+        self.stores.others()
+    }
+
+    fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.call(store, request.into(), sink, token);
+    }
+
+    fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.keep(store, std::iter::once((call, sink.clone(), token)));
+    }
+
+    fn send_batch(
+        &self,
+        store: StoreId,
+        batch: &mut Vec<(Request, u64)>,
+        sink: &Arc<dyn ReplySink>,
+    ) {
+        let call = |(request, token)| (PeerCall::Range(request), sink.clone(), token);
+        self.keep(store, batch.drain(..).map(call));
+    }
+
+    fn aside(&self, job: Box<dyn FnOnce() + Send>) {
+        self.stores.aside(job);
+    }
+
+    fn claim_memory(&self, bytes: usize) -> Option<Claim> {
+        self.stores.claim_memory(bytes)
+    }
+
+    fn give_back_memory(&self) {
+        self.stores.give_back_memory();
+    }
+
+    fn memory_guard(&self) -> Guard {
+        self.stores.memory_guard()
+    }
+
+    fn read_local(
+        &self,
+        range: RangeId,
+        version: u64,
+        evaluator: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        self.stores.read_local(range, version, evaluator, command)
+    }
+
+    fn local_routes(&self) -> Vec<Route> {
+        self.stores.local_routes()
+    }
+
+    fn want_route(&self, key: &[u8]) {
+        self.stores.want_route(key);
+    }
+}

@@ -1,0 +1,127 @@
+//! The Redis door's entries in the [audit log](audit): refusals, and commands that change users, settings or the cluster.
+//!
+//! Invariant: each such command gets one entry, also if its client hangs up before the reply. No entry holds a password.
+
+use super::secrets;
+use crate::reply as parse;
+use crate::session::Session;
+use bytes::Bytes;
+use rangekv_model_redis::table::spec::{Flags, Group, Spec};
+use rangekv_model_redis::table::subcommands;
+use rangekv_net::audit::{self, Entry, Outcome};
+
+const DOOR: &str = "redis";
+
+/// A command that is to be audited. Its entry is written when it is dropped.
+pub(crate) struct Audited {
+    number: u64,
+    /// The command's place in its transaction.
+    place: Option<usize>,
+    who: String,
+    from: String,
+    action: &'static str,
+    /// The arguments behind the name, without secrets.
+    words: Vec<Bytes>,
+    error: Option<String>,
+}
+
+impl Drop for Audited {
+    fn drop(&mut self) {
+        // Behind the first word of a wrong command, a password may stand anywhere.
+        if self.error.is_some() {
+            self.words.truncate(1);
+        }
+        audit::record(&Entry {
+            door: DOOR,
+            who: &self.who,
+            from: &self.from,
+            action: self.action,
+            object: &String::from_utf8_lossy(&self.words.join(&b' ')),
+            outcome: self.error.as_deref().map_or(Outcome::Done, Outcome::Failed),
+        });
+    }
+}
+
+impl Session {
+    /// Notes the command that is being taken in, if it is audited.
+    #[inline]
+    pub(crate) fn audit(&mut self, spec: &Spec, args: &[Bytes], place: Option<usize>) {
+        if spec.group != Group::Server && !spec.flags.contains(Flags::CONTAINER) {
+            return;
+        }
+        if let Some((action, words)) = action(spec, args) {
+            self.audited.push_back(Audited {
+                number: self.next_number(),
+                place,
+                who: String::from_utf8_lossy(&self.login.user.name).into_owned(),
+                from: self.client.address.clone(),
+                action,
+                words,
+                error: Some("UNKNOWN: the connection ended before the reply".into()),
+            });
+        }
+    }
+
+    /// Writes the entries of the command at the front of the queue, which has this reply.
+    #[cold]
+    pub(crate) fn audit_reply(&mut self, whole: &Bytes) {
+        let is_due = |audited: &&mut Audited| audited.number == self.first;
+        let mut places = None;
+        while let Some(audited) = self.audited.front_mut().filter(is_due) {
+            let reply = match audited.place {
+                Some(place) if !parse::is_error(whole) => places
+                    .get_or_insert_with(|| parse::array(whole).unwrap_or_default())
+                    .get(place),
+                _ => Some(whole),
+            };
+            audited.error = match reply {
+                None => Some("a watched key has changed".into()),
+                // The text behind the error's code may quote a password.
+                Some(reply) => reply.strip_prefix(b"-").map(|text| {
+                    let code = text.iter().take_while(|byte| byte.is_ascii_uppercase());
+                    code.map(|byte| char::from(*byte)).collect()
+                }),
+            };
+            self.audited.pop_front();
+        }
+    }
+
+    pub(crate) fn audit_refusal(&self, who: &[u8], action: &str, object: &[u8], why: &str) {
+        audit::record(&Entry {
+            door: DOOR,
+            who: &String::from_utf8_lossy(who),
+            from: &self.client.address,
+            action,
+            object: &String::from_utf8_lossy(object),
+            outcome: Outcome::Refused(why),
+        });
+    }
+}
+
+/// The name of a command and its arguments without secrets, if it is audited.
+fn action(spec: &Spec, args: &[Bytes]) -> Option<(&'static str, Vec<Bytes>)> {
+    let name = subcommands::named(spec, args).map_or(spec.name, |sub| sub.name);
+    let has = |word: &[u8]| {
+        args.get(2)
+            .is_some_and(|arg| arg.eq_ignore_ascii_case(word))
+    };
+    let words = match name {
+        "acl|setuser" => {
+            // If the name is forgotten, a password stands in its place.
+            let words = args[2..].iter().map(|rule| match rule.first() {
+                Some(b'>' | b'<' | b'#' | b'!') => [&rule[..1], b"(redacted)"].concat().into(),
+                _ => rule.clone(),
+            });
+            words.collect()
+        }
+        "acl|log" if has(b"reset") => args[2..].to_vec(),
+        "cluster|metaraft" if !has(b"members") && !has(b"status") => args[2..].to_vec(),
+        "acl|deluser" | "client|kill" | "client|pause" | "client|unpause" | "cluster|failover"
+        | "cluster|forget" | "cluster|meet" | "config|resetstat" | "config|set"
+        | "function|delete" => secrets::without(args).split_off(2),
+        "flushall" | "flushdb" | "function|flush" | "function|load" | "function|restore"
+        | "monitor" | "shutdown" => Vec::new(),
+        _ => return None,
+    };
+    Some((name, words))
+}

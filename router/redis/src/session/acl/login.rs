@@ -1,0 +1,255 @@
+//! Which user a connection has: `AUTH`, and what happens when the [users](crate::users) change.
+//!
+//! Invariants:
+//! - A command or message is handled by the latest users of this node. The connection compares one number before each.
+//! - **closed-until-confirmed**: until the node's users are confirmed, nobody logs in, and only commands that neither
+//!   touch data nor change the node are answered. Other commands wait.
+
+use crate::session::{door_error, Door, Session};
+use crate::users::{PasswordHash, User, Users, DEFAULT};
+use bytes::Bytes;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::reply;
+use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::subcommands;
+use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
+                           default user. Are you sure your configuration is correct?";
+const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+
+/// After a command has waited for the users in vain, the commands behind it fail at once for so many milliseconds.
+const GIVEN_UP_MS: u64 = 100;
+
+/// See the module's documentation.
+pub(crate) struct Login {
+    /// The door's number of `users`.
+    generation: u64,
+    pub users: Arc<Users>,
+    pub user: Arc<User>,
+    /// The client has given a password, or none was needed when it connected.
+    pub is_logged_in: bool,
+    /// The client must log in first.
+    is_stranger: bool,
+    /// Nothing needs to be checked.
+    pub is_free: bool,
+    /// Commands below this number were checked by rights that have changed since.
+    pub outdated_below: u64,
+    /// Commands below this number were sent as another user.
+    earlier_user_below: u64,
+    /// Number of the last command that changes users.
+    pub changing: Option<u64>,
+    /// Until when the connection waits for confirmed users, and takes in nothing.
+    pub waits_until_ms: Option<u64>,
+    /// The command that waits; empty if it has not arrived as a whole.
+    held: Vec<Bytes>,
+    gave_up_ms: Option<u64>,
+}
+
+impl Login {
+    pub fn new(door: &Door) -> Self {
+        let generation = door.users_generation.load(Ordering::Acquire);
+        let users = door.users();
+        let mut login = Login {
+            generation,
+            user: users.default_user().clone(),
+            users,
+            is_logged_in: false,
+            is_stranger: true,
+            is_free: false,
+            outdated_below: 0,
+            earlier_user_below: 0,
+            changing: None,
+            waits_until_ms: None,
+            held: Vec::new(),
+            gave_up_ms: None,
+        };
+        login.set(login.user.clone(), login.users.are_open());
+        login
+    }
+
+    fn set(&mut self, user: Arc<User>, is_logged_in: bool) {
+        self.is_stranger = !is_logged_in && !self.users.are_open();
+        self.is_free =
+            self.users.are_confirmed && !self.is_stranger && user.rights.allow_everything();
+        (self.user, self.is_logged_in) = (user, is_logged_in);
+    }
+}
+
+impl Door {
+    /// The users that connections are checked by.
+    pub fn users(&self) -> Arc<Users> {
+        self.users.lock().clone()
+    }
+
+    /// Replaces the users. Every command that is read after this call is checked by the new ones.
+    pub fn set_users(&self, users: Users) {
+        *self.users.lock() = Arc::new(users);
+        self.users_generation.fetch_add(1, Ordering::Release);
+        for client in self.clients.all() {
+            client.thread().wake();
+        }
+    }
+}
+
+impl Session {
+    /// Whether the client must log in before it is served.
+    pub fn is_stranger(&self) -> bool {
+        self.login.is_stranger
+    }
+
+    /// Takes in the door's users if they have changed.
+    #[inline]
+    pub(crate) fn follow_users(&mut self) {
+        let generation = self.door.users_generation.load(Ordering::Acquire);
+        if generation != self.login.generation {
+            self.login.generation = generation;
+            self.users_changed();
+        }
+    }
+
+    #[cold]
+    fn users_changed(&mut self) {
+        let before = std::mem::replace(&mut self.login.users, self.door.users());
+        if !before.are_confirmed {
+            return self.log_out();
+        }
+        let old = self.login.user.clone();
+        let new = self.login.users.get(&old.name);
+        let new = new
+            .filter(|new| new.incarnation == old.incarnation)
+            .cloned();
+        let is_deleted = new.is_none();
+        let new = new.unwrap_or_else(|| Arc::new(User::new(&old.name, old.incarnation)));
+        let has_changed = new.rights != old.rights;
+        if has_changed || self.first < self.login.earlier_user_below {
+            self.login.outdated_below = self.next_number();
+        }
+        self.set_user(new, self.login.is_logged_in);
+        if is_deleted || !self.may_listen() {
+            // A client that has done this to itself still gets the reply.
+            self.is_cut |= self.login.changing != Some(self.first);
+            self.revoke();
+        }
+    }
+
+    fn set_user(&mut self, user: Arc<User>, is_logged_in: bool) {
+        let rights = &user.rights;
+        if self.tracking.is_on() && *rights != self.login.user.rights && !rights.read_all() {
+            // Its cache may have keys of whose changes it won't hear any more.
+            self.client.leave_change(None);
+        }
+        self.login.set(user, is_logged_in);
+    }
+
+    /// `AUTH [user] password`.
+    pub(crate) fn auth(&mut self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let needs_none = self.login.users.default_user().takes_any_password;
+        match args {
+            [_, _] if needs_none => return Err(reply::error(NO_PASSWORD)),
+            [command, password] => self.log_in(command, DEFAULT, password)?,
+            [command, name, password] => self.log_in(command, name, password)?,
+            _ => return Err(CommandError::Syntax.to_reply()),
+        }
+        Ok(reply::ok())
+    }
+
+    /// The error is the reply. The connection then keeps its user.
+    pub(crate) fn log_in(
+        &mut self,
+        command: &[u8],
+        name: &[u8],
+        password: &[u8],
+    ) -> Result<(), Bytes> {
+        let password = PasswordHash::of(password);
+        match self
+            .login
+            .users
+            .get(name)
+            .filter(|user| user.accepts(&password))
+        {
+            Some(user) => self.change_user(user.clone(), true),
+            None => {
+                self.note_wrong_password(command, name);
+                return Err(reply::error(WRONG_PASSWORD));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the connection the user of a new one.
+    pub(crate) fn log_out(&mut self) {
+        let users = &self.login.users;
+        self.change_user(users.default_user().clone(), users.are_open());
+    }
+
+    fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
+        self.client.set_user(user.name.clone());
+        self.login.earlier_user_below = self.next_number();
+        self.set_user(user, is_logged_in);
+        if !self.may_listen() {
+            self.revoke();
+        }
+    }
+
+    /// Keeps a command back until the users are confirmed. Returns whether it does.
+    #[cold]
+    pub(crate) fn hold(&mut self, spec: &Spec, args: &mut Vec<Bytes>, now_ms: u64) -> bool {
+        let waits = self.unconfirmed(spec, args).is_some() && self.await_users(now_ms);
+        if waits {
+            self.login.held = std::mem::take(args);
+        }
+        waits
+    }
+
+    /// Takes in nothing more until the users are confirmed. Returns whether the connection waits.
+    pub(crate) fn await_users(&mut self, now_ms: u64) -> bool {
+        let login = &mut self.login;
+        let has_given_up = login
+            .gave_up_ms
+            .is_some_and(|at_ms| now_ms < at_ms + GIVEN_UP_MS);
+        let waits = !login.users.are_confirmed && !has_given_up;
+        login.waits_until_ms = waits.then_some(now_ms + self.door.config.deadline_ms);
+        waits
+    }
+
+    /// Ends the wait if the users are confirmed or the time is over.
+    pub(crate) fn resume(&mut self, now_ms: u64, stores: &dyn Stores) {
+        let login = &mut self.login;
+        let is_over = |until_ms: &mut u64| login.users.are_confirmed || *until_ms <= now_ms;
+        if login.waits_until_ms.take_if(is_over).is_none() {
+            return;
+        }
+        login.gave_up_ms = Some(now_ms);
+        let mut args = std::mem::take(&mut login.held);
+        if !args.is_empty() {
+            self.execute(&mut args, now_ms, stores);
+        }
+    }
+
+    /// The error for a command that needs confirmed users while there are none.
+    pub(crate) fn unconfirmed(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+        if self.login.users.are_confirmed || is_harmless(spec, args) {
+            return None;
+        }
+        let why =
+            "this node has just started, and has not yet reached a majority to learn the users";
+        Some(door_error(&DoorError::Unavailable(why.into())))
+    }
+}
+
+/// Whether the command may be checked by the users that the node knew before it started.
+fn is_harmless(spec: &Spec, args: &[Bytes]) -> bool {
+    match subcommands::named(spec, args).map_or(spec.name, |sub| sub.name) {
+        "ping" | "echo" | "time" | "info" | "select" | "quit" | "reset" | "readonly" => true,
+        "client|id" | "client|setinfo" | "client|setname" => true,
+        "cluster|info" | "cluster|myid" | "cluster|nodes" | "cluster|shards" | "cluster|slots" => {
+            true
+        }
+        "hello" => !args.iter().any(|arg| arg.eq_ignore_ascii_case(b"auth")),
+        _ => spec.name == "command",
+    }
+}

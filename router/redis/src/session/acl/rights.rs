@@ -1,0 +1,210 @@
+//! Checks commands against the rights of the connection's user, at the moments at which Redis 7.4 does.
+//!
+//! - A command is checked when it is taken in, also between `MULTI` and `EXEC`.
+//! - `EXEC` checks the queued commands again.
+//! - A command that has waited, such as a `BLPOP`, is checked again before it starts if the rights have changed.
+//! - A script [carries](carried) the rights along, and its commands are checked where it runs.
+//!
+//! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
+
+use crate::pubsub::Space;
+use crate::session::jobs::together::is_exec;
+use crate::session::unanswered::Context;
+use crate::session::Session;
+use crate::users::refusals::Refusal;
+use bytes::Bytes;
+use rangekv_model_redis::acl::{carried, Denial, Lack};
+use rangekv_model_redis::codec::encode_command;
+use rangekv_model_redis::table::spec::{self, Flags, Spec};
+use rangekv_model_redis::table::subcommands;
+use rangekv_model_redis::{exec, reply};
+
+/// Stands in a transaction for a refused command, with the error as its argument. No command has this name, so ranges
+/// leave its place to the door.
+pub(crate) const REFUSED: &[u8] = b"-refused";
+
+impl Session {
+    /// The reply to a command that is taken in and not allowed. A malformed command passes: its own error comes first.
+    pub(crate) fn refuse(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+        if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
+            return None;
+        }
+        let Some(error) = self.not_allowed(spec, args) else {
+            let runs_now = self.transaction.queued().is_none();
+            return self
+                .login
+                .user
+                .rights
+                .sort_refusal(spec, args)
+                .filter(|_| runs_now);
+        };
+        if spec.name == "exec" {
+            self.transaction.reset();
+            return Some(aborted(&error));
+        }
+        self.transaction.fail();
+        Some(error)
+    }
+
+    /// The error if the client may not send this command. The refusal is logged.
+    pub(crate) fn not_allowed(&mut self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+        if let Some(error) = self.unconfirmed(spec, args) {
+            return Some(error);
+        }
+        if self.is_stranger() && !spec.flags.contains(Flags::NO_AUTH) {
+            self.audit_refusal(b"", spec.name, b"", "not logged in");
+            return Some(reply::error("NOAUTH Authentication required."));
+        }
+        let denial = self.login.user.rights.check(spec, args).err()?;
+        self.state.note_command(spec, args);
+        self.note_denial(&denial, self.log_context(), spec.name);
+        Some(reply::error(&format!(
+            "NOPERM {}",
+            denial.text(&self.login.user.name)
+        )))
+    }
+
+    /// The error that takes the place of a queued command when its transaction is executed.
+    pub(crate) fn refuse_queued(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
+        if self.login.is_free {
+            return None;
+        }
+        let rights = &self.login.user.rights;
+        let Err(denial) = rights.check(spec, args) else {
+            return rights.sort_refusal(spec, args);
+        };
+        self.note_denial(&denial, "multi", spec.name);
+        let what = match denial.lack {
+            Lack::Command => "execute the command or subcommand",
+            Lack::Key => "touch the specified keys",
+            Lack::Channel => "access one of the channels used as arguments",
+        };
+        Some(reply::error(&format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
+             command is no longer allowed for the following reason: no permission to {what}"
+        )))
+    }
+
+    /// Appends the user's rights to a command if it runs a script.
+    pub(crate) fn attach_rights(&self, args: &mut Vec<Bytes>) {
+        let user = &self.login.user;
+        carried::attach(
+            args,
+            &user.name,
+            &user.rights,
+            self.tracking.follows_reads(),
+        );
+    }
+
+    /// Whether the user may send all the commands by which this connection receives messages.
+    pub(crate) fn may_listen(&self) -> bool {
+        let rights = &self.login.user.rights;
+        let allows = |args: &[Bytes]| {
+            let is_allowed = |spec| rights.check(spec, args).is_ok();
+            !self.is_stranger() && spec::lookup(&args[0]).is_some_and(is_allowed)
+        };
+        let subscribes = |(space, name): (Space, &Bytes)| {
+            let command = match space {
+                Space::Channel => "subscribe",
+                Space::Pattern => "psubscribe",
+                Space::Shard => "ssubscribe",
+            };
+            // As in Redis, any selector may allow the channel.
+            allows(&[command.into()]) && rights.allow_channel(name, space == Space::Pattern)
+        };
+        let monitors = || {
+            self.door
+                .pubsub
+                .monitors
+                .lock()
+                .contains_key(&self.client.id)
+        };
+        self.login.is_free
+            || self.pubsub.all().all(subscribes)
+                && (!monitors() || allows(&["monitor".into()]))
+                && (!self.tracking.is_on()
+                    || allows(&["client", "tracking", "on"].map(Bytes::from)))
+    }
+
+    /// Ends the connection because of its user's rights. It gets the replies that it is owed, but no further message.
+    pub(crate) fn revoke(&mut self) {
+        self.door.pubsub.monitors.lock().remove(&self.client.id);
+        self.end_tracking();
+        self.pubsub.end();
+        self.close(None);
+    }
+
+    /// Checks a command that has waited while the rights changed, and gives its scripts the new rights. `sent_as` is the
+    /// row by which it is carried out. The error is the reply.
+    #[cold]
+    pub(crate) fn check_again(
+        &mut self,
+        sent_as: &Spec,
+        context: Context,
+        args: &mut Vec<Bytes>,
+    ) -> Result<(), Bytes> {
+        if !is_exec(sent_as) {
+            return self.check_one_again(&spec::all()[context.command], args);
+        }
+        let mut commands = Vec::new();
+        for command in exec::commands(args).unwrap_or_default() {
+            let mut args = command.args.to_vec();
+            if let Some(spec) = spec::lookup(&args[0]) {
+                self.check_one_again(spec, &mut args)
+                    .map_err(|error| aborted(&error))?;
+            }
+            commands.push(encode_command(command.protocol, command.db, &args));
+        }
+        *args = exec::arguments(&exec::watched(args).unwrap_or_default(), commands);
+        Ok(())
+    }
+
+    fn check_one_again(&mut self, spec: &'static Spec, args: &mut Vec<Bytes>) -> Result<(), Bytes> {
+        args.truncate(carried::typed(args).len());
+        let error = self.not_allowed(spec, args);
+        let error = error.or_else(|| self.login.user.rights.sort_refusal(spec, args));
+        self.attach_rights(args);
+        error.map_or(Ok(()), Err)
+    }
+
+    /// Writes a denial to `ACL LOG` and to the audit log.
+    pub(crate) fn note_denial(&self, denial: &Denial, context: &'static str, command: &str) {
+        let (user, kind) = (&self.login.user.name, denial.lack.name());
+        self.note_refusal(Refusal::new(kind, context, &denial.object, user));
+        let why = format!("no permission for this {kind}");
+        self.audit_refusal(user, command, &denial.object, &why);
+    }
+
+    /// Writes a failed login to `ACL LOG` and to the audit log.
+    pub(crate) fn note_wrong_password(&self, command: &[u8], name: &[u8]) {
+        self.note_refusal(Refusal::new("auth", self.log_context(), command, name));
+        // A name that no user has may be a password in the wrong place.
+        match self.login.users.get(name) {
+            Some(user) if user.is_on => self.audit_refusal(name, "auth", b"", "wrong password"),
+            Some(_) => self.audit_refusal(name, "auth", b"", "the user is switched off"),
+            None => self.audit_refusal(b"", "auth", b"", "no such user"),
+        }
+    }
+
+    fn note_refusal(&self, refusal: Refusal) {
+        let (door, now_ms) = (&self.door, self.tally.turn_us() / 1000);
+        self.client.update(&self.state, self.holdings(), now_ms);
+        let (client, unix_ms) = (self.client.line(now_ms), door.node.unix_micros() / 1000);
+        door.refusals
+            .add(refusal, client, unix_ms, door.settings.refusals_max());
+    }
+
+    fn log_context(&self) -> &'static str {
+        self.transaction.queued().map_or("toplevel", |_| "multi")
+    }
+}
+
+/// The reply to an `EXEC` that is refused with `error`.
+fn aborted(error: &[u8]) -> Bytes {
+    [
+        b"-EXECABORT Transaction discarded because of: ",
+        &error[1..],
+    ]
+    .concat()
+    .into()
+}

@@ -1,0 +1,197 @@
+//! `ACL`: shows and changes the [users](crate::users).
+
+use crate::session::commands::cluster::Errand;
+use crate::session::commands::connection::{help, unknown_subcommand};
+use crate::session::jobs::walk::integer;
+use crate::session::start::Starting;
+use crate::session::Session;
+use crate::users::{Change, User};
+use bytes::Bytes;
+use rangekv_model_redis::acl::Selector;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::{command_docs, spec, subcommands};
+use std::fmt::Write;
+
+const HELP: &[&str] = &[
+    "ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CAT [<category>]",
+    "    Answers the categories of commands, or the commands of one.",
+    "DELUSER <username> [<username> ...]",
+    "    Deletes users, and closes their connections on all nodes.",
+    "DRYRUN <username> <command> [<arg> ...]",
+    "    Answers whether a user may run a command, without running it.",
+    "GENPASS [<bits>]",
+    "    Answers random bits, 256 by default, as hexadecimal digits.",
+    "GETUSER <username>",
+    "    Describes a user.",
+    "LIST",
+    "    Answers the users with their rights.",
+    "LOG [<count> | RESET]",
+    "    Answers the commands and logins that this node has refused, or forgets them.",
+    "SETUSER <username> [<rule> ...]",
+    "    Creates or changes a user, on all nodes.",
+    "USERS",
+    "    Answers the names of the users.",
+    "WHOAMI",
+    "    Answers the name of the connection's user.",
+    "LOAD, SAVE",
+    "    Refused: there is no file of users. Each change is stored at once.",
+    "HELP",
+    "    Prints this help.",
+];
+
+const NO_FILE: &str =
+    "ERR This Redis instance is not configured to use an ACL file. Users are replicated, and each \
+                       change is on disk before it is answered.";
+
+/// Entries that `ACL LOG` answers without a count.
+const LOG_DEFAULT: i64 = 10;
+
+/// The most bits of a generated password.
+const PASSWORD_BITS_MAX: i64 = 4096;
+
+impl Session {
+    pub(crate) fn acl_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let (users, protocol) = (&self.login.users, self.state.protocol);
+        let mut reply = Reply::new(protocol);
+        let wrong = || Err(CommandError::subcommand_syntax("ACL", &args[1]).to_reply());
+        match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
+            (b"whoami", _) => reply.bulk(&self.login.user.name),
+            (b"users", _) => list(&mut reply, users.all().map(|user| &user.name)),
+            (b"list", _) => list(&mut reply, users.all().map(|user| user.describe())),
+            (b"getuser", [name]) => match users.get(name) {
+                Some(user) => describe(&mut reply, user),
+                None => reply.nil(),
+            },
+            (b"cat", []) => list(&mut reply, command_docs::CATEGORIES.iter()),
+            (b"cat", [category]) => {
+                let found = command_docs::in_category(category);
+                if found.is_empty() {
+                    let category = String::from_utf8_lossy(category);
+                    let text = format!("ERR Unknown category '{category}'");
+                    return Err(reply::error(&text));
+                }
+                list(&mut reply, found.iter())
+            }
+            (b"genpass", []) => return self.password(256),
+            (b"genpass", [bits]) => return self.password(integer(bits)?),
+            (b"dryrun", [name, command @ ..]) => {
+                let text = format!("ERR User '{}' not found", String::from_utf8_lossy(name));
+                return dry_run(users.get(name).ok_or_else(|| reply::error(&text))?, command);
+            }
+            (b"log", [reset]) if reset.eq_ignore_ascii_case(b"reset") => {
+                self.door.refusals.clear();
+                reply.simple("OK")
+            }
+            (b"log", [] | [_]) => {
+                let count = args
+                    .get(2)
+                    .map_or(Ok(LOG_DEFAULT), |count| integer(count))?;
+                let unix_ms = self.door.node.unix_micros() / 1000;
+                return Ok(self
+                    .door
+                    .refusals
+                    .reply(count.max(0) as usize, unix_ms, protocol));
+            }
+            (b"load" | b"save", _) => return Err(reply::error(NO_FILE)),
+            (b"help", _) => return Ok(help(HELP, protocol)),
+            (b"cat" | b"genpass" | b"log", _) => return wrong(),
+            _ => return Err(unknown_subcommand("ACL", &args[1])),
+        };
+        Ok(reply.finish())
+    }
+
+    /// The errand of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
+    pub(crate) fn change_users(
+        &mut self,
+        command: &Starting,
+        args: &[Bytes],
+    ) -> Result<Errand, Bytes> {
+        self.login.changing = Some(command.number);
+        let users = &self.login.users;
+        let change = if args[1].eq_ignore_ascii_case(b"deluser") {
+            Change::delete(&args[2..])
+        } else {
+            let incarnation = self.seed.wrapping_mul(command.number + 1);
+            Change::set(users, &args[2], &args[3..], incarnation)
+        };
+        change.map(Errand::Users)
+    }
+
+    fn password(&self, bits: i64) -> Result<Bytes, Bytes> {
+        if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
+            return Err(reply::error(
+                "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number \
+                 up to 4096",
+            ));
+        }
+        let random = self.door.node.secret();
+        let random = random.ok_or_else(|| reply::error("ERR there is no source of randomness"))?;
+        let mut digits = String::new();
+        for byte in random {
+            let written = write!(digits, "{byte:02x}");
+            debug_assert!(written.is_ok(), "a String takes whatever is written to it");
+        }
+        digits.truncate((bits as usize).div_ceil(4));
+        Ok(reply::bulk(digits.as_bytes()))
+    }
+}
+
+/// Whether a command that is carried out by this [row](subcommands::row) changes the users.
+pub(crate) fn changes_users(row: &spec::Spec, args: &[Bytes]) -> bool {
+    let has_password = || subcommands::required_password(args).is_some();
+    row.scope == spec::Scope::Node && (row.name == "acl" || row.name == "config" && has_password())
+}
+
+fn list(reply: &mut Reply, all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) -> &mut Reply {
+    reply.array(all.len());
+    all.fold(reply, |reply, one| reply.bulk(one.as_ref()))
+}
+
+/// `ACL GETUSER`.
+fn describe<'a>(reply: &'a mut Reply, user: &User) -> &'a mut Reply {
+    let rules = |reply: &mut Reply, selector: &Selector| {
+        reply
+            .bulk(b"commands")
+            .bulk(&selector.command_rules().join(&b' '));
+        reply.bulk(b"keys").bulk(&selector.key_rules().join(&b' '));
+        reply
+            .bulk(b"channels")
+            .bulk(&selector.channel_rules().join(&b' '));
+    };
+    let flags = user.flags();
+    reply.map(6).bulk(b"flags").set(flags.len());
+    for flag in flags {
+        reply.bulk(flag.as_bytes());
+    }
+    list(
+        reply.bulk(b"passwords"),
+        user.passwords.iter().map(|hash| &hash.0),
+    );
+    rules(reply, &user.rights.root);
+    reply.bulk(b"selectors").array(user.rights.others.len());
+    for other in &user.rights.others {
+        rules(reply.map(3), other);
+    }
+    reply
+}
+
+fn dry_run(user: &User, command: &[Bytes]) -> Result<Bytes, Bytes> {
+    let not_found = || {
+        let name = String::from_utf8_lossy(&command[0]);
+        reply::error(&format!("ERR Command '{name}' not found"))
+    };
+    let spec = spec::lookup(&command[0]).ok_or_else(not_found)?;
+    if !spec.accepts(command.len()) {
+        return Err(CommandError::Arity(spec.name.to_owned()).to_reply());
+    }
+    subcommands::check(spec, command).map_err(|error| match error {
+        CommandError::UnknownSubcommand { .. } => not_found(),
+        error => error.to_reply(),
+    })?;
+    Ok(match user.rights.check(spec, command) {
+        Ok(()) => reply::ok(),
+        Err(denial) => reply::bulk(denial.full_text(&user.name).as_bytes()),
+    })
+}

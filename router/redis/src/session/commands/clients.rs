@@ -1,0 +1,671 @@
+//! The connections of a Redis door: `CLIENT LIST` shows them, `CLIENT KILL` closes them.
+//!
+//! An id has 53 bits, so that JavaScript holds it exactly: the low 20 bits of the store's id, and a counter of 33 bits. So
+//! ids are unique in the cluster, and say which node to ask. The counter begins at the time of the process's start, so a
+//! restart does not repeat the ids of the process before, unless that accepted more than 10,000 connections a second.
+
+use crate::pubsub::changes::{Change, Changes};
+use crate::pubsub::{Hub, Limit, Outbox};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_proto::StoreId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+const COUNTER_BITS: u32 = 33;
+const STORE_BITS: u32 = 20;
+/// The counter's beginning grows by 1 in so many microseconds.
+const COUNTER_STEP_US: u64 = 100;
+
+/// Those of `stores` whose nodes may have the connection with this id.
+pub(crate) fn owners(id: u64, mut stores: Vec<StoreId>) -> Vec<StoreId> {
+    stores.retain(|store| store.0 % (1 << STORE_BITS) == id >> COUNTER_BITS);
+    stores
+}
+
+/// Reaches a connection from outside its own thread.
+pub trait HangUp: Send + Sync {
+    /// Closes the connection soon. Called from any thread, never blocks.
+    fn hang_up(&self);
+
+    /// Closes the connection when the commands that it has read are answered. Called from any
+    /// thread, never blocks.
+    fn finish(&self);
+
+    /// Gives the connection a turn, because Pub/Sub messages wait for it. Called from any thread,
+    /// never blocks.
+    fn wake(&self);
+}
+
+/// The state of a connection that commands change.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ClientState {
+    pub db: u8,
+    pub protocol: Protocol,
+    pub name: String,
+    pub lib_name: String,
+    pub lib_version: String,
+    pub no_evict: bool,
+    pub no_touch: bool,
+    /// `CLIENT REPLY OFF`.
+    pub muted: bool,
+    /// `CLIENT REPLY SKIP`: the next reply is left out.
+    pub skip_one: bool,
+    pub last_command: &'static str,
+    /// Subcommand of `last_command`, in lower case; empty if it has none.
+    pub last_subcommand: String,
+}
+
+impl ClientState {
+    /// Notes the last command, for `CLIENT LIST`.
+    pub fn note_command(&mut self, spec: &Spec, args: &[Bytes]) {
+        self.last_command = spec.name;
+        self.last_subcommand.clear();
+        if spec.flags.contains(Flags::CONTAINER) {
+            let sub = args.get(1).filter(|sub| is_word(sub));
+            let sub = sub.map(|sub| String::from_utf8_lossy(sub).to_ascii_lowercase());
+            self.last_subcommand = sub.unwrap_or_default();
+        }
+    }
+}
+
+/// Whether `text` may be the name of a subcommand.
+fn is_word(text: &[u8]) -> bool {
+    let in_word = |b: &u8| b.is_ascii_alphanumeric() || *b == b'-';
+    text.len() <= 32 && text.iter().all(in_word)
+}
+
+/// What a connection holds at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Holdings {
+    /// Subscriptions to channels, patterns and shard channels.
+    pub subscriptions: [usize; 3],
+    /// Commands queued since `MULTI`, and their bytes.
+    pub queued: Option<(usize, usize)>,
+    /// Watched keys.
+    pub watched: usize,
+    /// Their bytes.
+    pub watched_bytes: usize,
+    /// Bytes of unanswered commands, and of replies that wait for earlier ones.
+    pub held_bytes: usize,
+    /// The connection that hears of changed keys, if this one tracks keys; 0 = itself.
+    pub redirect: Option<u64>,
+    /// The client hears of all keys with some prefix.
+    pub broadcasts: bool,
+}
+
+/// A connection, as other connections see it.
+pub struct Client {
+    /// Unique in the cluster: see the module's documentation.
+    pub id: u64,
+    /// The client's address.
+    pub address: String,
+    /// The address it connected to.
+    pub local_address: String,
+    since_ms: u64,
+    hang_up: Arc<dyn HangUp>,
+    // Copied by its own session once per batch, read by `CLIENT LIST`: hardly ever contended.
+    seen: Mutex<Seen>,
+    /// Bytes received and not yet parsed; `unsent`: bytes of replies that the socket has not taken.
+    unread: AtomicUsize,
+    unsent: AtomicUsize,
+    /// Bytes that the buffers of both have room for.
+    capacities: [AtomicUsize; 2],
+    /// The number of the connection's socket; -1 = it has none.
+    socket: AtomicI32,
+    /// Created with the first subscription.
+    outbox: OnceLock<Arc<Outbox>>,
+    /// Whether a blocking command waits, and what `CLIENT UNBLOCK` has said: [`RUNS`], [`WAITS`], or an [`Interruption`].
+    waits: AtomicU8,
+    /// See [`lose_redirect`](Self::lose_redirect).
+    lost_redirect: AtomicBool,
+    /// `CLIENT PAUSE` holds a command.
+    is_paused: AtomicBool,
+    /// Changes of the keys that this connection tracks.
+    pub(crate) changes: Changes,
+    /// Changes of the keys that others track, and redirect to this connection.
+    pub(crate) redirected: Changes,
+}
+
+const RUNS: u8 = 0;
+const WAITS: u8 = 1;
+
+/// How `CLIENT UNBLOCK` ends a blocking command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interruption {
+    /// As if its time were over.
+    Timeout = 2,
+    /// With `UNBLOCKED client unblocked via CLIENT UNBLOCK`.
+    Error = 3,
+}
+
+#[derive(Default)]
+struct Seen {
+    user: Bytes,
+    state: ClientState,
+    holdings: Holdings,
+    /// When the client sent its last command.
+    last_ms: u64,
+}
+
+/// Kinds of connections, by which `CLIENT LIST` and `CLIENT KILL` select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientType {
+    Normal,
+    PubSub,
+    /// Connections of a master or replica. There are none.
+    Other,
+}
+
+impl ClientType {
+    /// The kind with this name.
+    pub fn parse(name: &[u8]) -> Option<Self> {
+        match &name.to_ascii_lowercase()[..] {
+            b"normal" => Some(ClientType::Normal),
+            b"pubsub" => Some(ClientType::PubSub),
+            b"master" | b"replica" | b"slave" => Some(ClientType::Other),
+            _ => None,
+        }
+    }
+}
+
+/// The connections of a door.
+#[derive(Default)]
+pub struct Clients {
+    /// Changed only while `live` is locked.
+    last_id: AtomicU64,
+    accepted: AtomicU64,
+    /// The door's clock, at most one [sample](crate::session::Door::sample) ago. Other nodes' questions have no clock.
+    now_ms: AtomicU64,
+    refused: AtomicU64,
+    cut_off: AtomicU64,
+    too_long: AtomicU64,
+    evicted: AtomicU64,
+    // Taken when a connection opens or closes, and by CLIENT LIST.
+    live: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// The ids of the clients that must log in. Locked after `live`.
+    strangers: Mutex<BTreeSet<u64>>,
+}
+
+impl Clients {
+    /// Sets where ids begin, before the first connection. `unix_us` is the time, in microseconds since the Unix epoch.
+    pub fn begin_ids(&self, store: StoreId, unix_us: u64) {
+        // The lower half, so that 2^32 ids ascend before the counter wraps around.
+        let counter = unix_us / COUNTER_STEP_US % (1 << (COUNTER_BITS - 1));
+        let id = (store.0 % (1 << STORE_BITS)) << COUNTER_BITS | counter;
+        self.last_id.store(id, Ordering::Relaxed);
+    }
+
+    fn next_id(&self, live: &BTreeMap<u64, Arc<Client>>) -> u64 {
+        let counter = (1 << COUNTER_BITS) - 1;
+        let mut id = self.last_id.load(Ordering::Relaxed);
+        loop {
+            id = id & !counter | (id + 1) & counter;
+            if id != 0 && !live.contains_key(&id) {
+                self.last_id.store(id, Ordering::Relaxed);
+                return id;
+            }
+        }
+    }
+
+    /// Takes in the time of the door's clock.
+    pub(crate) fn note_time(&self, now_ms: u64) {
+        self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
+    }
+
+    /// How long a connection has been open, in milliseconds, as of the last [`note_time`](Self::note_time).
+    pub(crate) fn age_ms(&self, client: &Client) -> u64 {
+        let now_ms = self.now_ms.load(Ordering::Relaxed);
+        now_ms.saturating_sub(client.since_ms)
+    }
+
+    /// The open connection with this id.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.live.lock().get(&id).cloned()
+    }
+
+    /// Registers a connection; `None` if there are `clients_max` already, and all of them are logged in.
+    pub fn open(
+        &self,
+        address: String,
+        local_address: String,
+        hang_up: Arc<dyn HangUp>,
+        now_ms: u64,
+        clients_max: usize,
+    ) -> Option<Arc<Client>> {
+        let mut live = self.live.lock();
+        while live.len() >= clients_max {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            let oldest = self.strangers.lock().pop_first()?;
+            if let Some(stranger) = live.remove(&oldest) {
+                stranger.kill();
+            }
+        }
+        self.accepted.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_id(&live);
+        let seen = Mutex::new(Seen {
+            last_ms: now_ms,
+            user: crate::users::DEFAULT.into(),
+            ..Seen::default()
+        });
+        let client = Arc::new(Client {
+            id,
+            address,
+            local_address,
+            since_ms: now_ms,
+            hang_up,
+            seen,
+            unread: AtomicUsize::new(0),
+            unsent: AtomicUsize::new(0),
+            capacities: Default::default(),
+            socket: AtomicI32::new(-1),
+            outbox: OnceLock::new(),
+            waits: AtomicU8::new(RUNS),
+            lost_redirect: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
+            changes: Changes::default(),
+            redirected: Changes::default(),
+        });
+        live.insert(id, client.clone());
+        Some(client)
+    }
+
+    /// Notes whether a client must log in. Such a client gives way if there are too many.
+    pub(crate) fn set_stranger(&self, id: u64, is_stranger: bool) {
+        let mut strangers = self.strangers.lock();
+        if is_stranger {
+            strangers.insert(id);
+        } else {
+            strangers.remove(&id);
+        }
+    }
+
+    /// Removes a connection.
+    pub fn close(&self, id: u64) {
+        self.live.lock().remove(&id);
+    }
+
+    /// Number of open connections.
+    pub fn count(&self) -> usize {
+        self.live.lock().len()
+    }
+
+    /// Number of connections accepted so far.
+    pub fn accepted(&self) -> u64 {
+        self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// Number of connections refused because there were too many.
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Counts a connection that is closed because its client does not read the replies.
+    pub(crate) fn cut_off(&self) {
+        self.cut_off.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Number of connections closed because their clients did not read the replies.
+    pub fn were_cut_off(&self) -> u64 {
+        self.cut_off.load(Ordering::Relaxed)
+    }
+
+    /// Counts a connection that is closed because its request exceeds `client-query-buffer-limit`.
+    pub(crate) fn count_too_long(&self) {
+        self.too_long.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Number of connections closed for that reason.
+    pub(crate) fn were_too_long(&self) -> u64 {
+        self.too_long.load(Ordering::Relaxed)
+    }
+
+    /// Closes the connections with the largest buffers until the buffers of all have no more than `bytes_max`. Clients
+    /// with `CLIENT NO-EVICT` are left alone.
+    pub(crate) fn evict(&self, bytes_max: usize) {
+        let live = self.live.lock();
+        let mut sum: usize = live.values().map(|client| client.buffered()).sum();
+        if sum <= bytes_max {
+            return;
+        }
+        let all: Vec<Arc<Client>> = live.values().cloned().collect();
+        drop(live);
+        let mut by_size: Vec<(usize, Arc<Client>)> = all
+            .into_iter()
+            .filter(|client| !client.seen.lock().state.no_evict)
+            .map(|client| (client.buffered(), client))
+            .collect();
+        by_size.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        for (bytes, client) in by_size {
+            if sum <= bytes_max || bytes == 0 {
+                return;
+            }
+            tracing::warn!(
+                client = %client.address,
+                bytes,
+                limit_bytes = bytes_max,
+                "the buffers of all Redis clients are too large together (maxmemory-clients); the connection with the \
+                 largest is closed"
+            );
+            sum -= bytes;
+            self.evicted.fetch_add(1, Ordering::Relaxed);
+            client.kill();
+            // It still counts as open until its thread has closed it.
+            client.buffers(0, 0);
+        }
+    }
+
+    /// Closes the connections that keep more than [`Client::LARGE_BYTES`] while they wait for their clients. Memory is
+    /// short, and would stay so as long as these clients do nothing.
+    pub(crate) fn evict_large(&self) {
+        for client in self.all() {
+            let seen = client.seen.lock();
+            let (no_evict, queued) = (seen.state.no_evict, seen.holdings.queued);
+            let kept = seen.holdings.watched_bytes + seen.state.name.len();
+            drop(seen);
+            let messages = client.known_outbox().map_or(0, |outbox| outbox.waiting().1);
+            let bytes = client.buffered() + queued.map_or(0, |(_, bytes)| bytes) + messages + kept;
+            if bytes > Client::LARGE_BYTES && !no_evict {
+                self.count_short_of_memory(&client, bytes);
+                client.kill();
+            }
+        }
+    }
+
+    /// Counts and logs a connection that is closed because memory is short.
+    pub(crate) fn count_short_of_memory(&self, client: &Client, bytes: usize) {
+        self.evicted.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(
+            client = %client.address,
+            bytes,
+            "memory is short: a Redis connection with large buffers is closed"
+        );
+    }
+
+    /// Closes the connections that have sent nothing for so long (`timeout`). Subscribers and clients whose command blocks
+    /// stay, as in Redis.
+    pub(crate) fn end_idle(&self, now_ms: u64, idle_ms_max: u64) {
+        for client in self.all() {
+            let waits = client.is_blocked();
+            let last_ms = client.seen.lock().last_ms;
+            let idle_ms = now_ms.saturating_sub(last_ms);
+            if idle_ms > idle_ms_max && !waits && client.is_a(ClientType::Normal) {
+                client.kill();
+            }
+        }
+    }
+
+    /// Number of clients that watch keys, and the sum of their numbers of keys.
+    pub(crate) fn watching(&self) -> (usize, usize) {
+        let all = self.all().into_iter();
+        let watched = all.map(|client| client.seen.lock().holdings.watched);
+        let watched = watched.filter(|keys| *keys > 0);
+        watched.fold((0, 0), |(clients, sum), keys| (clients + 1, sum + keys))
+    }
+
+    /// Bytes in the buffers of all clients.
+    pub(crate) fn buffered(&self) -> usize {
+        self.live
+            .lock()
+            .values()
+            .map(|client| client.buffered())
+            .sum()
+    }
+
+    /// Number of connections closed because the buffers of all clients were too large.
+    pub fn were_evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
+    }
+
+    /// All open connections, by id.
+    pub fn all(&self) -> Vec<Arc<Client>> {
+        self.live.lock().values().cloned().collect()
+    }
+}
+
+impl Client {
+    /// A connection that holds more is closed when memory is short.
+    pub(crate) const LARGE_BYTES: usize = 128 << 10;
+
+    /// Shows the connection's current state to others.
+    pub(crate) fn update(&self, state: &ClientState, holdings: Holdings, now_ms: u64) {
+        let mut seen = self.seen.lock();
+        seen.last_ms = now_ms;
+        seen.holdings = holdings;
+        let old = &mut seen.state;
+        old.last_command = state.last_command;
+        old.db = state.db;
+        // The other fields change a few times in the life of a connection. Only then are strings
+        // copied.
+        if *old != *state {
+            *old = state.clone();
+        }
+    }
+
+    /// Shows others how many bytes are unparsed and unsent.
+    pub(crate) fn buffers(&self, unread: usize, unsent: usize) {
+        self.unread.store(unread, Ordering::Relaxed);
+        self.unsent.store(unsent, Ordering::Relaxed);
+    }
+
+    /// Shows others how many bytes the buffers of input and of replies have room for.
+    pub(crate) fn capacities(&self, input: usize, replies: usize) {
+        self.capacities[0].store(input, Ordering::Relaxed);
+        self.capacities[1].store(replies, Ordering::Relaxed);
+    }
+
+    /// Shows others the number of the connection's socket.
+    pub(crate) fn socket(&self, number: i32) {
+        self.socket.store(number, Ordering::Relaxed);
+    }
+
+    /// Bytes that are unparsed or unsent.
+    fn buffered(&self) -> usize {
+        self.unread.load(Ordering::Relaxed) + self.unsent.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a blocking command begins or ends to wait.
+    pub(crate) fn waits(&self, waits: bool) {
+        let state = if waits { WAITS } else { RUNS };
+        self.waits.store(state, Ordering::Relaxed);
+    }
+
+    /// Notes whether `CLIENT PAUSE` holds a command.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.waits.load(Ordering::Relaxed) != RUNS || self.is_paused.load(Ordering::Relaxed)
+    }
+
+    /// What has been said to the blocking command that waits.
+    pub(crate) fn interruption(&self) -> Option<Interruption> {
+        let said = self.waits.load(Ordering::Relaxed);
+        [Interruption::Timeout, Interruption::Error]
+            .into_iter()
+            .find(|how| *how as u8 == said)
+    }
+
+    /// Ends the connection's blocking command. Returns whether one waits.
+    pub(crate) fn unblock(&self, with_error: bool) -> bool {
+        let how = if with_error {
+            Interruption::Error
+        } else {
+            Interruption::Timeout
+        };
+        let (old, new) = (WAITS, how as u8);
+        let ordering = Ordering::Relaxed;
+        let waits = self.waits.compare_exchange(old, new, ordering, ordering);
+        if waits.is_ok() {
+            self.hang_up.wake();
+        }
+        waits.is_ok()
+    }
+
+    /// The outbox in which the connection's messages wait. Creates it if there is none.
+    pub(crate) fn outbox(&self, hub: &Hub, limit: Limit) -> Arc<Outbox> {
+        let new = || hub.outbox(self.thread(), limit);
+        self.outbox.get_or_init(new).clone()
+    }
+
+    /// The same, if there is one.
+    pub(crate) fn known_outbox(&self) -> Option<&Arc<Outbox>> {
+        self.outbox.get()
+    }
+
+    /// Tells the connection that keys have changed which it tracks.
+    pub(crate) fn leave_change(&self, change: Change) {
+        if self.changes.push(change) {
+            self.hang_up.wake();
+        }
+    }
+
+    /// Tells the connection that keys have changed which another one tracks.
+    pub(crate) fn leave_redirected(&self, changes: Vec<Change>) {
+        for change in changes {
+            if self.redirected.push(change) {
+                self.hang_up.wake();
+            }
+        }
+    }
+
+    /// The connection that hears of changed keys in the place of this one is gone, or is there again.
+    pub(crate) fn lose_redirect(&self, is_lost: bool) {
+        self.lost_redirect.store(is_lost, Ordering::Relaxed);
+    }
+
+    /// Whether that connection is gone.
+    pub(crate) fn has_lost_redirect(&self) -> bool {
+        self.lost_redirect.load(Ordering::Relaxed)
+    }
+
+    /// Whether the connection is of this kind.
+    pub(crate) fn is_a(&self, kind: ClientType) -> bool {
+        let subscribes = self.seen.lock().holdings.subscriptions != [0; 3];
+        match kind {
+            ClientType::Normal => !subscribes,
+            ClientType::PubSub => subscribes,
+            ClientType::Other => false,
+        }
+    }
+
+    /// Closes the connection when the commands that it has read are answered.
+    pub fn finish(&self) {
+        self.hang_up.finish();
+    }
+
+    /// Reaches the connection's thread.
+    pub(crate) fn thread(&self) -> Arc<dyn HangUp> {
+        self.hang_up.clone()
+    }
+
+    /// Closes the connection.
+    pub(crate) fn kill(&self) {
+        self.hang_up.hang_up();
+    }
+
+    /// The name of the connection's user.
+    pub(crate) fn user(&self) -> Bytes {
+        self.seen.lock().user.clone()
+    }
+
+    pub(crate) fn set_user(&self, name: Bytes) {
+        self.seen.lock().user = name;
+    }
+
+    /// Whole seconds since the client connected.
+    pub(crate) fn age_s(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.since_ms) / 1000
+    }
+
+    /// The name that the client has set.
+    pub(crate) fn name(&self) -> String {
+        self.seen.lock().state.name.clone()
+    }
+
+    /// The connection's line of `CLIENT LIST`, without a line end. The buffer of replies is at its peak.
+    pub(crate) fn line(&self, now_ms: u64) -> String {
+        let seen = self.seen.lock();
+        let Seen {
+            user,
+            state,
+            holdings,
+            last_ms,
+        } = &*seen;
+        let mut line = format!(
+            "id={} addr={} laddr={} fd={}",
+            self.id,
+            self.address,
+            self.local_address,
+            self.socket.load(Ordering::Relaxed)
+        );
+        let [input, replies] = [0, 1].map(|i| self.capacities[i].load(Ordering::Relaxed));
+        let (unread, unsent) = (
+            self.unread.load(Ordering::Relaxed),
+            self.unsent.load(Ordering::Relaxed),
+        );
+        let free = input.saturating_sub(unread);
+        let (messages, messages_bytes) = self.outbox.get().map_or((0, 0), |o| o.waiting());
+        let [channels, patterns, shards] = holdings.subscriptions;
+        let mut flags = String::new();
+        for (flag, is_set) in [
+            ('P', holdings.subscriptions != [0; 3]),
+            ('x', holdings.queued.is_some()),
+            ('b', self.is_blocked()),
+            ('t', holdings.redirect.is_some()),
+            ('R', self.has_lost_redirect() && holdings.redirect.is_some()),
+            ('B', holdings.broadcasts),
+            ('e', state.no_evict),
+            ('T', state.no_touch),
+        ] {
+            if is_set {
+                flags.push(flag);
+            }
+        }
+        if flags.is_empty() {
+            flags.push('N');
+        }
+        let command = match (state.last_command, &state.last_subcommand[..]) {
+            ("", _) => "NULL".to_owned(),
+            (name, "") => name.to_owned(),
+            (name, sub) => format!("{name}|{sub}"),
+        };
+        let queued = holdings.queued.map_or(-1, |(count, _)| count as i64);
+        let queued_bytes = holdings.queued.map_or(0, |(_, bytes)| bytes);
+        let user = String::from_utf8_lossy(user);
+        let events = if unsent > 0 { "rw" } else { "r" };
+        let kept = [
+            unread,
+            holdings.held_bytes,
+            queued_bytes,
+            unsent,
+            messages_bytes,
+        ];
+        let total = size_of::<crate::session::Session>() + kept.iter().sum::<usize>();
+        let written = write!(
+            line,
+            " name={} age={} idle={} flags={flags} db={} sub={channels} psub={patterns} \
+             ssub={shards} multi={queued} watch={} qbuf={unread} qbuf-free={free} argv-mem={} \
+             multi-mem={queued_bytes} rbs={replies} rbp={replies} obl={unsent} oll={messages} omem={messages_bytes} \
+             tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
+             lib-name={} lib-ver={}",
+            state.name,
+            self.age_s(now_ms),
+            now_ms.saturating_sub(*last_ms) / 1000,
+            state.db,
+            holdings.watched,
+            holdings.held_bytes,
+            holdings.redirect.map_or(-1, |id| id as i64),
+            state.protocol.version(),
+            state.lib_name,
+            state.lib_version,
+        );
+        debug_assert!(written.is_ok(), "a String takes whatever is written to it");
+        line
+    }
+}

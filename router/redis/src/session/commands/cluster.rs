@@ -1,0 +1,483 @@
+//! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and operators.
+//!
+//! What this node knows is answered here, from [`super::slots`]. A command that needs other stores
+//! becomes an [`Errand`], which the process runs. The connection starts no other command meanwhile.
+//!
+//! Every node answers for every slot, so no client is ever told `MOVED`: a client with an outdated
+//! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
+//! everywhere and slots do not migrate between nodes.
+
+use super::clients::Interruption;
+use super::connection::{arity, unknown_subcommand};
+use super::migrate::{self, Migration};
+use super::slots::SlotMap;
+use super::upkeep::unanswered;
+use super::{debug, functions};
+use crate::session::jobs::blocking;
+use crate::session::jobs::walk::{integer, Walk};
+use crate::session::start::{Begun, Starting};
+use crate::session::unanswered::{Context, Stage};
+use crate::session::{ClusterMode, Session, ERRAND};
+use crate::users::Change;
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::number;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::wait::Wanted;
+use rangekv_proto::{Response, StoreId};
+use rangekv_router::stores::Stores;
+use std::sync::{Arc, Weak};
+
+/// A task that a connection gives to its process. Stores are named as operators name them: by name,
+/// number, or node id.
+#[derive(Clone, Debug)]
+pub enum Errand {
+    /// Counts the replicas besides the leader that hold what was written at `key`.
+    Wait {
+        /// A key of the write; `None` = the connection has written nothing.
+        key: Option<Bytes>,
+        /// Replies when this many replicas hold the write.
+        replicas: u64,
+        /// For `WAITAOF`: whether the leader's own disk must have the write (1) or not (0).
+        local: Option<u64>,
+        /// Replies after this time at the latest, in milliseconds; 0 = only when enough replicas
+        /// hold the write.
+        timeout_ms: u64,
+        /// Dropped when the client no longer waits.
+        waiter: Weak<()>,
+        /// Protocol version of the reply.
+        protocol: Protocol,
+    },
+    /// A command about the placement driver's group.
+    Metaraft(Metaraft, Protocol),
+    /// Adds the store at this address to the cluster.
+    Meet {
+        /// A name or an IP address.
+        host: String,
+        /// The store's Redis port, or the port that other stores use.
+        port: u16,
+        /// The port that other stores use, if it was given.
+        bus_port: Option<u16>,
+    },
+    /// Removes a store from the cluster.
+    Forget(StoreId),
+    /// Makes this store the leader of all ranges in which it has a voter.
+    Failover,
+    /// A command on the libraries of functions, in the model's encoding. If it changes them, all nodes forget their copies.
+    Functions {
+        /// See `model/redis/src/functions.rs`.
+        command: Bytes,
+        /// Whether it may change them.
+        changes: bool,
+    },
+    /// Changes the users, on all nodes.
+    Users(Change),
+    /// Changes the settings, on all nodes.
+    Settings(crate::settings::Change),
+    /// Moves keys to another server.
+    Migrate(Migration),
+    /// Answers after a time, in milliseconds.
+    Sleep {
+        /// How long.
+        ms: u64,
+    },
+    /// Ends this process. The connection is closed without a reply.
+    Shutdown {
+        /// Does not wait until other stores lead its ranges.
+        now: bool,
+    },
+}
+
+/// The subcommands of `CLUSTER METARAFT`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Metaraft {
+    /// Lists the members.
+    Members,
+    /// Describes the state of the group.
+    Status,
+    /// Adds a store as a learner.
+    AddLearner {
+        /// By name, number, or node id.
+        store: String,
+        /// The address that the store must have; empty = any.
+        address: String,
+    },
+    /// Makes a learner a voter.
+    Promote(String),
+    /// Removes a store from the group.
+    Remove(String),
+}
+
+const HELP: &[&str] = &[
+    "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "COUNTKEYSINSLOT <slot>",
+    "    Answers how many keys of the database a slot has.",
+    "FAILOVER [FORCE]",
+    "    Makes this node's store the leader of all ranges of which it has a voter.",
+    "FORGET <node-id>",
+    "    Takes a store that is down or drained out of the cluster.",
+    "GETKEYSINSLOT <slot> <count>",
+    "    Answers keys of a slot.",
+    "INFO",
+    "    Answers how the cluster is, as this node sees it.",
+    "KEYSLOT <key>",
+    "    Answers the hash slot of a key.",
+    "LINKS",
+    "    Answers the links to other nodes that are up.",
+    "MEET <host> <port> [<bus-port>]",
+    "    Gives a store that waits for a cluster its place in this one.",
+    "METARAFT MEMBERS|STATUS",
+    "    Describes the placement driver's group.",
+    "METARAFT ADDLEARNER <store> [<address>]|PROMOTE <store>|REMOVE <store>",
+    "    Changes the members of the placement driver's group.",
+    "MYID",
+    "    Answers the id of this node.",
+    "MYSHARDID",
+    "    Answers the id of the shard whose slots this node owns.",
+    "NODES",
+    "    Answers all nodes with the slots that they own.",
+    "REPLICAS <node-id>",
+    "    Answers the nodes that replicate slots of a node.",
+    "SHARDS",
+    "    Answers the slots by owner and replicas.",
+    "SLOTS",
+    "    Answers ranges of slots with their owners and replicas.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// Subcommands by which operators of Redis place slots. Here the placement driver does that.
+const MANAGED: &[&str] = &[
+    "addslots",
+    "addslotsrange",
+    "bumpepoch",
+    "delslots",
+    "delslotsrange",
+    "flushslots",
+    "replicate",
+    "reset",
+    "saveconfig",
+    "set-config-epoch",
+    "setslot",
+];
+
+impl Session {
+    /// Starts a command of `Scope::Node`. The caller makes sure that no walk or errand is running.
+    pub(crate) fn begin_for_node(
+        &mut self,
+        command: &Starting,
+        args: &[Bytes],
+        stores: &dyn Stores,
+    ) -> Begun {
+        let (number, context) = (command.number, command.context);
+        let begun = match command.spec.name {
+            "cluster" => self.begin_cluster(args, context, stores),
+            "function" => functions::start(args, context.protocol),
+            "config" => self.begin_config_set(command, args),
+            "acl" => self.change_users(command, args).map(Start::Errand),
+            "debug" => debug::start(args, context.protocol),
+            "migrate" => {
+                migrate::parse(args, context.db).map(|job| Start::Errand(Errand::Migrate(job)))
+            }
+            "shutdown" => migrate::shutdown(args).map(Start::Errand),
+            // Earlier writes must have been answered.
+            "wait" | "waitaof" if !self.calls.is_idle() => return Begun::Blocked,
+            "wait" | "waitaof" => self.wait(args, context.protocol).map(Start::Errand),
+            other => Err(unanswered(other)),
+        };
+        match begun {
+            Err(error) => Begun::Reply(error),
+            Ok(Start::Reply(reply)) => Begun::Reply(reply),
+            Ok(Start::Walk(_) | Start::Errand(_)) if !self.calls.is_idle() => Begun::Blocked,
+            Ok(Start::Walk(walk)) => self.begin_walk(number, walk),
+            Ok(Start::Errand(errand)) => {
+                let waits = matches!(errand, Errand::Wait { .. });
+                let ends = matches!(errand, Errand::Shutdown { .. });
+                let (node, sink) = (&self.door.node, self.sink.clone());
+                match node.run(errand, sink, Self::token(ERRAND, number, 0)) {
+                    Some(reply) => Begun::Reply(reply),
+                    None if ends => {
+                        self.closing = true;
+                        Begun::Reply(Bytes::new())
+                    }
+                    None => {
+                        self.walking = Some(number);
+                        self.blocked = waits.then(|| self.door.blocked.clone());
+                        self.client.waits(waits);
+                        Begun::Errand
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes in the node's reply to an errand.
+    pub(crate) fn on_errand(&mut self, token: u64, response: Response) {
+        let mut reply = response.unwrap_or_else(|error| reply::error(&format!("ERR {error}")));
+        if self.reads_functions(token) {
+            return self.functions_read(reply);
+        }
+        if self.blocked.take().is_some() {
+            if self.client.interruption() == Some(Interruption::Error) {
+                reply = reply::error(blocking::UNBLOCKED);
+            }
+            self.client.waits(false);
+        }
+        let Some((entry, place)) = self.of_token(token) else {
+            return;
+        };
+        let done = match &mut entry.stage {
+            Stage::Errand => Some(reply),
+            Stage::Executed(executed) => executed.answered(place, reply),
+            _ => None,
+        };
+        if let Some(reply) = done {
+            entry.stage = Stage::Done(reply);
+        }
+    }
+
+    /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
+    pub(crate) fn interrupt_wait(&mut self) {
+        if self.blocked.is_some() && self.client.interruption().is_some() {
+            // The errand refers to the old one.
+            self.waiter = self.waiter.take().map(|_| Arc::default());
+        }
+    }
+
+    /// Answers `WAIT` or `WAITAOF` in an executed transaction with the number of replicas that hold
+    /// the write now. As in Redis, they do not wait there. Returns the reply, or `None` if it comes
+    /// later.
+    pub(crate) fn count_replicas(
+        &mut self,
+        number: u64,
+        place: usize,
+        args: &[Bytes],
+        protocol: Protocol,
+    ) -> Option<Bytes> {
+        let mut errand = match self.wait(args, protocol) {
+            Ok(errand) => errand,
+            Err(error) => return Some(error),
+        };
+        if let Errand::Wait {
+            replicas, local, ..
+        } = &mut errand
+        {
+            *replicas = 0;
+            *local = local.map(|_| 0);
+        }
+        let token = Self::token(ERRAND, number, place);
+        self.door.node.run(errand, self.sink.clone(), token)
+    }
+
+    fn slot_map(&mut self, stores: &dyn Stores) -> SlotMap {
+        self.calls.refresh();
+        let map = SlotMap::new(self.door.node.cluster(), self.calls.routes().routes());
+        if !map.is_served() {
+            // The routes may be out of date. Newer ones are requested for the next client that
+            // asks.
+            stores.want_route(&keys::slot_start(0));
+        }
+        map
+    }
+
+    /// The host under which the client has reached this node.
+    fn here(&self) -> String {
+        let address = &self.client.local_address;
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        host.trim_matches(['[', ']']).to_owned()
+    }
+
+    /// Refuses a command of Redis Cluster if the door is [standalone](ClusterMode::Refused).
+    pub(crate) fn as_cluster(&self) -> Result<(), Bytes> {
+        if self.door.config.cluster_mode == ClusterMode::Refused {
+            return Err(reply::error(
+                "ERR This instance has cluster support disabled",
+            ));
+        }
+        Ok(())
+    }
+
+    fn begin_cluster(
+        &mut self,
+        args: &[Bytes],
+        context: Context,
+        stores: &dyn Stores,
+    ) -> Result<Start, Bytes> {
+        self.as_cluster()?;
+        let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
+        if MANAGED.contains(&sub.as_str()) {
+            let text = "ERR slots are managed by the placement driver";
+            return Err(reply::error(text));
+        }
+        let protocol = context.protocol;
+        let text = |text: &str| {
+            let mut reply = Reply::new(protocol);
+            reply.verbatim(b"txt", text.as_bytes());
+            reply.finish()
+        };
+        Ok(Start::Reply(match (sub.as_str(), &args[2..]) {
+            ("info", []) => text(&self.slot_map(stores).info()),
+            ("nodes", []) => text(&self.slot_map(stores).nodes(&self.here())),
+            ("slots", []) => self.slot_map(stores).slots(&self.here(), protocol).finish(),
+            ("shards", []) => self
+                .slot_map(stores)
+                .shards(&self.here(), protocol)
+                .finish(),
+            ("myid", []) => {
+                let view = self.door.node.cluster();
+                reply::bulk(view.node_id(view.me).as_bytes())
+            }
+            ("myshardid", []) => {
+                let view = self.door.node.cluster();
+                reply::bulk(view.shard_id(view.me).as_bytes())
+            }
+            // Nodes do not vote on failures.
+            ("count-failure-reports", [id]) => self.known_node(id).map(|_| reply::int(0))?,
+            ("links", []) => self.door.node.cluster().links(protocol).finish(),
+            ("replicas" | "slaves", [id]) => {
+                let master = self.known_node(id)?;
+                let map = self.slot_map(stores);
+                map.replicas(master, &self.here(), protocol).finish()
+            }
+            ("help", []) => super::connection::help(HELP, protocol),
+            ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
+            ("countkeysinslot", [slot]) => {
+                let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;
+                return Ok(Start::Walk(Walk::slot(slot, None, context.db, protocol)));
+            }
+            ("getkeysinslot", [slot, count]) => {
+                let (slot, count) = (slot_number(slot)?, usize::try_from(integer(count)?));
+                let (Some(slot), Ok(count)) = (slot, count) else {
+                    return Err(reply::error("ERR Invalid slot or number of keys"));
+                };
+                let walk = Walk::slot(slot, Some(count), context.db, protocol);
+                return Ok(Start::Walk(walk));
+            }
+            ("meet", [host, port]) => return meet(host, port, None),
+            ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),
+            ("forget", [id]) => {
+                let store = self.known_node(id)?;
+                if store == self.door.node.cluster().me {
+                    let text = "ERR I tried hard but I can't forget myself...";
+                    return Err(reply::error(text));
+                }
+                return Ok(Start::Errand(Errand::Forget(store)));
+            }
+            ("failover", []) => return Ok(Start::Errand(Errand::Failover)),
+            // An election does not need the old leader.
+            ("failover", [how]) if how.eq_ignore_ascii_case(b"force") => {
+                return Ok(Start::Errand(Errand::Failover));
+            }
+            ("failover", [how]) if how.eq_ignore_ascii_case(b"takeover") => {
+                let text = "ERR TAKEOVER would lead without a majority, which no store does";
+                return Err(reply::error(text));
+            }
+            ("failover", _) => return Err(reply::error("ERR syntax error")),
+            ("metaraft", [sub, rest @ ..]) => {
+                let metaraft = metaraft(sub, rest)?;
+                return Ok(Start::Errand(Errand::Metaraft(metaraft, protocol)));
+            }
+            ("meet", _) => return Err(arity("cluster|meet")),
+            _ => return Err(unknown_subcommand("CLUSTER", &args[1])),
+        }))
+    }
+
+    fn known_node(&self, id: &[u8]) -> Result<StoreId, Bytes> {
+        let view = self.door.node.cluster();
+        let unknown = || {
+            let id = String::from_utf8_lossy(&id[..id.len().min(128)]);
+            reply::error(&format!("ERR Unknown node {id}"))
+        };
+        view.find(id).map(|store| store.id).ok_or_else(unknown)
+    }
+
+    /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
+    fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Errand, Bytes> {
+        let Wanted {
+            local,
+            replicas,
+            timeout_ms,
+        } = Wanted::parse(args).map_err(|error| error.to_reply())?;
+        Ok(Errand::Wait {
+            key: self.last_write.clone(),
+            replicas,
+            local,
+            timeout_ms,
+            waiter: self.waiter.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            protocol,
+        })
+    }
+}
+
+/// How a command of `Scope::Node` is answered.
+pub(crate) enum Start {
+    Reply(Bytes),
+    Walk(Walk),
+    Errand(Errand),
+}
+
+/// The slot of this number; `None` if it does not exist.
+fn slot_number(arg: &[u8]) -> Result<Option<u16>, Bytes> {
+    let slot = u16::try_from(integer(arg)?).ok();
+    Ok(slot.filter(|slot| *slot < keys::SLOTS))
+}
+
+fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<Start, Bytes> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(256)]).into_owned();
+    let number = |arg: &[u8], what: &str| match number::parse_int(arg) {
+        Some(port) => Ok(u16::try_from(port).ok().filter(|port| *port > 0)),
+        None => Err(reply::error(&format!(
+            "ERR Invalid {what} specified: {}",
+            text(arg)
+        ))),
+    };
+    let bus_port = match bus {
+        Some(bus) => Some(number(bus, "bus port")?),
+        None => None,
+    };
+    let invalid = || {
+        let (host, port) = (text(host), text(port));
+        reply::error(&format!(
+            "ERR Invalid node address specified: {host}:{port}"
+        ))
+    };
+    let port = number(port, "base port")?.ok_or_else(invalid)?;
+    let bus_port = match bus_port {
+        Some(None) => return Err(invalid()),
+        Some(port) => port,
+        None => None,
+    };
+    let host = std::str::from_utf8(host).map_err(|_| invalid())?;
+    if host.is_empty() || !host.bytes().all(|b| b.is_ascii_graphic()) {
+        return Err(invalid());
+    }
+    Ok(Start::Errand(Errand::Meet {
+        host: host.to_owned(),
+        port,
+        bus_port,
+    }))
+}
+
+fn metaraft(sub: &Bytes, rest: &[Bytes]) -> Result<Metaraft, Bytes> {
+    let name = String::from_utf8_lossy(sub).to_ascii_lowercase();
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    Ok(match (name.as_str(), rest) {
+        ("members", []) => Metaraft::Members,
+        ("status", []) => Metaraft::Status,
+        ("addlearner", [store]) => Metaraft::AddLearner {
+            store: text(store),
+            address: String::new(),
+        },
+        ("addlearner", [store, address]) => Metaraft::AddLearner {
+            store: text(store),
+            address: text(address),
+        },
+        ("promote", [store]) => Metaraft::Promote(text(store)),
+        ("remove", [store]) => Metaraft::Remove(text(store)),
+        ("members" | "status" | "addlearner" | "promote" | "remove", _) => {
+            return Err(arity(&format!("cluster|metaraft|{name}")));
+        }
+        _ => return Err(unknown_subcommand("CLUSTER METARAFT", sub)),
+    })
+}

@@ -1,0 +1,346 @@
+//! `CONFIG`: the cluster's [settings](crate::settings), and fixed values that clients look up.
+//!
+//! `CONFIG SET` is an errand: it is answered when the change is replicated. `requirepass` changes the user `default`.
+//! Errors are those of Redis.
+
+use super::cluster::{Errand, Start};
+use super::connection::{arity, help, unknown_subcommand};
+use crate::session::start::Starting;
+use crate::session::{ClusterMode, Config, Door, Session, ERRAND};
+use crate::settings::{self, Change, Parameter, Values, PARAMETERS};
+use crate::settings::{
+    CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
+};
+use crate::users;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::subcommands;
+use rangekv_model_redis::{glob, BOUNDS};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+const HELP: &[&str] = &[
+    "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET <pattern> [<pattern> ...]",
+    "    Answers the parameters that match, and their values.",
+    "SET <parameter> <value> [<parameter> <value> ...]",
+    "    Sets parameters on all nodes, for good.",
+    "RESETSTAT",
+    "    Sets the counters of INFO to 0.",
+    "REWRITE",
+    "    Refused: there is no configuration file. CONFIG SET stores each change.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// This node's copy of the parameters that `CONFIG SET` changes.
+#[derive(Default)]
+pub struct Settings {
+    /// For `CONFIG GET`. Commands read the numbers below, without a lock.
+    values: Mutex<Values>,
+    refusals_max: AtomicI64,
+    latency_ms: AtomicI64,
+    clients_max: AtomicI64,
+    slower_than_us: AtomicI64,
+    slow_max_len: AtomicI64,
+    timeout_s: AtomicI64,
+}
+
+impl Settings {
+    /// The defaults.
+    pub(crate) fn new(config: &Config) -> Self {
+        let settings = Settings::default();
+        settings.replace(config, Values::default());
+        settings
+    }
+
+    fn replace(&self, config: &Config, values: Values) {
+        let clients_max = if values.has(&CLIENTS_MAX) {
+            // Another node may allow more open files.
+            (values.number(&CLIENTS_MAX) as usize).min(config.clients_possible)
+        } else {
+            config.clients_max
+        };
+        let clients_max = i64::try_from(clients_max).unwrap_or(i64::MAX);
+        self.clients_max.store(clients_max, Relaxed);
+        for (number, parameter) in [
+            (&self.refusals_max, &REFUSALS_MAX),
+            (&self.latency_ms, &LATENCY),
+            (&self.slower_than_us, &SLOWER_THAN),
+            (&self.slow_max_len, &SLOW_MAX_LEN),
+            (&self.timeout_s, &TIMEOUT),
+        ] {
+            number.store(values.number(parameter), Relaxed);
+        }
+        *self.values.lock() = values;
+    }
+
+    /// The value that `CONFIG GET` answers, after the changes in `pending`.
+    fn shown(&self, parameter: &Parameter, pending: &Values) -> String {
+        let stored = self.values.lock();
+        let is_pending = pending.has(parameter);
+        let values = if is_pending { pending } else { &stored };
+        if parameter.name == EVENTS.name {
+            values.events().text()
+        } else if parameter.name == CLIENTS_MAX.name && !is_pending {
+            self.clients_max().to_string()
+        } else {
+            values.text(parameter).to_owned()
+        }
+    }
+
+    /// Most connections at a time.
+    pub fn clients_max(&self) -> usize {
+        self.clients_max.load(Relaxed) as usize
+    }
+
+    /// How long a client may be idle, in milliseconds; `None` = for ever.
+    pub(crate) fn idle_ms_max(&self) -> Option<u64> {
+        let seconds = self.timeout_s.load(Relaxed) as u64;
+        (seconds > 0).then_some(seconds * 1000)
+    }
+
+    /// Whether slow commands are recorded for `LATENCY`.
+    pub(crate) fn watches_latency(&self) -> bool {
+        self.latency_ms.load(Relaxed) > 0
+    }
+
+    /// Whether commands are timed at all.
+    pub(crate) fn logs_slow(&self) -> bool {
+        self.slower_than_us.load(Relaxed) >= 0 || self.watches_latency()
+    }
+
+    /// Whether a command that took so long is a latency event.
+    pub(crate) fn is_latency(&self, took_us: u64) -> bool {
+        let least = self.latency_ms.load(Relaxed) as u64;
+        least > 0 && took_us / 1000 >= least
+    }
+
+    /// Whether a command that took so long is to be logged.
+    pub(crate) fn is_slow(&self, took_us: u64) -> bool {
+        u64::try_from(self.slower_than_us.load(Relaxed)).is_ok_and(|least| took_us >= least)
+    }
+
+    /// Most entries of `ACL LOG`.
+    pub(crate) fn refusals_max(&self) -> usize {
+        self.refusals_max.load(Relaxed) as usize
+    }
+
+    /// Most entries of the slow log.
+    pub(crate) fn slow_max_len(&self) -> usize {
+        self.slow_max_len.load(Relaxed) as usize
+    }
+}
+
+impl Door {
+    /// Replaces the settings. The [classes of events](crate::pubsub::events::News::set_classes) are left to the process,
+    /// which needs them also without a door.
+    pub fn set_settings(&self, values: Values) {
+        let keys_max = values.number(&settings::TRACKED_KEYS_MAX) as usize;
+        self.pubsub.caches.set_keys_max(keys_max);
+        self.settings.replace(&self.config, values);
+        self.slow.trim(self.settings.slow_max_len());
+    }
+}
+
+/// Why a parameter can't be changed.
+fn why_not(name: &str) -> &'static str {
+    match name {
+        "maxmemory" | "maxmemory-policy" => {
+            "data lies on disk, and nothing is evicted: the policy is noeviction, without a limit"
+        }
+        "appendonly" | "appendfsync" => "every write is on disk before it is answered",
+        "acl-pubsub-default" => "a new user has no channels; give it the rule allchannels",
+        name if BOUNDS.iter().any(|(bound, _)| *bound == name) => {
+            "it only decides what OBJECT ENCODING answers"
+        }
+        "busy-reply-threshold" | "lua-time-limit" => {
+            "a long script delays only requests for its keys, and SCRIPT KILL works at any time"
+        }
+        _ => "can't set immutable config",
+    }
+}
+
+impl Session {
+    /// Starts a `CONFIG SET`. The error is the reply.
+    pub(crate) fn begin_config_set(
+        &mut self,
+        command: &Starting,
+        args: &[Bytes],
+    ) -> Result<Start, Bytes> {
+        let values = self.config_set(&args[2..], &Values::default())?;
+        let password = subcommands::required_password(args)
+            .map(|password| users::Change::require(&self.login.users, password))
+            .transpose()?;
+        if password.is_some() {
+            self.login.changing = Some(command.number);
+        } else if values.is_empty() {
+            return Ok(Start::Reply(reply::ok()));
+        }
+        Ok(Start::Errand(Errand::Settings(Change { values, password })))
+    }
+
+    /// Answers a `CONFIG` of an executed transaction. `pending` collects the transaction's changes. Returns `None` if the
+    /// reply is that of [`store_settings`](Self::store_settings).
+    pub(crate) fn queued_config(&self, args: &[Bytes], pending: &mut Values) -> Option<Bytes> {
+        let answer = if args[1].eq_ignore_ascii_case(b"set") {
+            match self.config_set(&args[2..], pending) {
+                Ok(values) if values.is_empty() => Ok(reply::ok()),
+                Ok(values) => {
+                    *pending = values;
+                    return None;
+                }
+                Err(error) => Err(error),
+            }
+        } else {
+            self.config_command(args, pending)
+        };
+        Some(answer.unwrap_or_else(|error| error))
+    }
+
+    /// Stores the changes of transaction `number`. Returns the reply, or `None` if it comes later, for `place`.
+    pub(crate) fn store_settings(
+        &self,
+        number: u64,
+        place: usize,
+        values: Values,
+    ) -> Option<Bytes> {
+        let password = None;
+        let errand = Errand::Settings(Change { values, password });
+        let token = Self::token(ERRAND, number, place);
+        self.door.node.run(errand, self.sink.clone(), token)
+    }
+
+    /// Answers any subcommand but `SET`, as if the changes in `pending` were made.
+    pub(crate) fn config_command(&self, args: &[Bytes], pending: &Values) -> Result<Bytes, Bytes> {
+        let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
+        match (sub.as_str(), &args[2..]) {
+            ("get", patterns @ [_, ..]) => Ok(self.config_get(patterns, pending)),
+            ("resetstat", []) => {
+                self.door.reset_stats();
+                Ok(reply::ok())
+            }
+            ("rewrite", []) => {
+                let text = "ERR The server is running without a config file";
+                Err(reply::error(text))
+            }
+            ("help", []) => Ok(help(HELP, self.state.protocol)),
+            _ => Err(unknown_subcommand("CONFIG", &args[1])),
+        }
+    }
+
+    /// All parameters by name, with their values.
+    fn parameters(&self, pending: &Values) -> Vec<(&'static str, String)> {
+        let config = &self.door.config;
+        let is_cluster = config.cluster_mode == ClusterMode::Announced;
+        let bulk_max = config.limits.bulk_bytes_max;
+        let messages = config.messages_limit;
+        // There are no replicas among the clients.
+        let output_max = format!(
+            "normal 0 {} {} slave 0 0 0 pubsub {} {} {}",
+            config.replies_bytes,
+            config.replies_ms / 1000,
+            messages.hard_bytes,
+            messages.soft_bytes,
+            messages.soft_ms / 1000,
+        );
+        let mut all = vec![
+            ("acl-pubsub-default", "resetchannels".to_owned()),
+            ("aclfile", String::new()),
+            // A write is synced on a majority before it is answered.
+            ("appendfsync", "always".to_owned()),
+            ("appendonly", "yes".to_owned()),
+            ("client-output-buffer-limit", output_max),
+            (
+                "client-query-buffer-limit",
+                config.limits.request_bytes_max.to_string(),
+            ),
+            // A script never makes the node busy for others.
+            ("busy-reply-threshold", "0".to_owned()),
+            ("lua-time-limit", "0".to_owned()),
+            (
+                "cluster-enabled",
+                if is_cluster { "yes" } else { "no" }.to_owned(),
+            ),
+            ("databases", keys::DATABASES.to_string()),
+            ("maxmemory", "0".to_owned()),
+            ("maxmemory-clients", config.clients_bytes_max().to_string()),
+            ("maxmemory-policy", "noeviction".to_owned()),
+            ("proto-max-bulk-len", bulk_max.to_string()),
+            // Only hashes of passwords are kept.
+            ("requirepass", String::new()),
+            ("save", String::new()),
+        ];
+        all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
+        let settings = &self.door.settings;
+        all.extend(PARAMETERS.map(|p| (p.name, settings.shown(p, pending))));
+        all.sort_unstable();
+        all
+    }
+
+    fn config_get(&self, patterns: &[Bytes], pending: &Values) -> Bytes {
+        let asked = |name: &str| {
+            let matches = |p: &Bytes| glob::matches(&p.to_ascii_lowercase(), name.as_bytes());
+            patterns.iter().any(matches)
+        };
+        let mut found = self.parameters(pending);
+        found.retain(|(name, _)| asked(name));
+        let mut reply = Reply::new(self.state.protocol);
+        reply.map(found.len());
+        for (name, value) in found {
+            reply.bulk(name.as_bytes()).bulk(value.as_bytes());
+        }
+        reply.finish()
+    }
+
+    /// Checks the arguments of a `CONFIG SET`, and returns `pending` with its changes. The error is the reply.
+    fn config_set(&self, pairs: &[Bytes], pending: &Values) -> Result<Values, Bytes> {
+        if !pairs.len().is_multiple_of(2) {
+            return Err(arity("config|set"));
+        }
+        let facts = self.parameters(pending);
+        let possible = self.door.config.clients_possible;
+        let mut seen = BTreeSet::new();
+        let mut values = pending.clone();
+        for pair in pairs.chunks_exact(2) {
+            let typed = String::from_utf8_lossy(&pair[0]).into_owned();
+            let name = typed.to_ascii_lowercase();
+            let Some((_, current)) = facts.iter().find(|(fact, _)| *fact == name) else {
+                return Err(reply::error(&format!(
+                    "ERR Unknown option or number of arguments for CONFIG SET - '{typed}'"
+                )));
+            };
+            let failed = |why: &str| {
+                reply::error(&format!(
+                    "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"
+                ))
+            };
+            if !seen.insert(name.clone()) {
+                return Err(failed("duplicate parameter"));
+            }
+            // The caller changes the user afterwards.
+            if name == "requirepass" {
+                continue;
+            }
+            let Some(parameter) = settings::find(&name) else {
+                // Setting the current value changes nothing.
+                if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
+                    continue;
+                } else {
+                    return Err(failed(why_not(&name)));
+                }
+            };
+            values
+                .set(parameter, &pair[1])
+                .map_err(|why| failed(&why))?;
+            if name == CLIENTS_MAX.name && values.number(parameter) as usize > possible {
+                return Err(failed(&format!(
+                    "The operating system is not able to handle the specified number of clients, try with {possible}"
+                )));
+            }
+        }
+        Ok(values)
+    }
+}

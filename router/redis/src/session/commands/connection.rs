@@ -1,0 +1,338 @@
+//! Commands about the connection or the door. They are answered without asking a store.
+//!
+//! Error texts and their precedence are those of Redis 7.4.
+
+use super::clients::{ClientState, ClientType};
+use super::info::REDIS_VERSION;
+use crate::session::jobs::walk::integer;
+use crate::session::Session;
+use crate::settings::Values;
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::command_docs;
+use rangekv_model_redis::table::spec::Spec;
+
+const CLIENT_HELP: &[&str] = &[
+    "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CACHING (YES|NO)",
+    "    Has the keys of the next command tracked, or not, if tracking is on with OPTIN or OPTOUT.",
+    "GETNAME",
+    "    Answers the name of the connection.",
+    "GETREDIR",
+    "    Answers the id of the connection that hears of changed keys: 0 = this one, -1 = none.",
+    "ID",
+    "    Answers the id of the connection.",
+    "INFO",
+    "    Describes the connection.",
+    "KILL <ip:port>",
+    "    Closes the connection from there.",
+    "KILL <option> <value> [<option> <value> ...]",
+    "    Closes connections of all nodes by ID, ADDR, LADDR, TYPE, USER and MAXAGE; the own one only with SKIPME no.",
+    "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [<id> ...]]",
+    "    Describes all connections to this node, or some.",
+    "NO-EVICT (ON|OFF)",
+    "    Keeps the connection open even if all clients together hold too much (maxmemory-clients).",
+    "NO-TOUCH (ON|OFF)",
+    "    Is remembered and shown: no use of a key is recorded.",
+    "PAUSE <timeout> [WRITE|ALL]",
+    "    Lets writes, or all commands on data, wait for so many milliseconds, on all nodes.",
+    "REPLY (ON|OFF|SKIP)",
+    "    Sets whether commands of the connection are replied to.",
+    "SETINFO (LIB-NAME|LIB-VER) <value>",
+    "    Sets what the connection is used by.",
+    "SETNAME <name>",
+    "    Names the connection.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]] [OPTIN] [OPTOUT] [NOLOOP]",
+    "    Tells the client when keys change that it has read, or that begin with a prefix.",
+    "TRACKINGINFO",
+    "    Answers how the connection tracks keys.",
+    "UNBLOCK <id> [TIMEOUT|ERROR]",
+    "    Ends the blocking command of another connection, on any node.",
+    "UNPAUSE",
+    "    Ends a PAUSE, on all nodes.",
+    "HELP",
+    "    Prints this help.",
+];
+const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
+                           <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
+                           RESP protocol version at the same time";
+
+impl Session {
+    /// Answers a command of `Scope::Connection`.
+    pub(crate) fn connection_command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[Bytes],
+        now_ms: u64,
+    ) -> Bytes {
+        let answer = match spec.name {
+            "ping" => match args {
+                [_] => Ok(reply::simple("PONG")),
+                [_, text] => Ok(reply::bulk(text)),
+                _ => Err(arity("ping")),
+            },
+            "echo" => Ok(reply::bulk(&args[1])),
+            "select" => self.select(&args[1]),
+            "hello" => self.hello(args),
+            "auth" => self.auth(args),
+            "quit" => {
+                self.closing = true;
+                self.end_subscriptions();
+                Ok(reply::ok())
+            }
+            "reset" => {
+                self.end_subscriptions();
+                self.end_tracking();
+                self.door.pubsub.monitors.lock().remove(&self.client.id);
+                self.state = ClientState::default();
+                self.transaction.reset();
+                self.log_out();
+                Ok(reply::simple("RESET"))
+            }
+            "client" => self.client_command(args, now_ms),
+            "command" => Ok(command_docs::command(args, self.state.protocol)),
+            "info" => Ok(self.info(args)),
+            "config" => self.config_command(args, &Values::default()),
+            "slowlog" => self.slowlog_command(args),
+            "latency" => self.latency_command(args),
+            "acl" => self.acl_command(args),
+            "memory" => self.memory_command(args),
+            // Reads are linearizable on every node, and slots do not migrate between nodes.
+            "readonly" | "readwrite" | "asking" => self.as_cluster().map(|()| reply::ok()),
+            "time" => Ok(self.time()),
+            "monitor" => Ok(self.monitor()),
+            _ => self.upkeep_command(spec, args),
+        };
+        answer.unwrap_or_else(|error| error)
+    }
+
+    fn select(&mut self, index: &[u8]) -> Result<Bytes, Bytes> {
+        match u8::try_from(integer(index)?) {
+            Ok(db) if db < keys::DATABASES => {
+                self.state.db = db;
+                Ok(reply::ok())
+            }
+            _ => Err(CommandError::DatabaseOutOfRange.to_reply()),
+        }
+    }
+
+    fn hello(&mut self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let mut protocol = self.state.protocol;
+        if let Some(version) = args.get(1) {
+            protocol = match integer(version) {
+                Ok(2) => Protocol::Resp2,
+                Ok(3) => Protocol::Resp3,
+                Ok(_) => return Err(reply::error("NOPROTO unsupported protocol version")),
+                Err(_) => {
+                    let text = "ERR Protocol version is not an integer or out of range";
+                    return Err(reply::error(text));
+                }
+            };
+        }
+        let (mut name, mut login) = (None, None);
+        let mut options = args.get(2..).unwrap_or_default();
+        while let Some(option) = options.first() {
+            options = match options {
+                [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
+                    login = Some((user, password));
+                    rest
+                }
+                [_, value, rest @ ..] if option.eq_ignore_ascii_case(b"setname") => {
+                    name = Some(client_name(value)?);
+                    rest
+                }
+                _ => {
+                    let option = String::from_utf8_lossy(option);
+                    let text = format!("ERR Syntax error in HELLO option '{option}'");
+                    return Err(reply::error(&text));
+                }
+            };
+        }
+        if let Some((user, password)) = login {
+            self.log_in(&args[0], user, password)?;
+        }
+        if !self.login.is_logged_in {
+            return Err(reply::error(HELLO_FIRST));
+        }
+        self.state.protocol = protocol;
+        if let Some(name) = name {
+            self.state.name = name;
+        }
+        let mut reply = Reply::new(protocol);
+        reply.map(7);
+        reply.bulk(b"server").bulk(b"redis");
+        reply.bulk(b"version").bulk(REDIS_VERSION.as_bytes());
+        reply.bulk(b"proto").int(i64::from(protocol.version()));
+        reply.bulk(b"id").int(self.client.id as i64);
+        reply.bulk(b"mode").bulk(b"standalone");
+        reply.bulk(b"role").bulk(b"master");
+        reply.bulk(b"modules").array(0);
+        Ok(reply.finish())
+    }
+
+    fn time(&self) -> Bytes {
+        let micros = self.door.node.unix_micros();
+        let mut reply = Reply::new(self.state.protocol);
+        reply.array(2);
+        reply.bulk((micros / 1_000_000).to_string().as_bytes());
+        reply.bulk((micros % 1_000_000).to_string().as_bytes());
+        reply.finish()
+    }
+
+    fn client_command(&mut self, args: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
+        let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
+        match (sub.as_str(), &args[2..]) {
+            ("id", []) => Ok(reply::int(self.client.id as i64)),
+            ("getname", []) => {
+                if self.state.name.is_empty() {
+                    Ok(reply::nil(self.state.protocol))
+                } else {
+                    Ok(reply::bulk(self.state.name.as_bytes()))
+                }
+            }
+            ("setname", [name]) => {
+                self.state.name = client_name(name)?;
+                Ok(reply::ok())
+            }
+            ("setinfo", [attribute, value]) => self.set_info(attribute, value),
+            ("no-evict", [switch]) => {
+                self.state.no_evict = on_or_off(switch)?;
+                Ok(reply::ok())
+            }
+            ("no-touch", [switch]) => {
+                self.state.no_touch = on_or_off(switch)?;
+                Ok(reply::ok())
+            }
+            ("reply", [mode]) => self.reply_mode(mode),
+            ("info", []) => {
+                self.client.update(&self.state, self.holdings(), now_ms);
+                Ok(self.text(&format!("{}\n", self.client.line(now_ms))))
+            }
+            ("list", filter) => self.client_list(filter, now_ms),
+            ("help", []) => Ok(help(CLIENT_HELP, self.state.protocol)),
+            ("getredir", []) => Ok(self.client_redirect()),
+            ("tracking", options @ [_, ..]) => self.client_tracking(options),
+            ("trackinginfo", []) => Ok(self.tracking_info()),
+            ("caching", [answer]) => self.client_caching(answer),
+            _ => Err(unknown_subcommand("CLIENT", &args[1])),
+        }
+    }
+
+    fn reply_mode(&mut self, mode: &[u8]) -> Result<Bytes, Bytes> {
+        if mode.eq_ignore_ascii_case(b"on") {
+            self.state.muted = false;
+        } else if mode.eq_ignore_ascii_case(b"off") {
+            self.state.muted = true;
+        } else if mode.eq_ignore_ascii_case(b"skip") {
+            self.state.skip_one = !self.state.muted;
+        } else {
+            return Err(CommandError::Syntax.to_reply());
+        }
+        Ok(reply::ok())
+    }
+
+    fn set_info(&mut self, attribute: &[u8], value: &[u8]) -> Result<Bytes, Bytes> {
+        let (field, name) = if attribute.eq_ignore_ascii_case(b"lib-name") {
+            (&mut self.state.lib_name, "lib-name")
+        } else if attribute.eq_ignore_ascii_case(b"lib-ver") {
+            (&mut self.state.lib_version, "lib-ver")
+        } else {
+            let attribute = String::from_utf8_lossy(attribute);
+            return Err(reply::error(&format!(
+                "ERR Unrecognized option '{attribute}'"
+            )));
+        };
+        if !value.iter().all(u8::is_ascii_graphic) {
+            let text = format!("ERR {name} cannot contain spaces, newlines or special characters.");
+            return Err(reply::error(&text));
+        }
+        *field = String::from_utf8_lossy(value).into_owned();
+        Ok(reply::ok())
+    }
+
+    fn client_list(&self, filter: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
+        self.client.update(&self.state, self.holdings(), now_ms);
+        let is = |i: usize, name: &[u8]| filter[i].eq_ignore_ascii_case(name);
+        let mut chosen = self.door.clients.all();
+        match filter {
+            [] => {}
+            [_, _, ..] if is(0, b"id") => {
+                let invalid = |_| reply::error("ERR Invalid client ID");
+                let ids: Result<Vec<i64>, Bytes> = filter[1..]
+                    .iter()
+                    .map(|id| integer(id).map_err(invalid))
+                    .collect();
+                let ids = ids?;
+                chosen.retain(|client| ids.contains(&(client.id as i64)));
+            }
+            [_, kind] if is(0, b"type") => {
+                let kind = client_type(kind)?;
+                chosen.retain(|client| client.is_a(kind));
+            }
+            _ => return Err(CommandError::Syntax.to_reply()),
+        }
+        let mut text = String::new();
+        for client in chosen {
+            text.push_str(&client.line(now_ms));
+            text.push('\n');
+        }
+        Ok(self.text(&text))
+    }
+
+    pub(crate) fn text(&self, text: &str) -> Bytes {
+        let mut reply = Reply::new(self.state.protocol);
+        reply.verbatim(b"txt", text.as_bytes());
+        reply.finish()
+    }
+}
+
+pub(crate) fn client_type(name: &[u8]) -> Result<ClientType, Bytes> {
+    ClientType::parse(name).ok_or_else(|| {
+        let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
+        reply::error(&format!("ERR Unknown client type '{name}'"))
+    })
+}
+
+fn client_name(name: &[u8]) -> Result<String, Bytes> {
+    if !name.iter().all(u8::is_ascii_graphic) {
+        let text = "ERR Client names cannot contain spaces, newlines or special characters.";
+        return Err(reply::error(text));
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}
+
+pub(crate) fn on_or_off(switch: &[u8]) -> Result<bool, Bytes> {
+    if switch.eq_ignore_ascii_case(b"on") {
+        Ok(true)
+    } else if switch.eq_ignore_ascii_case(b"off") {
+        Ok(false)
+    } else {
+        Err(CommandError::Syntax.to_reply())
+    }
+}
+
+/// The reply to `HELP` of a command.
+pub(crate) fn help(lines: &[&str], protocol: Protocol) -> Bytes {
+    let mut reply = Reply::new(protocol);
+    reply.array(lines.len());
+    for line in lines {
+        reply.simple(line);
+    }
+    reply.finish()
+}
+
+pub(crate) fn arity(name: &str) -> Bytes {
+    CommandError::Arity(name.to_owned()).to_reply()
+}
+
+pub(crate) fn unknown_subcommand(command: &'static str, typed: &[u8]) -> Bytes {
+    let subcommand = String::from_utf8_lossy(&typed[..typed.len().min(128)]).into_owned();
+    CommandError::UnknownSubcommand {
+        command,
+        subcommand,
+    }
+    .to_reply()
+}

@@ -1,0 +1,206 @@
+//! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
+
+use super::cluster::{Errand, Start};
+use super::connection::{help, unknown_subcommand};
+use crate::functions::{Functions, Reading};
+use crate::reply as parse;
+use crate::session::jobs::together::{is_exec, is_or_has};
+use crate::session::start::{Begun, Starting};
+use crate::session::unanswered::Stage;
+use crate::session::{Session, ERRAND};
+use bytes::Bytes;
+use rangekv_model::intake::make;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::functions::{FUNCTION, LIBRARIES};
+use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::{exec, reply, script};
+
+const HELP: &[&str] = &[
+    "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "DELETE <library-name>",
+    "    Removes a library.",
+    "DUMP",
+    "    Answers all libraries in the format that RESTORE takes.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Removes all libraries.",
+    "KILL",
+    "    Ends the functions and scripts that run for long, on all nodes. They have no effect.",
+    "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
+    "    Describes the libraries.",
+    "LOAD [REPLACE] <code>",
+    "    Adds a library, and answers its name. All nodes know it then.",
+    "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
+    "    Adds the libraries of a payload: in the place of all others, if none has the same name, or in the place of those",
+    "    with the same names.",
+    "STATS",
+    "    Answers how many libraries and functions there are.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// A read of the functions for a command that waits for it.
+pub(crate) struct Learning {
+    number: u64,
+    reading: Reading,
+    is_done: bool,
+}
+
+/// Whether this is `FUNCTION KILL`, which all nodes hear.
+pub(crate) fn kills(spec: &Spec, args: &[Bytes]) -> bool {
+    spec.name == "function" && args.len() == 2 && args[1].eq_ignore_ascii_case(b"kill")
+}
+
+/// What a `FUNCTION` command takes. `Err` is its reply.
+pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> {
+    let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
+    let changes = match &name[..] {
+        "help" => return Ok(Start::Reply(help(HELP, protocol))),
+        "load" | "delete" | "flush" | "restore" => true,
+        "list" | "stats" | "dump" => false,
+        _ => return Err(unknown_subcommand("FUNCTION", &args[1])),
+    };
+    let mut sent = args.to_vec();
+    sent[0] = Bytes::from_static(FUNCTION);
+    let command = encode_command(protocol, 0, &sent);
+    Ok(Start::Errand(Errand::Functions { command, changes }))
+}
+
+impl Session {
+    /// Puts the text of libraries into a command that calls functions. Returns how the command begins if that is not
+    /// possible: it waits while the functions are read, or is answered with an error.
+    pub(crate) fn find_functions(
+        &mut self,
+        command: &Starting,
+        args: &mut Vec<Bytes>,
+        now_ms: u64,
+    ) -> Option<Begun> {
+        let Starting { number, spec, .. } = *command;
+        if !is_or_has(spec, args, lacks_library) {
+            return None;
+        }
+        loop {
+            let learning = self.learning.as_ref().filter(|l| l.number == number);
+            if learning.is_some_and(|learning| !learning.is_done) {
+                return Some(Begun::Blocked);
+            }
+            let since = learning.map(|learning| learning.reading);
+            let functions = &self.door.pubsub.functions;
+            let found = if is_exec(spec) {
+                in_transaction(functions, args, now_ms, since)
+            } else {
+                in_call(functions, args, now_ms, since)
+            };
+            if let Some(found) = found {
+                *args = found;
+                self.learning = None;
+                return None;
+            }
+            self.learning = Some(Learning {
+                number,
+                reading: functions.begin(now_ms),
+                is_done: false,
+            });
+            let read = [Bytes::from_static(LIBRARIES)];
+            let errand = Errand::Functions {
+                command: encode_command(Protocol::Resp2, 0, &read),
+                changes: false,
+            };
+            let token = Self::token(ERRAND, number, 0);
+            let answered = self.door.node.run(errand, self.sink.clone(), token);
+            let Some(reply) = answered else {
+                return Some(Begun::Blocked);
+            };
+            if let Some(error) = self.learn(reply) {
+                return Some(Begun::Reply(error));
+            }
+        }
+    }
+
+    /// Takes in the libraries; returns the error if they could not be read.
+    fn learn(&mut self, reply: Bytes) -> Option<Bytes> {
+        let learning = self.learning.as_mut()?;
+        let record = parse::bulk(&reply).flatten();
+        let functions = &self.door.pubsub.functions;
+        learning.is_done = record.is_some_and(|record| functions.learn(learning.reading, &record));
+        if learning.is_done {
+            return None;
+        }
+        self.learning = None;
+        Some(if parse::is_error(&reply) {
+            reply
+        } else {
+            reply::error("ERR the functions were written by another version")
+        })
+    }
+
+    /// Whether an errand reads the functions for a command.
+    pub(crate) fn reads_functions(&self, token: u64) -> bool {
+        let learning = self.learning.as_ref().filter(|learning| !learning.is_done);
+        learning.is_some_and(|learning| Self::token(ERRAND, learning.number, 0) == token)
+    }
+
+    /// The errand has ended. The command begins again.
+    pub(crate) fn functions_read(&mut self, reply: Bytes) {
+        let number = self.learning.as_ref().map(|learning| learning.number);
+        let Some(error) = self.learn(reply) else {
+            return;
+        };
+        let index = number.and_then(|number| number.checked_sub(self.first));
+        if let Some(entry) = index.and_then(|index| self.queue.get_mut(index as usize)) {
+            entry.stage = Stage::Done(error);
+        }
+    }
+}
+
+/// The arguments of a command as the client typed them, without the text of a library.
+pub(crate) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
+    if let [name, function, ..] = &mut args[..] {
+        let end = function.iter().position(|byte| *byte == 0);
+        if let Some(end) = end.filter(|_| script::calls_function(name)) {
+            function.truncate(end);
+        }
+    }
+    args
+}
+
+/// Whether a command with this first argument calls a function, and does not have the text of its library yet.
+fn lacks_library(spec: &Spec, function: &[u8]) -> bool {
+    script::calls_function(spec.name.as_bytes()) && !function.contains(&0)
+}
+
+/// The arguments of an `FCALL` with the text of its library.
+fn in_call(
+    functions: &Functions,
+    args: &[Bytes],
+    now_ms: u64,
+    since: Option<Reading>,
+) -> Option<Vec<Bytes>> {
+    let mut args = args.to_vec();
+    args[1] = functions.find(&args[1], now_ms, since)?;
+    // Each call is sent with a copy of its own.
+    make(args[1].len());
+    Some(args)
+}
+
+/// The arguments of a transaction, with the text of libraries in each `FCALL`.
+fn in_transaction(
+    functions: &Functions,
+    args: &[Bytes],
+    now_ms: u64,
+    since: Option<Reading>,
+) -> Option<Vec<Bytes>> {
+    let commands = exec::commands(args).unwrap_or_default().into_iter();
+    let commands = commands.map(|command| {
+        let is_call = script::calls_function(&command.args[0]);
+        let args = if is_call && !command.args[1].contains(&0) {
+            in_call(functions, &command.args, now_ms, since)?
+        } else {
+            command.args.to_vec()
+        };
+        Some(encode_command(command.protocol, command.db, &args))
+    });
+    let watched = exec::watched(args).unwrap_or_default();
+    let commands: Vec<Bytes> = commands.collect::<Option<_>>()?;
+    make(commands.iter().map(Bytes::len).sum());
+    Some(exec::arguments(&watched, commands))
+}

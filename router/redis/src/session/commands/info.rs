@@ -1,0 +1,440 @@
+//! `INFO`: the door's own figures, and those that the node adds to each section.
+//!
+//! All figures are true. Figures of Redis that would mean nothing here are absent: `docs/INFO.md` lists both.
+
+use crate::metrics::{DoorFigures, Outcomes, OTHER};
+use crate::session::{Door, Session};
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::reply::Reply;
+use std::sync::Arc;
+
+/// Sections in the order in which Redis shows them. [`KEYSPACE`] is the last, because its keys are counted after the
+/// other sections are written.
+const SECTIONS: &[&str] = &[
+    "server",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "commandstats",
+    "errorstats",
+    "cluster",
+    KEYSPACE,
+];
+
+/// The section that [`keyspace`](crate::session::jobs::keyspace) fills in.
+pub(crate) const KEYSPACE: &str = "keyspace";
+
+/// Sections that are shown only if they are named, or with everything.
+const ASKED_FOR: &[&str] = &["commandstats"];
+
+/// The counters as they were at the last reset.
+#[derive(Default)]
+pub(crate) struct Since {
+    pub commands: u64,
+    pub accepted: u64,
+    pub refused: u64,
+    pub evicted: u64,
+    pub cut_off: u64,
+    pub too_long: u64,
+    pub evicted_scripts: u64,
+    pub lookups: Lookups,
+    pub figures: DoorFigures,
+}
+
+/// The version of Redis whose behaviour the door follows.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+
+/// Results of key lookups since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lookups {
+    /// Keys that read-only commands found.
+    pub found: u64,
+    /// Keys that read-only commands did not find.
+    pub missed: u64,
+    /// Keys that were removed because they had expired.
+    pub expired: u64,
+    /// Fields of hashes that were removed because they had expired.
+    pub expired_fields: u64,
+}
+
+impl Door {
+    /// `CONFIG RESETSTAT`: starts the counters of `INFO` anew.
+    pub(crate) fn reset_stats(&self) {
+        *self.since.lock() = Since {
+            commands: self.commands(),
+            accepted: self.clients.accepted(),
+            refused: self.clients.refused(),
+            evicted: self.clients.were_evicted(),
+            cut_off: self.cut_off(),
+            too_long: self.clients.were_too_long(),
+            evicted_scripts: self.pubsub.scripts.evicted(),
+            lookups: self.node.lookups().unwrap_or_default(),
+            figures: self.metrics.figures(),
+        };
+    }
+
+    /// Connections that were closed because their clients did not read.
+    fn cut_off(&self) -> u64 {
+        self.clients.were_cut_off() + self.pubsub.figures().cut_off
+    }
+
+    /// Commands processed by all connections so far.
+    pub fn commands(&self) -> u64 {
+        self.metrics.totals()[0]
+    }
+
+    /// Samples the counters, and closes connections if the buffers of all are too large together. To be called every
+    /// [`SAMPLE_EVERY_MS`](crate::session::SAMPLE_EVERY_MS): `INFO` has no rates otherwise.
+    pub fn sample(&self, now_ms: u64) {
+        self.rates.sample(now_ms, self.metrics.totals());
+        self.clients.note_time(now_ms);
+        self.clients.evict(self.config.clients_bytes_max());
+        if !self.node.has_memory_for(0) {
+            self.clients.evict_large();
+        }
+        if let Some(idle_ms_max) = self.settings.idle_ms_max() {
+            self.clients.end_idle(now_ms, idle_ms_max);
+        }
+    }
+}
+
+impl Session {
+    /// Answers `INFO` with what this node knows: everything but the contents of the databases.
+    pub(crate) fn info(&self, args: &[Bytes]) -> Bytes {
+        reply(&self.info_text(args), self.state.protocol)
+    }
+
+    /// The lines of the requested sections.
+    pub(crate) fn info_text(&self, args: &[Bytes]) -> String {
+        self.door.info_text(args)
+    }
+}
+
+impl Door {
+    /// The lines of the sections that an `INFO` requests.
+    pub(crate) fn info_text(&self, args: &[Bytes]) -> String {
+        let mut text = String::new();
+        for section in SECTIONS.iter().filter(|section| shows(args, section)) {
+            let mut lines = own_lines(self, section);
+            self.node.info(section, &mut lines);
+            if !text.is_empty() {
+                text.push_str("\r\n");
+            }
+            let (first, rest) = section.split_at(1);
+            text.push_str(&format!("# {}{rest}\r\n", first.to_ascii_uppercase()));
+            for (name, value) in lines {
+                text.push_str(&format!("{name}:{value}\r\n"));
+            }
+        }
+        text
+    }
+}
+
+/// Whether an `INFO` with these arguments names the section.
+pub(crate) fn names(args: &[Bytes], section: &str) -> bool {
+    let section = section.as_bytes();
+    args[1..]
+        .iter()
+        .any(|arg| arg.eq_ignore_ascii_case(section))
+}
+
+/// Whether an `INFO` with these arguments shows the section.
+pub(crate) fn shows(args: &[Bytes], section: &str) -> bool {
+    let usual = args.len() == 1 || names(args, "default");
+    names(args, section)
+        || names(args, "all")
+        || names(args, "everything")
+        || usual && !ASKED_FOR.contains(&section)
+}
+
+/// Lines as `INFO` answers them.
+pub(crate) fn reply(lines: &str, protocol: Protocol) -> Bytes {
+    let mut reply = Reply::new(protocol);
+    reply.verbatim(b"txt", lines.as_bytes());
+    reply.finish()
+}
+
+/// A number of bytes for people, as Redis writes it: `1.50M`.
+pub fn human_bytes(bytes: u64) -> String {
+    let units = ["K", "M", "G", "T", "P", "E"];
+    let mut size = bytes as f64 / 1024.0;
+    if size < 1.0 {
+        return format!("{bytes}B");
+    }
+    let mut at = 0;
+    while size >= 1024.0 && at + 1 < units.len() {
+        size /= 1024.0;
+        at += 1;
+    }
+    format!("{size:.2}{}", units[at])
+}
+
+fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
+    match section {
+        "server" => server(door),
+        "clients" => clients(door),
+        "memory" => lines([
+            ("maxmemory", "0".into()),
+            ("maxmemory_human", human_bytes(0)),
+            ("maxmemory_policy", "noeviction".into()),
+        ]),
+        "persistence" => {
+            let mut all = lines(PERSISTENCE.map(|(name, value)| (name, value.into())));
+            // As `LASTSAVE`.
+            let now = door.node.unix_micros() / 1_000_000;
+            all.extend(lines([("rdb_last_save_time", now.to_string())]));
+            all
+        }
+        "stats" => stats(door),
+        "commandstats" => command_stats(door),
+        "errorstats" => {
+            let (since, figures) = (door.since.lock(), door.metrics.figures());
+            errors(&figures, &since.figures)
+                .filter(|(_, count)| *count > 0)
+                .map(|(kind, count)| (format!("errorstat_{kind}"), format!("count={count}")))
+                .collect()
+        }
+        // Any node answers as a master does: it takes writes, and reads are linearizable.
+        "replication" => lines([("role", "master".into())]),
+        "cluster" => {
+            let is_enabled =
+                u8::from(door.config.cluster_mode == crate::session::ClusterMode::Announced);
+            lines([("cluster_enabled", is_enabled.to_string())])
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A node that answers has loaded its data. A write is synced on a majority before it is answered, a failed sync ends
+/// the process, and no data is saved or rewritten besides.
+const PERSISTENCE: [(&str, &str); 8] = [
+    ("loading", "0"),
+    ("async_loading", "0"),
+    ("rdb_changes_since_last_save", "0"),
+    ("rdb_bgsave_in_progress", "0"),
+    ("aof_enabled", "1"),
+    ("aof_rewrite_in_progress", "0"),
+    ("aof_rewrite_scheduled", "0"),
+    ("aof_last_write_status", "ok"),
+];
+
+fn lines<const N: usize>(lines: [(&str, String); N]) -> Vec<(String, String)> {
+    lines.map(|(name, value)| (name.to_owned(), value)).into()
+}
+
+fn server(door: &Door) -> Vec<(String, String)> {
+    let mut all = lines([
+        ("redis_version", REDIS_VERSION.into()),
+        ("rangekv_version", env!("CARGO_PKG_VERSION").into()),
+        ("redis_mode", "standalone".into()),
+        ("arch_bits", usize::BITS.to_string()),
+        ("multiplexing_api", "epoll".into()),
+        ("process_id", std::process::id().to_string()),
+        ("server_time_usec", door.node.unix_micros().to_string()),
+    ]);
+    if let Some(transactions) = &door.transactions {
+        let (store, boot) = transactions.process;
+        all.extend(lines([("run_id", crate::session::node_id(boot, store))]));
+    }
+    all
+}
+
+fn clients(door: &Door) -> Vec<(String, String)> {
+    // The door itself holds one reference.
+    let blocked = Arc::strong_count(&door.blocked) - 1;
+    let (watching, watched_keys) = door.clients.watching();
+    lines([
+        ("connected_clients", door.clients.count().to_string()),
+        ("maxclients", door.settings.clients_max().to_string()),
+        ("blocked_clients", blocked.to_string()),
+        ("tracking_clients", door.pubsub.caches.clients().to_string()),
+        (
+            "pubsub_clients",
+            door.pubsub.figures().subscribers.to_string(),
+        ),
+        ("watching_clients", watching.to_string()),
+        ("total_watched_keys", watched_keys.to_string()),
+    ])
+}
+
+fn stats(door: &Door) -> Vec<(String, String)> {
+    let lookups = door.node.lookups();
+    // The counters are read under the lock. Otherwise a reset in between would make `since` the greater.
+    let since = door.since.lock();
+    let figures = door.metrics.figures();
+    let cut_off = door.cut_off();
+    let bytes_in = figures.bytes_in - since.figures.bytes_in;
+    let bytes_out = figures.bytes_out - since.figures.bytes_out;
+    let errors = errors(&figures, &since.figures).map(|(_, count)| count);
+    let [channels, patterns, shard_channels] = door.pubsub.figures().names;
+    let tracked = door.pubsub.caches.figures();
+    let [commands_rate, in_rate, out_rate] = door.rates.per_second();
+    let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+    let refusals = |reason| door.refusals.count(reason).to_string();
+    let accepted = door.clients.accepted() - since.accepted;
+    let refused = door.clients.refused() - since.refused;
+    let evicted = door.clients.were_evicted() - since.evicted;
+    let evicted_scripts = door.pubsub.scripts.evicted() - since.evicted_scripts;
+    let mut all = lines([
+        ("total_connections_received", accepted.to_string()),
+        (
+            "total_commands_processed",
+            (door.commands() - since.commands).to_string(),
+        ),
+        ("instantaneous_ops_per_sec", commands_rate.to_string()),
+        ("total_net_input_bytes", bytes_in.to_string()),
+        ("total_net_output_bytes", bytes_out.to_string()),
+        ("instantaneous_input_kbps", kib(in_rate)),
+        ("instantaneous_output_kbps", kib(out_rate)),
+        ("rejected_connections", refused.to_string()),
+        // The policy is `noeviction`.
+        ("evicted_keys", "0".into()),
+        ("evicted_clients", evicted.to_string()),
+        ("evicted_scripts", evicted_scripts.to_string()),
+        ("total_error_replies", errors.sum::<u64>().to_string()),
+        (
+            "client_output_buffer_limit_disconnections",
+            (cut_off - since.cut_off).to_string(),
+        ),
+        (
+            "client_query_buffer_limit_disconnections",
+            (door.clients.were_too_long() - since.too_long).to_string(),
+        ),
+        ("acl_access_denied_auth", refusals("auth")),
+        ("acl_access_denied_cmd", refusals("command")),
+        ("acl_access_denied_key", refusals("key")),
+        ("acl_access_denied_channel", refusals("channel")),
+        ("pubsub_channels", channels.to_string()),
+        ("pubsub_patterns", patterns.to_string()),
+        ("pubsubshard_channels", shard_channels.to_string()),
+        ("tracking_total_keys", tracked.keys.to_string()),
+        ("tracking_total_items", tracked.items.to_string()),
+        ("tracking_total_prefixes", tracked.prefixes.to_string()),
+    ]);
+    if let Some(now) = lookups {
+        // The counters may go back for a moment when a range leaves.
+        let more = |now: u64, before: u64| now.saturating_sub(before).to_string();
+        let before = since.lookups;
+        all.extend(lines([
+            ("keyspace_hits", more(now.found, before.found)),
+            ("keyspace_misses", more(now.missed, before.missed)),
+            ("expired_keys", more(now.expired, before.expired)),
+            (
+                "expired_subkeys",
+                more(now.expired_fields, before.expired_fields),
+            ),
+        ]));
+    }
+    all
+}
+
+/// Calls, times and errors of each command. The time runs until the answer. There is no processor time of a single
+/// command, which may run on several stores and together with many others.
+fn command_stats(door: &Door) -> Vec<(String, String)> {
+    let (since, figures) = (door.since.lock(), door.metrics.figures());
+    let before = |name: &str| {
+        let at = since.figures.requests.iter().position(|(n, _)| *n == name);
+        at.map_or((0, Outcomes::default()), |at| {
+            (since.figures.requests[at].1, since.figures.outcomes[at])
+        })
+    };
+    let line = |((name, count), outcomes): (&(&str, u64), &Outcomes)| {
+        let (count_before, outcomes_before) = before(name);
+        let rejected = outcomes.rejected - outcomes_before.rejected;
+        let failed = outcomes.failed - outcomes_before.failed;
+        // The counters are read one after the other, while connections go on counting.
+        let calls = (count - count_before).saturating_sub(rejected);
+        let time_us = outcomes.time_us - outcomes_before.time_us;
+        let per_call = match calls {
+            0 => 0.0,
+            calls => time_us as f64 / calls as f64,
+        };
+        (calls + rejected > 0 && *name != OTHER).then(|| {
+            (
+                format!("cmdstat_{name}"),
+                format!(
+                    "calls={calls},usec={time_us},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
+                ),
+            )
+        })
+    };
+    let all = figures.requests.iter().zip(&figures.outcomes);
+    all.filter_map(line).collect()
+}
+
+/// Error replies by kind, since the last reset.
+fn errors<'a>(
+    figures: &'a DoorFigures,
+    since: &'a DoorFigures,
+) -> impl Iterator<Item = (&'static str, u64)> + 'a {
+    let before = |i: usize| since.errors.get(i).map_or(0, |(_, count)| *count);
+    let all = figures.errors.iter().enumerate();
+    all.map(move |(i, (kind, count))| (*kind, count - before(i)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::Node;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{OnceLock, Weak};
+
+    /// Counts a byte and resets the counters, once, while `INFO` is being answered.
+    #[derive(Default)]
+    struct Resets {
+        door: OnceLock<Weak<Door>>,
+        done: AtomicBool,
+    }
+
+    impl Node for Resets {
+        fn unix_micros(&self) -> u64 {
+            0
+        }
+        fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
+        fn lookups(&self) -> Option<Lookups> {
+            let door = self.door.get()?.upgrade()?;
+            if !self.done.swap(true, Ordering::Relaxed) {
+                door.metrics.stripe(0).received(1);
+                door.reset_stats();
+            }
+            None
+        }
+    }
+
+    #[test]
+    fn a_reset_may_come_in_between() {
+        let node = Arc::<Resets>::default();
+        let door = Arc::new(Door::new(Default::default(), Arc::default(), node.clone()));
+        assert!(node.door.set(Arc::downgrade(&door)).is_ok());
+        let lines = own_lines(&door, "stats");
+        let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
+        assert!(lines.contains(&received), "{lines:?}");
+    }
+
+    #[test]
+    fn nothing_is_left_to_save() {
+        let door = Door::new(Default::default(), Arc::default(), Arc::<Resets>::default());
+        let text = door.info_text(&["INFO".into(), "persistence".into()]);
+        for line in ["rdb_changes_since_last_save:0\r", "rdb_last_save_time:0\r"] {
+            assert!(text.contains(line), "{text}");
+        }
+    }
+
+    #[test]
+    fn bytes_are_written_as_redis_writes_them() {
+        for (bytes, expected) in [
+            (0, "0B"),
+            (1023, "1023B"),
+            (1024, "1.00K"),
+            (1_498_744, "1.43M"),
+            (25_275_936_768, "23.54G"),
+            (u64::MAX, "16.00E"),
+        ] {
+            assert_eq!(human_bytes(bytes), expected);
+        }
+    }
+}

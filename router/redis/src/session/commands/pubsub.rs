@@ -1,0 +1,621 @@
+//! Pub/Sub commands of one connection. Replies and error texts are those of Redis 7.4.
+//!
+//! - `SUBSCRIBE` and its relatives run when all earlier commands of the connection are answered. Until then the
+//!   connection takes in no further command. So confirmations precede the messages, and a RESP2 connection is in
+//!   subscriber mode for the commands that follow.
+//! - `PUBLISH` runs after the connection's earlier commands on data, so a subscriber that hears of a write can read it.
+//!   It replies when all other nodes have answered, or after [`Config::others_ms`](crate::session::Config::others_ms), and
+//!   counts the subscribers of the nodes that answered.
+//! - `PUBSUB` asks the whole cluster in the same way.
+//! - Between `MULTI` and `EXEC`, all these commands are queued. They run when the transaction has been executed
+//!   ([`super::transaction`]).
+//! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
+
+use super::connection::help;
+use super::functions;
+use super::kill::{self, Reached};
+use super::scripting;
+use crate::pubsub::wire::{bulk, header};
+use crate::pubsub::{Answer, Ask, Hub, Outbox, Space};
+use crate::reply as parse;
+use crate::session::start::{Begun, Starting};
+use crate::session::unanswered::{Stage, Unanswered};
+use crate::session::{Session, QUESTION};
+use bytes::{Bytes, BytesMut};
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::spec::{Flags, Group, Scope, Spec};
+use rangekv_proto::{PeerCall, Response};
+use rangekv_router::stores::Stores;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Messages are moved to the buffer of replies until it holds this many bytes.
+const MOVED_BYTES: usize = 256 << 10;
+const HELP: &[&str] = &[
+    "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CHANNELS [<pattern>]",
+    "    Answers the channels with subscribers, or those that match a pattern.",
+    "NUMPAT",
+    "    Answers how many patterns have subscribers.",
+    "NUMSUB [<channel> ...]",
+    "    Answers how many subscribers channels have, without those of patterns.",
+    "SHARDCHANNELS [<pattern>]",
+    "    Answers the shard channels with subscribers, or those that match a pattern.",
+    "SHARDNUMSUB [<shardchannel> ...]",
+    "    Answers how many subscribers shard channels have.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// The subscriptions of a connection. They end with the connection.
+pub(crate) struct Subscriptions {
+    hub: Arc<Hub>,
+    /// The connection's id.
+    id: u64,
+    names: [BTreeSet<Bytes>; 3],
+    /// Created with the first subscription.
+    outbox: Option<Arc<Outbox>>,
+    /// Bytes of messages that still wait in the outbox.
+    left: usize,
+    /// Since when `left` has been above the soft limit.
+    over_since_ms: Option<u64>,
+    /// Commands that wait for other nodes, and until when they wait; in order.
+    asking: VecDeque<(u64, u64)>,
+    /// Messages that follow the reply at the front of the queue; `None` = messages need not wait for it.
+    pub behind_reply: Option<BytesMut>,
+}
+
+/// A question to other nodes.
+pub(crate) struct Asking {
+    answer: Answer,
+    /// Nodes that have not answered.
+    missing: usize,
+    /// A node has answered with an error.
+    has_failed: bool,
+    /// Bytes of the question.
+    bytes: usize,
+    shape: Shape,
+}
+
+/// How the reply is made from an answer.
+pub(crate) enum Shape {
+    Published,
+    /// The hash of a script.
+    Loaded(Bytes),
+    Flushed,
+    /// This is the reply, and the others know of it.
+    Told(Bytes),
+    Killed,
+    /// Of `CLIENT KILL` and `CLIENT UNBLOCK`.
+    Reached(Reached),
+    Names,
+    HowManyNames,
+    /// The channels that were asked for.
+    Counts(Vec<Bytes>),
+}
+
+impl Subscriptions {
+    pub(crate) fn new(hub: Arc<Hub>, id: u64) -> Self {
+        Subscriptions {
+            hub,
+            id,
+            names: Default::default(),
+            outbox: None,
+            left: 0,
+            over_since_ms: None,
+            asking: VecDeque::new(),
+            behind_reply: None,
+        }
+    }
+
+    /// The numbers of subscriptions to channels, patterns and shard channels.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        [0, 1, 2].map(|space| self.names[space].len())
+    }
+
+    /// All subscriptions.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (Space, &Bytes)> {
+        let of = |space: Space| {
+            self.names[space as usize]
+                .iter()
+                .map(move |name| (space, name))
+        };
+        Space::ALL.into_iter().flat_map(of)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.iter().all(BTreeSet::is_empty)
+    }
+
+    /// The number in a confirmation: subscriptions to shard channels, or to channels and patterns.
+    fn count(&self, space: Space) -> usize {
+        let len = |space: Space| self.names[space as usize].len();
+        match space {
+            Space::Shard => len(Space::Shard),
+            Space::Channel | Space::Pattern => len(Space::Channel) + len(Space::Pattern),
+        }
+    }
+
+    /// Ends all subscriptions. Messages that already wait for the connection stay.
+    pub(crate) fn end(&mut self) {
+        for space in Space::ALL {
+            for name in std::mem::take(&mut self.names[space as usize]) {
+                self.hub.unsubscribe(space, &name, self.id);
+            }
+        }
+    }
+}
+
+impl Drop for Subscriptions {
+    fn drop(&mut self) {
+        self.end();
+        if let Some(outbox) = &self.outbox {
+            outbox.close();
+        }
+    }
+}
+
+impl Session {
+    /// Whether messages wait until the buffer of replies is written.
+    pub fn has_messages(&self) -> bool {
+        self.pubsub.left > 0 && self.pubsub.behind_reply.is_none()
+    }
+
+    /// Whether the last command taken in must run before the next is taken in.
+    pub(crate) fn holds_back(&self) -> bool {
+        let entry = self.waiting.back().and_then(|number| {
+            let index = number.checked_sub(self.first)?;
+            self.queue.get(index as usize)
+        });
+        let stage = entry.map(|entry| &entry.stage);
+        matches!(stage, Some(Stage::Waiting { spec, .. }) if is_subscription(spec))
+    }
+
+    /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
+    /// differently there.
+    pub(crate) fn in_subscriber_mode(&self, spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+        if self.state.protocol == Protocol::Resp3 || self.pubsub.is_empty() {
+            return None;
+        }
+        if spec.name == "ping" && args.len() <= 2 {
+            let mut reply = Reply::new(Protocol::Resp2);
+            let text = args.get(1).map_or(&b""[..], |text| text);
+            reply.array(2).bulk(b"pong").bulk(text);
+            return Some(reply.finish());
+        }
+        if is_subscription(spec) || matches!(spec.name, "ping" | "quit" | "reset") {
+            return None;
+        }
+        let mut name = spec.name.to_owned();
+        if let (true, Some(sub)) = (spec.flags.contains(Flags::CONTAINER), args.get(1)) {
+            name.push('|');
+            name.push_str(&String::from_utf8_lossy(sub).to_ascii_lowercase());
+        }
+        let said = match name.as_str() {
+            "exec" => "EXECABORT Transaction discarded because of:",
+            _ => "ERR",
+        };
+        Some(reply::error(&format!(
+            "{said} Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+             RESET are allowed in this context"
+        )))
+    }
+
+    /// Starts a Pub/Sub command. No earlier command is held back.
+    pub(crate) fn begin_pubsub(
+        &mut self,
+        command: &Starting,
+        args: &[Bytes],
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Begun {
+        let Starting { number, spec, .. } = *command;
+        if is_subscription(spec) {
+            if number != self.first {
+                return Begun::Blocked;
+            }
+            let confirmations = self.change_subscriptions(spec, args);
+            if spec.name.ends_with("unsubscribe") {
+                // No message of a subscription follows its end.
+                self.take_all();
+            }
+            self.out.extend_from_slice(&confirmations);
+            // Confirmations are no replies: they are written whatever CLIENT REPLY says.
+            return Begun::Reply(Bytes::new());
+        }
+        if !self.calls.is_idle() {
+            return Begun::Blocked;
+        }
+        match self.ask(number, 0, spec, args, now_ms, stores) {
+            Ok(reply) => Begun::Reply(reply),
+            Err(asking) => {
+                if matches!(asking.shape, Shape::Told(_)) {
+                    // What follows may rely on it.
+                    self.walking = Some(number);
+                }
+                self.asked(number, now_ms);
+                Begun::Others(asking)
+            }
+        }
+    }
+
+    /// Runs a command that [asks other nodes](asks_others). Returns the reply, or the question that they have yet to answer.
+    pub(crate) fn ask(
+        &mut self,
+        number: u64,
+        place: usize,
+        spec: &'static Spec,
+        args: &[Bytes],
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Result<Bytes, Box<Asking>> {
+        // What earlier scripts have published comes first.
+        self.send_messages(stores);
+        let protocol = self.state.protocol;
+        let hub = &self.pubsub.hub.clone();
+        let mut others = stores.others();
+        let (ask, shape) = match spec.name {
+            "publish" | "spublish" => {
+                let shard = spec.name == "spublish";
+                let (channel, payload) = (args[1].clone(), args[2].clone());
+                let ask = Ask::Publish {
+                    shard,
+                    channel,
+                    payload,
+                };
+                (ask, Shape::Published)
+            }
+            "function" => (Ask::KillScripts, Shape::Killed),
+            "client" if !is_greeting(spec, args) => {
+                let asked = match &args[1].to_ascii_lowercase()[..] {
+                    b"kill" => self.kill_question(args, &mut others, now_ms),
+                    b"unblock" => kill::unblock_question(args, &mut others),
+                    _ => self.pause_question(args),
+                };
+                match asked {
+                    Ok(asked) => asked,
+                    Err(reply) => return Ok(reply),
+                }
+            }
+            "client" | "monitor" => {
+                let reply = self.connection_command(spec, args, now_ms);
+                if parse::is_error(&reply) {
+                    return Ok(reply);
+                }
+                (self.door.pubsub.greeting(), Shape::Told(reply))
+            }
+            "script" => match scripting::question(hub, args, protocol) {
+                Ok(asked) => asked,
+                Err(reply) => return Ok(reply),
+            },
+            _ => match introspection(args, protocol) {
+                Ok(asked) => asked,
+                Err(reply) => return Ok(reply),
+            },
+        };
+        let answer = match &ask {
+            Ask::Publish {
+                shard,
+                channel,
+                payload,
+            } => Answer::Count(hub.publish(*shard, channel, payload)),
+            ask => hub.answer(ask),
+        };
+        if others.is_empty() {
+            return Ok(shape.reply(&answer, protocol));
+        }
+        let ask = ask.encode();
+        let asking = Asking {
+            answer,
+            missing: others.len(),
+            has_failed: false,
+            bytes: ask.len(),
+            shape,
+        };
+        for store in others {
+            let message = PeerCall::PubSub(ask.clone());
+            let token = Self::token(QUESTION, number, place);
+            stores.call(store, message, &self.sink, token);
+        }
+        Err(Box::new(asking))
+    }
+
+    /// Starts the time that other nodes have to answer command `number`.
+    pub(crate) fn asked(&mut self, number: u64, now_ms: u64) {
+        let until_ms = now_ms + self.door.config.others_ms;
+        self.pubsub.asking.push_back((number, until_ms));
+    }
+
+    /// Takes in another node's answer.
+    pub(crate) fn on_other(&mut self, token: u64, response: &Response) {
+        let hub = self.pubsub.hub.clone();
+        let Some((entry, place)) = self.of_token(token) else {
+            return;
+        };
+        let done = match &mut entry.stage {
+            Stage::Others(asking) => asking.heard(response, &hub, entry.context.protocol),
+            Stage::Executed(executed) => executed.heard(place, response, &hub),
+            _ => None,
+        };
+        if let Some(reply) = done {
+            entry.stage = Stage::Done(reply);
+        }
+        while let Some(&(number, _)) = self.pubsub.asking.front() {
+            let index = number.checked_sub(self.first);
+            let entry = index.and_then(|index| self.queue.get(index as usize));
+            let is_open =
+                |entry: &Unanswered| matches!(entry.stage, Stage::Others(_) | Stage::Executed(_));
+            if entry.is_some_and(is_open) {
+                break;
+            }
+            self.pubsub.asking.pop_front();
+        }
+    }
+
+    /// Replies without the nodes that have not answered in time, and disconnects a client that was
+    /// above the soft limit for too long.
+    pub(crate) fn pubsub_timer(&mut self, now_ms: u64) {
+        while let Some(&(number, until_ms)) = self.pubsub.asking.front() {
+            if until_ms > now_ms {
+                break;
+            }
+            self.pubsub.asking.pop_front();
+            let index = number.checked_sub(self.first);
+            let entry = index.and_then(|index| self.queue.get_mut(index as usize));
+            let Some(entry) = entry else {
+                continue;
+            };
+            let hub = &self.pubsub.hub;
+            let done = match &mut entry.stage {
+                Stage::Others(asking) => Some(asking.give_up(hub, entry.context.protocol)),
+                Stage::Executed(executed) => executed.give_up(hub),
+                _ => None,
+            };
+            if let Some(reply) = done {
+                entry.stage = Stage::Done(reply);
+            }
+        }
+        let Some(outbox) = &self.pubsub.outbox else {
+            return;
+        };
+        if self
+            .pubsub
+            .over_since_ms
+            .is_some_and(|since| now_ms - since >= outbox.soft_ms())
+        {
+            self.pubsub.over_since_ms = None;
+            outbox.cut_off();
+        }
+    }
+
+    /// The latest time for the next call of [`pubsub_timer`](Self::pubsub_timer).
+    pub(crate) fn next_pubsub_timer(&self) -> Option<u64> {
+        let asking = self.pubsub.asking.front().map(|(_, until_ms)| *until_ms);
+        let outbox = self.pubsub.outbox.as_ref();
+        let over = outbox.and_then(|outbox| Some(self.pubsub.over_since_ms? + outbox.soft_ms()));
+        asking.into_iter().chain(over).min()
+    }
+
+    /// Moves messages to the buffer of replies until it is full.
+    pub(crate) fn take_messages(&mut self, now_ms: u64) {
+        self.release_changes();
+        let Some(outbox) = self.client.known_outbox().cloned() else {
+            return;
+        };
+        let protocol = self.state.protocol;
+        let left = outbox.take(self.messages_buffer(), MOVED_BYTES, protocol);
+        let pubsub = &mut self.pubsub;
+        pubsub.left = left;
+        pubsub.outbox.get_or_insert_with(|| outbox.clone());
+        pubsub.over_since_ms = if outbox.is_over_soft(pubsub.left) {
+            pubsub.over_since_ms.or(Some(now_ms))
+        } else {
+            None
+        };
+        if self.closing {
+            self.end_subscriptions();
+        }
+    }
+
+    /// Ends all subscriptions, and moves the messages so far to the buffer.
+    pub(crate) fn end_subscriptions(&mut self) {
+        self.pubsub.end();
+        self.take_all();
+    }
+
+    fn take_all(&mut self) {
+        if let Some(outbox) = self.pubsub.outbox.clone() {
+            let protocol = self.state.protocol;
+            self.pubsub.left = outbox.take(self.messages_buffer(), usize::MAX, protocol);
+            self.pubsub.over_since_ms = None;
+        }
+    }
+
+    /// Where messages are written now.
+    fn messages_buffer(&mut self) -> &mut BytesMut {
+        let stage = self.queue.front().map(|entry| &entry.stage);
+        if matches!(stage, Some(Stage::Stream(_))) {
+            self.pubsub.behind_reply.get_or_insert_default();
+        }
+        self.pubsub.behind_reply.as_mut().unwrap_or(&mut self.out)
+    }
+
+    /// Runs `SUBSCRIBE` or one of its relatives, and returns the confirmations. The caller writes them before it
+    /// takes further messages of new subscriptions.
+    pub(crate) fn change_subscriptions(&mut self, spec: &Spec, args: &[Bytes]) -> Bytes {
+        let space = match spec.name {
+            "psubscribe" | "punsubscribe" => Space::Pattern,
+            "ssubscribe" | "sunsubscribe" => Space::Shard,
+            _ => Space::Channel,
+        };
+        let (pubsub, protocol) = (&mut self.pubsub, self.state.protocol);
+        let names = match &args[1..] {
+            [] => pubsub.names[space as usize].iter().cloned().collect(),
+            names => names.to_vec(),
+        };
+        let mut out = BytesMut::new();
+        let mut confirm = |name: Option<&Bytes>, count: usize| {
+            header(&mut out, push_byte(protocol), 3);
+            bulk(&mut out, spec.name.as_bytes());
+            match name {
+                Some(name) => bulk(&mut out, name),
+                None => out.extend_from_slice(&reply::nil(protocol)),
+            }
+            header(&mut out, b':', count);
+        };
+        if names.is_empty() {
+            confirm(None, pubsub.count(space));
+        }
+        for name in &names {
+            let known = &mut pubsub.names[space as usize];
+            if spec.name.ends_with("unsubscribe") {
+                if known.remove(name) {
+                    pubsub.hub.unsubscribe(space, name, pubsub.id);
+                }
+            } else if known.insert(Bytes::copy_from_slice(name)) {
+                let limit = self.door.config.messages_limit;
+                let outbox = self.client.outbox(&pubsub.hub, limit);
+                pubsub.hub.subscribe(space, name, pubsub.id, &outbox);
+                pubsub.outbox = Some(outbox);
+            }
+            confirm(Some(name), pubsub.count(space));
+        }
+        out.freeze()
+    }
+}
+
+impl Asking {
+    /// Bytes that are kept for the question.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes in a node's answer. Returns the reply if it was the last answer.
+    pub(crate) fn heard(
+        &mut self,
+        response: &Response,
+        hub: &Hub,
+        protocol: Protocol,
+    ) -> Option<Bytes> {
+        let answer = response.as_ref().ok().and_then(Answer::decode);
+        if !answer.is_some_and(|answer| self.answer.add(answer)) {
+            self.has_failed = true;
+            self.unheard(1, hub);
+        }
+        self.missing -= 1;
+        (self.missing == 0).then(|| self.reply(protocol))
+    }
+
+    /// The reply without the nodes that have not answered.
+    pub(crate) fn give_up(&self, hub: &Hub, protocol: Protocol) -> Bytes {
+        self.unheard(self.missing, hub);
+        self.reply(protocol)
+    }
+
+    /// Counts `nodes` that did not answer for a message.
+    fn unheard(&self, nodes: usize, hub: &Hub) {
+        if matches!(self.shape, Shape::Published) {
+            (0..nodes).for_each(|_| hub.unreached());
+        }
+    }
+
+    fn reply(&self, protocol: Protocol) -> Bytes {
+        match (&self.shape, &self.answer) {
+            (Shape::Reached(reached), Answer::Count(count)) => {
+                reached.reply(*count, self.missing == 0 && !self.has_failed)
+            }
+            (shape, answer) => shape.reply(answer, protocol),
+        }
+    }
+}
+
+impl Shape {
+    pub(crate) fn reply(&self, answer: &Answer, protocol: Protocol) -> Bytes {
+        let mut out = Reply::new(protocol);
+        match (self, answer) {
+            (Shape::Published, Answer::Count(count)) => return reply::int(*count as i64),
+            (Shape::Loaded(name), _) => return reply::bulk(name),
+            (Shape::Reached(reached), Answer::Count(count)) => return reached.reply(*count, true),
+            (Shape::Flushed, _) => return reply::ok(),
+            (Shape::Told(reply), _) => return reply.clone(),
+            (Shape::Killed, Answer::Count(0)) => {
+                return reply::error("NOTBUSY No scripts in execution right now.");
+            }
+            (Shape::Killed, _) => return reply::ok(),
+            (Shape::HowManyNames, Answer::Names(names)) => return reply::int(names.len() as i64),
+            (Shape::Names, Answer::Names(names)) => {
+                out.array(names.len());
+                for name in names {
+                    out.bulk(name);
+                }
+            }
+            (Shape::Counts(channels), Answer::Counts(counts)) => {
+                out.array(channels.len() * 2);
+                for (channel, count) in channels.iter().zip(counts) {
+                    out.bulk(channel).int(*count as i64);
+                }
+            }
+            // A node's own answer fits its question, and only fitting answers are added to it.
+            _ => return reply::error("ERR a node's answer does not fit its question"),
+        }
+        out.finish()
+    }
+}
+
+/// The question of a `PUBSUB` command to other nodes, or its reply if it asks none.
+pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, Shape), Bytes> {
+    let lower = args[1].to_ascii_lowercase();
+    let shard = lower.starts_with(b"shard");
+    match (&lower[..], &args[2..]) {
+        (b"channels" | b"shardchannels", [] | [_]) => {
+            let pattern = args.get(2).cloned();
+            Ok((Ask::Channels { shard, pattern }, Shape::Names))
+        }
+        (b"channels" | b"shardchannels", _) => {
+            Err(CommandError::subcommand_syntax("PUBSUB", &args[1]).to_reply())
+        }
+        (b"numsub" | b"shardnumsub", channels) => {
+            let channels = channels.to_vec();
+            let shape = Shape::Counts(channels.clone());
+            Ok((Ask::Subscribers { shard, channels }, shape))
+        }
+        (b"numpat", _) => Ok((Ask::Patterns, Shape::HowManyNames)),
+        _ => Err(help(HELP, protocol)),
+    }
+}
+
+/// Whether other nodes are asked before the command is answered.
+pub(crate) fn asks_others(spec: &Spec, args: &[Bytes]) -> bool {
+    match spec.scope {
+        Scope::Connection => {
+            matches!(spec.group, Group::PubSub | Group::Scripting) || is_greeting(spec, args)
+        }
+        _ => functions::kills(spec, args),
+    }
+}
+
+/// Whether the command changes what this node hears of the others, or what it tells them.
+fn is_greeting(spec: &Spec, args: &[Bytes]) -> bool {
+    let has = |word: &[u8]| {
+        args.get(1)
+            .is_some_and(|sub| sub.eq_ignore_ascii_case(word))
+    };
+    match spec.name {
+        "client" => has(b"tracking"),
+        name => name == "monitor",
+    }
+}
+
+/// Whether the command begins or ends subscriptions, as `SUBSCRIBE` does.
+pub(crate) fn is_subscription(spec: &Spec) -> bool {
+    spec.group == Group::PubSub && spec.name.ends_with("subscribe")
+}
+
+fn push_byte(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Resp2 => b'*',
+        Protocol::Resp3 => b'>',
+    }
+}

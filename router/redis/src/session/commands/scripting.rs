@@ -1,0 +1,248 @@
+//! `EVALSHA`, `SCRIPT`, what scripts ask about nodes, and what others hear of scripts: messages, and for `MONITOR` the commands that they call.
+
+use super::connection::{arity, help, unknown_subcommand};
+use super::info;
+use super::pubsub::{introspection, Shape};
+use crate::pubsub::{Answer, Ask, Hub};
+use crate::session::{Door, Session, QUESTION};
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::script::messages::{self, Message};
+use rangekv_model_redis::script::Source;
+use rangekv_proto::{PeerCall, StoreId};
+use rangekv_router::stores::Stores;
+
+const HELP: &[&str] = &[
+    "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]",
+    "    Answers which scripts this node knows.",
+    "FLUSH [ASYNC|SYNC]",
+    "    Makes all nodes forget all scripts.",
+    "KILL",
+    "    Ends the scripts that run for long, on all nodes. They have no effect.",
+    "LOAD <script>",
+    "    Makes a script known on all nodes, and answers its SHA-1 hash.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// Puts the script's text in the place of its hash, if this node knows it. Remembers the script of an `EVAL`, and
+/// that of a `SCRIPT LOAD`: later commands of the same transaction may name it.
+pub(crate) fn resolve(hub: &Hub, args: &mut [Bytes]) {
+    if args.len() < 3 {
+        return;
+    }
+    let name = args[0].to_ascii_lowercase();
+    let by_hash = match &name[..] {
+        b"evalsha" => Bytes::from_static(b"EVAL"),
+        b"evalsha_ro" => Bytes::from_static(b"EVAL_RO"),
+        b"eval" | b"eval_ro" => {
+            if let Ok(source) = Source::new(args[1].clone()) {
+                hub.scripts.add(&source, false);
+            }
+            return;
+        }
+        b"script" if args.len() == 3 && args[1].eq_ignore_ascii_case(b"load") => {
+            let source = Source::new(args[2].clone()).ok();
+            if let Some(source) = source.filter(|source| source.check().is_ok()) {
+                hub.scripts.add(&source, true);
+            }
+            return;
+        }
+        // Behind a zero byte, ranges expect the text of the library.
+        b"fcall" | b"fcall_ro" if args[1].contains(&0) => {
+            args[1] = Bytes::new();
+            return;
+        }
+        _ => return,
+    };
+    if let Some(text) = hub.scripts.find(&args[1]) {
+        args[0] = by_hash;
+        args[1] = text;
+    }
+}
+
+/// What a `SCRIPT` command asks of all nodes, or its reply if it asks nothing.
+pub(crate) fn question(
+    hub: &Hub,
+    args: &[Bytes],
+    protocol: Protocol,
+) -> Result<(Ask, Shape), Bytes> {
+    let lower = args[1].to_ascii_lowercase();
+    match (&lower[..], &args[2..]) {
+        (b"load", [text]) => {
+            let source = Source::new(text.clone())?;
+            source.check()?;
+            let name = Bytes::from(source.name());
+            Ok((Ask::LoadScript(text.clone()), Shape::Loaded(name)))
+        }
+        (b"exists", names @ [_, ..]) => {
+            let mut known = Reply::new(protocol);
+            known.array(names.len());
+            for name in names {
+                known.int(hub.scripts.find(name).is_some().into());
+            }
+            Err(known.finish())
+        }
+        (b"flush", []) => Ok((Ask::FlushScripts, Shape::Flushed)),
+        (b"flush", [mode]) => {
+            let is = |word: &str| mode.eq_ignore_ascii_case(word.as_bytes());
+            if is("async") || is("sync") {
+                Ok((Ask::FlushScripts, Shape::Flushed))
+            } else {
+                Err(reply::error(
+                    "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+                ))
+            }
+        }
+        (b"kill", []) => Ok((Ask::KillScripts, Shape::Killed)),
+        // There is no debugger to switch off.
+        (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => Err(reply::ok()),
+        (b"debug", [_]) => Err(reply::error(
+            "ERR there is no debugger for scripts in this version",
+        )),
+        (b"help", []) => Err(help(HELP, protocol)),
+        (b"flush", _) => Err(arity("script|flush")),
+        _ => Err(unknown_subcommand("SCRIPT", &args[1])),
+    }
+}
+
+/// A command of a script that [asks about nodes](rangekv_model_redis::script::asks_nodes).
+pub(crate) enum Inquiry {
+    /// This is its reply.
+    Answered(Bytes),
+    /// This node has given its answer, and the others have yet to.
+    Open {
+        ask: Ask,
+        answer: Answer,
+        shape: Shape,
+        protocol: Protocol,
+    },
+}
+
+impl Inquiry {
+    /// Lets this node answer the command.
+    pub(crate) fn new(door: &Door, args: &[Bytes], protocol: Protocol) -> Self {
+        let asked = match &args[0].to_ascii_lowercase()[..] {
+            b"info" => Err(info::reply(&door.info_text(args), protocol)),
+            b"pubsub" => introspection(args, protocol),
+            publish => {
+                let (shard, channel) = (publish == b"spublish", args[1].clone());
+                Ok((Ask::Receivers { shard, channel }, Shape::Published))
+            }
+        };
+        asked.map_or_else(Inquiry::Answered, |(ask, shape)| Inquiry::Open {
+            answer: door.pubsub.answer(&ask),
+            ask,
+            shape,
+            protocol,
+        })
+    }
+
+    /// The encoded question for other nodes, if there is one.
+    pub(crate) fn question(&self) -> Option<Bytes> {
+        match self {
+            Inquiry::Answered(_) => None,
+            Inquiry::Open { ask, .. } => Some(ask.encode()),
+        }
+    }
+
+    /// The reply, with the answers of those nodes that have given one.
+    pub(crate) fn reply(self, others: &[Bytes]) -> Bytes {
+        match self {
+            Inquiry::Answered(reply) => reply,
+            Inquiry::Open {
+                mut answer,
+                shape,
+                protocol,
+                ..
+            } => {
+                for other in others.iter().filter_map(Answer::decode) {
+                    answer.add(other);
+                }
+                shape.reply(&answer, protocol)
+            }
+        }
+    }
+}
+
+impl Session {
+    /// Takes the messages of scripts off a range's reply. [`send_messages`](Self::send_messages) sends them.
+    pub(crate) fn without_messages(&mut self, reply: Bytes) -> Bytes {
+        if !messages::has(&reply) {
+            return reply;
+        }
+        match messages::unwrap(reply) {
+            Some((messages, reply)) => {
+                for message in messages {
+                    match message {
+                        Message::Read(keys) => self.script_has_read(keys.as_deref()),
+                        message => self.unsent.push_back(message),
+                    }
+                }
+                reply
+            }
+            None => reply::error("ERR a range answered with a reply that can't be read"),
+        }
+    }
+
+    /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
+    /// that is told key by key.
+    pub(crate) fn tell_flushed(&mut self, stores: &dyn Stores) {
+        self.door.pubsub.answer(&Ask::Flushed);
+        self.tell(&stores.others(), &Ask::Flushed, stores);
+    }
+
+    /// Tells other nodes something. Nobody waits for the answers.
+    pub(crate) fn tell(&self, others: &[StoreId], ask: &Ask, stores: &dyn Stores) {
+        let encoded = ask.encode();
+        // No unanswered command has this number.
+        let token = Self::token(QUESTION, self.first.wrapping_sub(1), 0);
+        for store in others {
+            let call = PeerCall::PubSub(encoded.clone());
+            stores.call(*store, call, &self.sink, token);
+        }
+    }
+
+    /// Takes in that the session has answered a command of a transaction. The messages behind that command may leave.
+    pub(crate) fn pass_turn(&mut self, stores: &dyn Stores) {
+        self.send_messages(stores);
+        self.unsent.pop_front();
+    }
+
+    /// Publishes the messages of scripts that have taken effect, up to the next [turn](Message::Turn), and shows their
+    /// commands. Nobody waits for the answers.
+    pub(crate) fn send_messages(&mut self, stores: &dyn Stores) {
+        if self.unsent.is_empty() {
+            return;
+        }
+        let others = stores.others();
+        while let Some(message) = self.unsent.pop_front() {
+            let (shard, channel, payload) = match message {
+                Message::Published {
+                    is_shard,
+                    channel,
+                    payload,
+                } => (is_shard, channel, payload),
+                Message::Denied(denial) => {
+                    self.note_denial(&denial, "lua", "script");
+                    continue;
+                }
+                Message::Called(command) => {
+                    self.show_called(&command, stores);
+                    continue;
+                }
+                Message::Read(_) => unreachable!("the keys were taken off with the reply"),
+                Message::Turn => return self.unsent.push_front(message),
+            };
+            self.door.pubsub.publish(shard, &channel, &payload);
+            let ask = Ask::Publish {
+                shard,
+                channel,
+                payload,
+            };
+            self.tell(&others, &ask, stores);
+        }
+    }
+}

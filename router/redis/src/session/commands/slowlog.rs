@@ -1,0 +1,200 @@
+//! `SLOWLOG`: commands that took longer than `slowlog-log-slower-than` microseconds.
+//!
+//! Redis measures how long a command occupied the one thread that executes commands. Here the time
+//! runs from the turn in which the command was read to the turn in which its reply reached the
+//! connection's buffer. It includes other stores and the sync of the log. A command that is
+//! answered on the connection's own thread is timed alone.
+
+use super::clients::Client;
+use super::connection::{help, unknown_subcommand};
+use crate::session::acl::secrets;
+use crate::session::Session;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::{exec, number};
+use std::collections::VecDeque;
+
+/// Most arguments of an entry. If there were more, the last one says how many.
+const ARGS_MAX: usize = 32;
+/// Most bytes of an argument in an entry.
+const ARG_BYTES_MAX: usize = 128;
+/// Entries that `SLOWLOG GET` returns if no count is given.
+const GET_DEFAULT: i64 = 10;
+
+const HELP: &[&str] = &[
+    "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET [<count>]",
+    "    Answers the latest entries, 10 by default; -1 = all. An entry is: id, Unix time,",
+    "    microseconds, arguments, client's address, client's name.",
+    "LEN",
+    "    Answers how many entries there are.",
+    "RESET",
+    "    Removes all entries.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// The latest slow commands of all connections of a door.
+#[derive(Default)]
+pub(crate) struct SlowLog(Mutex<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    next_id: i64,
+    /// The latest first.
+    entries: VecDeque<Entry>,
+}
+
+struct Entry {
+    id: i64,
+    unix_s: i64,
+    took_us: u64,
+    args: Vec<Vec<u8>>,
+    address: String,
+    name: String,
+}
+
+impl SlowLog {
+    fn add(&self, args: &[Bytes], unix_s: i64, took_us: u64, client: &Client, max_len: usize) {
+        let mut log = self.0.lock();
+        let entry = Entry {
+            id: log.next_id,
+            unix_s,
+            took_us,
+            args: shortened(args),
+            address: client.address.clone(),
+            // Names are ASCII, and may have any length.
+            name: client.name().chars().take(ARG_BYTES_MAX).collect(),
+        };
+        log.next_id += 1;
+        log.entries.push_front(entry);
+        log.entries.truncate(max_len);
+    }
+
+    /// Keeps the latest `max_len` entries.
+    pub(crate) fn trim(&self, max_len: usize) {
+        self.0.lock().entries.truncate(max_len);
+    }
+}
+
+fn shortened(args: &[Bytes]) -> Vec<Vec<u8>> {
+    let short = |arg: &Bytes| match arg.len().checked_sub(ARG_BYTES_MAX) {
+        None | Some(0) => arg.to_vec(),
+        Some(more) => {
+            let said = format!("... ({more} more bytes)");
+            [&arg[..ARG_BYTES_MAX], said.as_bytes()].concat()
+        }
+    };
+    if args.len() > ARGS_MAX {
+        let more = args.len() - (ARGS_MAX - 1);
+        let said = format!("... ({more} more arguments)").into_bytes();
+        let kept = args[..ARGS_MAX - 1].iter().map(short);
+        kept.chain([said]).collect()
+    } else {
+        args.iter().map(short).collect()
+    }
+}
+
+impl Session {
+    /// When the next command begins, in Unix microseconds; `None` if commands are not timed. In a
+    /// pipeline this is the time when the previous command was answered.
+    pub(crate) fn start_lap(&mut self) -> Option<u64> {
+        let lap = self.lap_us.take();
+        let matters = self.door.settings.logs_slow();
+        matters.then(|| lap.unwrap_or_else(|| self.door.node.unix_micros()))
+    }
+
+    /// Logs a command that was answered at once, if it is slow. `began_us` is its beginning.
+    pub(crate) fn end_lap(&mut self, began_us: Option<u64>, args: &[Bytes]) {
+        if let Some(began_us) = began_us {
+            let now_us = self.door.node.unix_micros();
+            self.note(|| args.to_vec(), now_us.saturating_sub(began_us));
+            self.lap_us = Some(now_us);
+        }
+    }
+
+    /// Logs a command if it is slow.
+    pub(crate) fn note(&self, args: impl FnOnce() -> Vec<Bytes>, took_us: u64) {
+        let settings = &self.door.settings;
+        let (is_slow, is_latency) = (settings.is_slow(took_us), settings.is_latency(took_us));
+        if !is_slow && !is_latency {
+            return;
+        }
+        let args = super::functions::typed(crate::session::jobs::upload::typed(args()));
+        let args = secrets::without(carried::typed(&args));
+        let unix_s = (self.door.node.unix_micros() / 1_000_000) as i64;
+        // As in Redis, an `EXEC` is no entry.
+        let is_exec = args.first().is_some_and(|name| name[..] == *exec::EXEC);
+        if is_slow && !is_exec {
+            let (client, max_len) = (&self.client, settings.slow_max_len());
+            self.door.slow.add(&args, unix_s, took_us, client, max_len);
+        }
+        if is_latency {
+            let name = args.first().map_or(&b""[..], |name| name);
+            self.door.latency.add(name, unix_s, took_us / 1000);
+        }
+    }
+
+    pub(crate) fn slowlog_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let sub = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
+        match (sub.as_str(), &args[2..]) {
+            ("get", []) => Ok(self.slowlog_get(GET_DEFAULT)),
+            ("get", [count]) => {
+                let text = "ERR count should be greater than or equal to -1";
+                let count = number::parse_int(count).filter(|count| *count >= -1);
+                Ok(self.slowlog_get(count.ok_or_else(|| reply::error(text))?))
+            }
+            ("len", []) => Ok(reply::int(self.door.slow.0.lock().entries.len() as i64)),
+            ("reset", []) => {
+                self.door.slow.trim(0);
+                Ok(reply::ok())
+            }
+            ("help", []) => Ok(help(HELP, self.state.protocol)),
+            ("get", [_, _, ..]) => {
+                Err(CommandError::subcommand_syntax("SLOWLOG", &args[1]).to_reply())
+            }
+            _ => Err(unknown_subcommand("SLOWLOG", &args[1])),
+        }
+    }
+
+    fn slowlog_get(&self, count: i64) -> Bytes {
+        let log = self.door.slow.0.lock();
+        let count = usize::try_from(count).map_or(log.entries.len(), |n| n.min(log.entries.len()));
+        let mut reply = Reply::new(self.state.protocol);
+        reply.array(count);
+        for entry in log.entries.iter().take(count) {
+            reply.array(6).int(entry.id).int(entry.unix_s);
+            reply.int(i64::try_from(entry.took_us).unwrap_or(i64::MAX));
+            reply.array(entry.args.len());
+            for arg in &entry.args {
+                reply.bulk(arg);
+            }
+            reply.bulk(entry.address.as_bytes());
+            reply.bulk(entry.name.as_bytes());
+        }
+        reply.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_long_is_shortened_as_redis_does() {
+        let arg = |n: usize| Bytes::from(vec![b'x'; n]);
+        let said = |args: &[Bytes]| -> Vec<String> {
+            let text = |arg: Vec<u8>| String::from_utf8(arg).unwrap();
+            shortened(args).into_iter().map(text).collect()
+        };
+        let long = said(&[arg(128), arg(130)]);
+        assert_eq!(long[0], "x".repeat(128));
+        assert_eq!(long[1], format!("{}... (2 more bytes)", "x".repeat(128)));
+        assert_eq!(said(&vec![arg(1); 32]).len(), 32);
+        let many = said(&vec![arg(1); 40]);
+        assert_eq!((many.len(), &many[31][..]), (32, "... (9 more arguments)"));
+    }
+}

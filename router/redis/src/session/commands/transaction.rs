@@ -1,0 +1,548 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`: queued commands and watched keys.
+//!
+//! A transaction is sent as one command to the range that holds all its keys ([`exec`]). It starts,
+//! waits and starts over like any other command. Queued commands about the connection (`PING`,
+//! `SELECT`, …) are answered here when the range has replied, and each reply takes its place in the
+//! array. `PUBLISH` and `WAIT` then ask other nodes.
+//!
+//! Invariants:
+//! - An `EXEC` carries the stamp of every `WATCH` before it. While a `WATCH` is unanswered, the
+//!   connection takes in no further command ([`Session::accepts_more`]). After a failed `WATCH`,
+//!   `EXEC` does nothing.
+//! - The transaction's commands about the connection take effect only if the transaction was
+//!   executed, and before the connection takes in any command behind the `EXEC`. The same holds for
+//!   its messages: none is published if the transaction was not executed, or if its outcome is
+//!   unknown.
+//! - Messages leave in the order of their commands, those of scripts included. A range does not say which script has
+//!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
+//! - Queued commands are bounded in number and bytes.
+
+use super::pubsub::{asks_others, is_subscription, Asking};
+use super::scripting;
+use crate::pubsub::Hub;
+use crate::reply as parse;
+use crate::session::acl::rights::REFUSED;
+use crate::session::acl::users::changes_users;
+use crate::session::unanswered::{Context, Stage, Unanswered};
+use crate::session::Session;
+use crate::settings::Values;
+use bytes::Bytes;
+use rangekv_model::intake::make;
+use rangekv_model_redis::codec::{encode_command, Command, Protocol};
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::spec::{self, Flags, Group, Scope, Spec};
+use rangekv_model_redis::table::subcommands;
+use rangekv_model_redis::{exec, number};
+use rangekv_proto::Response;
+use rangekv_router::stores::Stores;
+
+const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+
+/// The state of a connection's transaction.
+#[derive(Default)]
+pub(crate) struct Transaction {
+    /// `MULTI` was called.
+    open: bool,
+    /// A command could not be queued.
+    failed: bool,
+    queued: Vec<(&'static Spec, Vec<Bytes>)>,
+    queued_bytes: usize,
+    /// Record keys with the stamps of their `WATCH`.
+    watched: Vec<(Bytes, Bytes)>,
+    /// `WATCH`es that failed or are unanswered.
+    unconfirmed: usize,
+    /// Number of a command that must be answered before the next command is taken in.
+    awaited: Option<u64>,
+    /// Number of the last `EXEC` in which a script follows a `PUBLISH`. It is awaited.
+    with_turns: Option<u64>,
+}
+
+/// How a command of this family goes on.
+pub(crate) enum Taken {
+    Reply(Bytes),
+    /// It is sent to a range, with this specification.
+    Send(&'static Spec),
+    /// It goes on as if a range had answered this.
+    Answered(Bytes),
+}
+
+/// A transaction that was executed, and whose reply waits for other nodes.
+pub(crate) struct Executed {
+    protocol: Protocol,
+    /// Replies by place; empty where a reply is missing.
+    places: Vec<Bytes>,
+    /// Questions to other nodes, by place.
+    asking: Vec<(usize, Box<Asking>)>,
+    /// Places of `CONFIG SET`s. Their changes are stored together, so all get the reply of the first.
+    configuring: Vec<usize>,
+    /// Places without a reply.
+    missing: usize,
+}
+
+impl Executed {
+    /// Bytes that are kept for the transaction.
+    pub(crate) fn bytes(&self) -> usize {
+        let asking = self.asking.iter().map(|(_, asking)| asking.bytes());
+        self.places.iter().map(Bytes::len).chain(asking).sum()
+    }
+
+    /// Takes in another node's answer. Returns the whole reply if it was the last answer.
+    pub(crate) fn heard(&mut self, place: usize, response: &Response, hub: &Hub) -> Option<Bytes> {
+        let at = self
+            .asking
+            .binary_search_by_key(&place, |(at, _)| *at)
+            .ok()?;
+        let reply = self.asking[at].1.heard(response, hub, self.protocol)?;
+        self.answered(place, reply)
+    }
+
+    /// Takes in the reply at a place. Returns the whole reply if it was the last.
+    pub(crate) fn answered(&mut self, place: usize, reply: Bytes) -> Option<Bytes> {
+        let at = self.places.get_mut(place).filter(|at| at.is_empty())?;
+        *at = reply;
+        self.missing -= 1;
+        if self.configuring.first() == Some(&place) {
+            for &other in &self.configuring[1..] {
+                self.places[other] = self.places[place].clone();
+                self.missing -= 1;
+            }
+        }
+        (self.missing == 0).then(|| self.reply())
+    }
+
+    /// Goes on without the nodes that have not answered. Returns the whole reply if nothing else is
+    /// missing.
+    pub(crate) fn give_up(&mut self, hub: &Hub) -> Option<Bytes> {
+        let mut whole = None;
+        for (place, asking) in std::mem::take(&mut self.asking) {
+            if self.places[place].is_empty() {
+                whole = self.answered(place, asking.give_up(hub, self.protocol));
+            }
+        }
+        whole
+    }
+
+    fn reply(&self) -> Bytes {
+        let mut whole = Reply::new(self.protocol);
+        whole.array(self.places.len());
+        for place in &self.places {
+            whole.raw(place);
+        }
+        whole.finish()
+    }
+}
+
+impl Transaction {
+    /// Whether the next command may be taken in.
+    pub fn admits(&self) -> bool {
+        self.awaited.is_none()
+    }
+
+    /// Whether this is the number of an `EXEC` in which a script follows a `PUBLISH`.
+    pub fn has_turns(&self, number: u64) -> bool {
+        self.with_turns == Some(number)
+    }
+
+    /// Number and bytes of the commands queued since `MULTI`; `None` outside a transaction.
+    pub fn queued(&self) -> Option<(usize, usize)> {
+        self.open.then_some((self.queued.len(), self.queued_bytes))
+    }
+
+    /// Frees the queued commands. The transaction can't be executed afterwards.
+    pub fn drop_queued(&mut self) {
+        self.failed |= self.open;
+        (self.queued, self.queued_bytes) = (Vec::new(), 0);
+    }
+
+    /// Bytes of the watched keys and their stamps.
+    pub fn watched_bytes(&self) -> usize {
+        self.watched
+            .iter()
+            .map(|(key, stamp)| key.len() + stamp.len())
+            .sum()
+    }
+
+    /// Number of watched keys.
+    pub fn watched(&self) -> usize {
+        self.watched.len()
+    }
+
+    /// Forgets everything but the awaited command.
+    pub fn reset(&mut self) {
+        *self = Transaction {
+            awaited: self.awaited,
+            ..Transaction::default()
+        };
+    }
+
+    /// Takes in that a command was refused before it could be queued.
+    pub fn fail(&mut self) {
+        self.failed |= self.open;
+    }
+
+    /// Takes in that the command with this number is answered.
+    pub fn answered(&mut self, number: u64) {
+        if self.awaited == Some(number) {
+            self.awaited = None;
+        }
+    }
+}
+
+/// Whether the command's reply goes through [`finish_front`](Session::finish_front).
+pub(crate) fn is_finished_here(spec: &Spec) -> bool {
+    spec.group == Group::Transactions
+}
+
+impl Session {
+    /// The reply to a command between `MULTI` and `EXEC`; `None` if the command is handled as
+    /// usual.
+    pub(crate) fn queue(
+        &mut self,
+        found: Option<&'static Spec>,
+        args: &mut Vec<Bytes>,
+    ) -> Option<Bytes> {
+        // This applies outside a transaction, too.
+        if found.is_some_and(|spec| spec.name == "exec" && !spec.accepts(args.len())) {
+            self.transaction.reset();
+            let why = "wrong number of arguments for 'exec' command";
+            let text = format!("EXECABORT Transaction discarded because of: {why}");
+            return Some(reply::error(&text));
+        }
+        if !self.transaction.open {
+            return None;
+        }
+        let refusal = match found {
+            None => Some(CommandError::unknown_command(args).to_reply()),
+            Some(spec) if !spec.accepts(args.len()) => {
+                Some(CommandError::Arity(spec.name.to_owned()).to_reply())
+            }
+            Some(spec) if is_never_queued(spec) => return None,
+            // Redis checks subcommands before it queues a command, too.
+            Some(spec) => match subcommands::check(spec, args) {
+                Ok(()) => refusal(subcommands::row(spec, args), args),
+                Err(error) => Some(error.to_reply()),
+            },
+        };
+        let transaction = &mut self.transaction;
+        let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
+        let bytes_max = self.door.config.limits.request_bytes_max;
+        let refusal = refusal.or_else(|| {
+            let many = transaction.queued.len() >= exec::COMMANDS_MAX;
+            let large = transaction.queued_bytes + bytes > bytes_max;
+            (many || large).then(|| {
+                reply::error(&format!(
+                    "ERR a transaction has at most {} commands and {bytes_max} bytes",
+                    exec::COMMANDS_MAX
+                ))
+            })
+        });
+        if refusal.is_some() {
+            transaction.failed = true;
+            return refusal;
+        }
+        transaction.queued_bytes += bytes;
+        if let Some(spec) = found {
+            transaction.queued.push((spec, std::mem::take(args)));
+        }
+        Some(reply::simple("QUEUED"))
+    }
+
+    /// Handles a command of this family. Its number of arguments is right.
+    pub(crate) fn transaction_command(
+        &mut self,
+        spec: &'static Spec,
+        args: &mut Vec<Bytes>,
+        context: Context,
+    ) -> Taken {
+        let transaction = &mut self.transaction;
+        Taken::Reply(match (spec.name, transaction.open) {
+            ("multi", true) => reply::error("ERR MULTI calls can not be nested"),
+            ("multi", false) => {
+                transaction.open = true;
+                self.invalidations.forget_targets();
+                reply::ok()
+            }
+            ("watch", true) => reply::error("ERR WATCH inside MULTI is not allowed"),
+            ("watch", false) => {
+                transaction.unconfirmed += 1;
+                return Taken::Send(spec);
+            }
+            ("unwatch", _) => {
+                transaction.reset();
+                reply::ok()
+            }
+            ("discard" | "exec", false) => {
+                let name = spec.name.to_ascii_uppercase();
+                reply::error(&format!("ERR {name} without MULTI"))
+            }
+            ("discard", true) => {
+                transaction.reset();
+                reply::ok()
+            }
+            ("exec", true) => return self.exec(args, context),
+            (other, _) => reply::error(&format!("ERR '{other}' is no part of a transaction")),
+        })
+    }
+
+    fn exec(&mut self, args: &mut Vec<Bytes>, context: Context) -> Taken {
+        let mut transaction = std::mem::take(&mut self.transaction);
+        self.transaction.awaited = transaction.awaited;
+        if transaction.failed || transaction.unconfirmed > 0 {
+            return Taken::Reply(reply::error(ABORTED));
+        }
+        let mut db = context.db;
+        let mut to_range = !transaction.watched.is_empty();
+        let mut to_door = false;
+        let mut sent_as = &exec::READS;
+        let mut publishes = false;
+        let number = self.next_number();
+        let mut commands = Vec::with_capacity(transaction.queued.len());
+        for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
+            if let Some(error) = self.refuse_queued(spec, queued) {
+                commands.push(encode_command(
+                    context.protocol,
+                    db,
+                    &[REFUSED.into(), error],
+                ));
+                to_door = true;
+                continue;
+            }
+            self.audit(spec, queued, Some(place));
+            if spec.group == Group::Scripting {
+                self.attach_rights(queued);
+                scripting::resolve(&self.door.pubsub, queued);
+                // A short call has become its script and its user's rights. It is copied here and into the `EXEC`.
+                make(2 * queued.iter().map(Bytes::len).sum::<usize>());
+                if publishes {
+                    self.transaction.with_turns = Some(number);
+                }
+            }
+            publishes |= matches!(spec.name, "publish" | "spublish");
+            commands.push(encode_command(context.protocol, db, queued));
+            if exec::is_for_router(spec, queued) {
+                to_door = true;
+                // Behind a SELECT the commands use another database.
+                db = selected(queued).unwrap_or(db);
+            } else {
+                to_range = true;
+                if !spec.is_readonly() {
+                    sent_as = &exec::WRITES;
+                }
+            }
+        }
+        *args = exec::arguments(&transaction.watched, commands);
+        // Only what is sent to a range can be held.
+        to_range |= publishes && self.door.pubsub.pause.is_on();
+        if to_door {
+            self.transaction.awaited = Some(number);
+        }
+        if to_range {
+            return Taken::Send(sent_as);
+        }
+        let mut places = Reply::new(context.protocol);
+        places.array(transaction.queued.len());
+        for _ in &transaction.queued {
+            places.nil();
+        }
+        Taken::Answered(places.finish())
+    }
+
+    /// Awaits the command with this number if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
+    /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
+    pub(crate) fn await_reply(&mut self, spec: &Spec, args: &[Bytes], number: u64) {
+        let is_awaited = match spec.name {
+            // The last two are here only if they ask other nodes. They change the connection when they run.
+            "watch" | "client" | "monitor" => true,
+            "script" => !args[1].eq_ignore_ascii_case(b"load"),
+            "config" => spec.scope == Scope::Node,
+            _ => changes_users(spec, args),
+        };
+        if is_awaited {
+            self.transaction.awaited = Some(number);
+        }
+    }
+
+    /// Makes the reply to a transaction or a `WATCH` from the range's answer, if it is at the front
+    /// of the queue. All earlier replies have gone out.
+    pub(crate) fn finish_front(&mut self, now_ms: u64, stores: &dyn Stores) {
+        let Some(Unanswered { stage, context, .. }) = self.queue.front_mut() else {
+            return;
+        };
+        if !matches!(stage, Stage::Answered { .. }) {
+            return;
+        }
+        let context = *context;
+        let Stage::Answered { spec, args, reply } =
+            std::mem::replace(stage, Stage::Done(Bytes::new()))
+        else {
+            return;
+        };
+        let stage = match spec.name {
+            "watch" => Stage::Done(self.watched(&args, reply, context)),
+            _ => self.executed(&args, reply, context, now_ms, stores),
+        };
+        if let Some(entry) = self.queue.front_mut() {
+            entry.stage = stage;
+        }
+    }
+
+    fn watched(&mut self, args: &[Bytes], reply: Bytes, context: Context) -> Bytes {
+        let stamps: Vec<(Bytes, Bytes)> = match (parse::bulk(&reply), parse::array(&reply)) {
+            (Some(Some(stamp)), _) => {
+                let key = |key: &Bytes| (keys::record_key(context.db, key), stamp.clone());
+                args[1..].iter().map(key).collect()
+            }
+            // Keys of several ranges, each with its stamp.
+            (_, Some(pairs)) => {
+                let bulk = |reply| parse::bulk(reply).flatten().unwrap_or_default();
+                let pairs = pairs.chunks_exact(2);
+                pairs.map(|pair| (bulk(&pair[0]), bulk(&pair[1]))).collect()
+            }
+            _ => return reply,
+        };
+        let transaction = &mut self.transaction;
+        transaction.unconfirmed = transaction.unconfirmed.saturating_sub(1);
+        for (key, stamp) in stamps {
+            // The first WATCH of a key counts.
+            if transaction.watched.iter().all(|(known, _)| *known != key) {
+                transaction.watched.push((key, stamp));
+            }
+        }
+        reply::ok()
+    }
+
+    /// Answers the transaction's commands that are for the door, each in its place.
+    fn executed(
+        &mut self,
+        args: &[Bytes],
+        reply: Bytes,
+        context: Context,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Stage {
+        // `exec` has noted whether the door answers any of the commands.
+        if self.transaction.awaited != Some(self.first) {
+            return Stage::Done(reply);
+        }
+        let commands: Vec<Command> = exec::commands(args).unwrap_or_default();
+        let is_for_door = |command: &Command| exec::is_answered_by_router(&command.args);
+        let places = match parse::array(&reply) {
+            Some(places) if commands.iter().any(is_for_door) => places,
+            _ => return Stage::Done(reply),
+        };
+        if commands.len() != places.len() {
+            let text = "ERR a range answered with another number of replies";
+            return Stage::Done(reply::error(text));
+        }
+        let mut executed = Executed {
+            protocol: context.protocol,
+            places,
+            asking: Vec::new(),
+            configuring: Vec::new(),
+            missing: 0,
+        };
+        // The transaction is at the front of the queue.
+        let number = self.first;
+        let mut settings = Values::default();
+        for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_door(c)) {
+            let args = &command.args;
+            let reply = match spec::lookup(&args[0]) {
+                Some(spec) if spec.name == "unwatch" => Some(reply::ok()),
+                Some(spec) if spec.name == "ssubscribe" => Some(reply::error(
+                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+                )),
+                // As in Redis, all confirmations stand in the place of one reply.
+                Some(spec) if is_subscription(spec) => Some(self.change_subscriptions(spec, args)),
+                Some(spec) if spec.name == "config" => {
+                    let reply = self.queued_config(args, &mut settings);
+                    executed
+                        .configuring
+                        .extend(reply.is_none().then_some(place));
+                    reply
+                }
+                Some(spec) if asks_others(subcommands::row(spec, args), args) => {
+                    match self.ask(number, place, spec, args, now_ms, stores) {
+                        Ok(reply) => Some(reply),
+                        Err(asking) => {
+                            executed.asking.push((place, asking));
+                            None
+                        }
+                    }
+                }
+                Some(spec) if spec.scope == Scope::Node => {
+                    self.count_replicas(number, place, args, context.protocol)
+                }
+                Some(spec) => Some(self.connection_command(spec, args, now_ms)),
+                None if args[0] == REFUSED => Some(args[1].clone()),
+                None => Some(CommandError::unknown_command(args).to_reply()),
+            };
+            self.pass_turn(stores);
+            executed.missing += usize::from(reply.is_none());
+            executed.places[place] = reply.unwrap_or_default();
+        }
+        if let Some(&place) = executed.configuring.first() {
+            if let Some(reply) = self.store_settings(number, place, settings) {
+                executed.answered(place, reply);
+            }
+        }
+        self.track_executed(&commands);
+        // The user or its rights may have changed since `EXEC` was checked.
+        if !self.may_listen() {
+            self.revoke();
+        }
+        if executed.missing == 0 {
+            return Stage::Done(executed.reply());
+        }
+        if !executed.asking.is_empty() {
+            self.asked(number, now_ms);
+        }
+        // The reply may confirm subscriptions that have messages already.
+        self.pubsub.behind_reply.get_or_insert_default();
+        Stage::Executed(Box::new(executed))
+    }
+}
+
+/// Whether the command is handled as usual even between `MULTI` and `EXEC`.
+fn is_never_queued(spec: &Spec) -> bool {
+    match spec.group {
+        Group::Transactions => spec.name != "unwatch",
+        _ => matches!(spec.name, "reset" | "quit"),
+    }
+}
+
+/// Why a command that exists cannot be part of a transaction.
+fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+    let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
+    match spec.name {
+        // They change how replies are written, the transaction's own reply included.
+        "hello" => Some(not_allowed()),
+        "client" if args.get(1).is_some_and(replies) => Some(not_allowed()),
+        _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
+        // They ask other nodes after the transaction was executed.
+        "wait" | "waitaof" => None,
+        _ if changes_users(spec, args) => Some(reply::error(
+            "ERR users and passwords can't be changed inside a transaction",
+        )),
+        "config" => None,
+        // Their effects are not undone.
+        name if spec.scope == Scope::Node => Some(reply::error(&format!(
+            "ERR '{name}' can't be part of a transaction"
+        ))),
+        _ => None,
+    }
+}
+
+fn not_allowed() -> Bytes {
+    reply::error("ERR Command not allowed inside a transaction")
+}
+
+/// The database that a `SELECT` chooses; `None` for other commands.
+pub(crate) fn selected(args: &[Bytes]) -> Option<u8> {
+    if !args[0].eq_ignore_ascii_case(b"select") {
+        return None;
+    }
+    let db = u8::try_from(number::parse_int(args.get(1)?)?).ok()?;
+    (db < keys::DATABASES).then_some(db)
+}

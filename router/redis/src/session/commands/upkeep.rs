@@ -1,0 +1,142 @@
+//! Commands by which people keep a Redis running. Most of them have nothing to do here, and say so.
+//!
+//! - Every answered write is on the disks of a majority. So `SAVE` and `BGSAVE` are done as soon as they are asked, and
+//!   `LASTSAVE` is now. They make no file.
+//! - Every node is a master. The cluster places replicas by itself, and no Redis can follow it.
+
+use super::connection::help;
+use super::info::REDIS_VERSION;
+use crate::session::jobs::walk::integer;
+use crate::session::Session;
+use bytes::Bytes;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::number;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::spec::Spec;
+
+const MODULE_HELP: &[&str] = &[
+    "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "LIST",
+    "    Answers the loaded modules. There are none.",
+    "LOAD, LOADEX, UNLOAD",
+    "    Refused: there are no modules.",
+    "HELP",
+    "    Prints this help.",
+];
+
+const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no single stream of writes that a replica of \
+                         Redis could follow. MIGRATE and DUMP copy keys";
+
+impl Session {
+    pub(crate) fn upkeep_command(&self, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let refused = |why: &str| {
+            let name = spec.name.to_ascii_uppercase();
+            Err(reply::error(&format!("ERR {name} {why}")))
+        };
+        match spec.name {
+            "save" => Ok(reply::ok()),
+            "bgsave" => match &args[1..] {
+                [] => Ok(reply::simple("Background saving started")),
+                [how] if how.eq_ignore_ascii_case(b"schedule") => {
+                    Ok(reply::simple("Background saving started"))
+                }
+                _ => Err(CommandError::Syntax.to_reply()),
+            },
+            "bgrewriteaof" => Ok(reply::simple(
+                "Background append only file rewriting started",
+            )),
+            "lastsave" => {
+                let seconds = self.door.node.unix_micros() / 1_000_000;
+                Ok(reply::int(seconds as i64))
+            }
+            "role" => {
+                let mut reply = Reply::new(self.state.protocol);
+                reply.array(3).bulk(b"master").int(0).array(0);
+                Ok(reply.finish())
+            }
+            "replicaof" | "slaveof" => self.replica_of(&args[1], &args[2], refused),
+            "failover" => match args {
+                [_, how] if how.eq_ignore_ascii_case(b"abort") => {
+                    Err(reply::error("ERR No failover in progress."))
+                }
+                _ => refused(
+                    "is not supported: ranges have leaders of their own. CLUSTER FAILOVER makes the store that is \
+                     asked their leader",
+                ),
+            },
+            "psync" | "sync" | "replconf" => refused(NO_STREAM),
+            "swapdb" => swap(&args[1], &args[2]),
+            "module" => match &args[1].to_ascii_lowercase()[..] {
+                b"list" => Ok(reply::empty_array()),
+                b"help" => Ok(help(MODULE_HELP, self.state.protocol)),
+                _ => refused("can't load or unload anything: there are no modules"),
+            },
+            "lolwut" => self.lolwut(args),
+            other => Err(unanswered(other)),
+        }
+    }
+
+    fn replica_of(
+        &self,
+        host: &[u8],
+        port: &[u8],
+        refused: impl Fn(&str) -> Result<Bytes, Bytes>,
+    ) -> Result<Bytes, Bytes> {
+        if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
+            return Ok(reply::ok());
+        }
+        if !number::parse_int(port).is_some_and(|port| (0..=65535).contains(&port)) {
+            return Err(reply::error("ERR Invalid master port"));
+        }
+        refused(
+            "is not supported: every node takes writes, and the cluster places replicas by itself",
+        )
+    }
+
+    /// Draws ranges that are split again and again, and answers the version. Any arguments are taken, as in Redis, except
+    /// that a version must be a number.
+    fn lolwut(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        if let [_, word, version, ..] = args {
+            if word.eq_ignore_ascii_case(b"version") {
+                integer(version)?;
+            }
+        }
+        const WIDTH: usize = 64;
+        let mut picture = String::new();
+        for depth in 0..6 {
+            let width = WIDTH >> depth;
+            for _ in 0..1 << depth {
+                picture.push('|');
+                picture.push_str(&"-".repeat(width - 1));
+            }
+            picture.push_str("|\n");
+        }
+        picture.push_str(&format!("\nRedis ver. {REDIS_VERSION}\n"));
+        Ok(self.text(&picture))
+    }
+}
+
+/// The reply to a command that has a row in the table, and no arm in this door.
+pub(crate) fn unanswered(name: &str) -> Bytes {
+    reply::error(&format!("ERR '{name}' is not answered by this door"))
+}
+
+fn swap(first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {
+    let index = |arg: &[u8], which: &str| {
+        let index = number::parse_int(arg).filter(|index| i32::try_from(*index).is_ok());
+        index.ok_or_else(|| reply::error(&format!("ERR invalid {which} DB index")))
+    };
+    let (first, second) = (index(first, "first")?, index(second, "second")?);
+    let exists = |index: i64| (0..i64::from(keys::DATABASES)).contains(&index);
+    if !exists(first) || !exists(second) {
+        return Err(CommandError::DatabaseOutOfRange.to_reply());
+    }
+    if first == second {
+        return Ok(reply::ok());
+    }
+    Err(reply::error(
+        "ERR SWAPDB is not supported: the keys of two databases lie in many ranges, and can't change places in one step. \
+         MOVE and RENAME move single keys",
+    ))
+}

@@ -1,0 +1,235 @@
+//! The shared state of a Redis door: its limits, its counters, and the process that it belongs to.
+
+use super::browser;
+use super::commands::clients::Clients;
+use super::commands::cluster::Errand;
+use super::commands::config::Settings;
+use super::commands::info::{Lookups, Since};
+use super::commands::latency::Latency;
+use super::commands::slots::ClusterView;
+use super::commands::slowlog::SlowLog;
+use super::jobs::download::Downloading;
+use super::rates::Rates;
+use super::tally;
+use crate::metrics::DoorMetrics;
+use crate::pubsub::{Hub, Limit};
+use crate::resp::Limits;
+use crate::users::refusals::Refusals;
+use crate::users::Users;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::reply;
+use rangekv_proto::{ClusterVersion, ReplySink};
+use rangekv_router::cache::SharedCache;
+use rangekv_router::retry::Policy;
+use rangekv_router::trace::Tracer;
+use rangekv_router::txn::Transactions;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::Arc;
+
+/// Limits and timeouts of a Redis door.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// How long a command may go without an answer, in milliseconds. A walk has this time for each
+    /// page.
+    pub deadline_ms: u64,
+    /// Most unanswered commands of one connection. With so many, the door reads no more from it.
+    pub window_commands: usize,
+    /// Most bytes of arguments and replies, also of expected ones, in the unanswered commands of one connection. They
+    /// may exceed it by what the last command takes.
+    pub window_bytes: usize,
+    /// Bytes of waiting replies above which the door reads nothing more from a client.
+    /// [All clients together](Self::clients_bytes_max) may hold twice as much.
+    pub replies_bytes: usize,
+    /// Most bytes of one reply of `KEYS`.
+    pub keys_reply_bytes_max: usize,
+    /// Bytes of a long value in one request to its range: a few [pieces](rangekv_model_redis::layout::text::PIECE_BYTES),
+    /// which fit into one entry of the log.
+    pub upload_part_bytes: usize,
+    /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the
+    /// bound is [`Limits::long_bytes_min`].
+    pub whole_reply_bytes_max: usize,
+    /// Most bytes of all strings that are fetched in parts or wait for slow clients. A single string may be longer.
+    pub downloads_bytes_max: usize,
+    /// Most connections at a time.
+    pub clients_max: usize,
+    /// The highest `CONFIG SET maxclients`: the operating system allows the process no more
+    /// connections.
+    pub clients_possible: usize,
+    /// How much may wait for one subscriber.
+    pub messages_limit: Limit,
+    /// How long a `PUBLISH` waits for the answers of other nodes, in milliseconds.
+    pub others_ms: u64,
+    /// How long a client from which the door reads nothing more may take no replies before it is disconnected, in
+    /// milliseconds.
+    pub replies_ms: u64,
+    /// How long a client that needs a password has to log in, in milliseconds.
+    pub login_ms: u64,
+    /// Bounds of a client's requests.
+    pub limits: Limits,
+    /// How requests are retried after an error.
+    pub policy: Policy,
+    /// What the door shows of the cluster.
+    pub cluster_mode: ClusterMode,
+    /// A pipelined command waits for earlier commands to other ranges. So all take effect in their order.
+    pub orders_pipelines: bool,
+}
+
+/// How far a door looks like a node of a Redis Cluster. No mode serves all clients: see docs/REDIS_CLUSTER.md.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClusterMode {
+    /// `CLUSTER` is refused, as by a single Redis.
+    Refused,
+    /// `CLUSTER` is answered, but `INFO` says `cluster_enabled:0`. So libraries that choose by it keep their plain client.
+    #[default]
+    Answered,
+    /// `CLUSTER` is answered, and `INFO` says `cluster_enabled:1`.
+    Announced,
+}
+
+impl Config {
+    /// Most bytes in the buffers of all clients together. Above that, the connections with the largest buffers are
+    /// closed. Strings that are fetched in parts don't count: see [`downloads_bytes_max`](Self::downloads_bytes_max).
+    pub fn clients_bytes_max(&self) -> usize {
+        self.replies_bytes.saturating_mul(2)
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            deadline_ms: 5_000,
+            window_commands: 1024,
+            window_bytes: 16 << 20,
+            replies_bytes: 512 << 20,
+            keys_reply_bytes_max: 256 << 20,
+            upload_part_bytes: 192 << 10,
+            whole_reply_bytes_max: 64 << 20,
+            downloads_bytes_max: 1 << 30,
+            clients_max: 10_000,
+            clients_possible: usize::MAX,
+            messages_limit: Limit::default(),
+            others_ms: 1_000,
+            replies_ms: 10_000,
+            login_ms: 10_000,
+            limits: Limits::default(),
+            policy: Policy::default(),
+            cluster_mode: ClusterMode::default(),
+            orders_pipelines: false,
+        }
+    }
+}
+
+/// What the door needs from its process.
+pub trait Node: Send + Sync {
+    /// Microseconds since the Unix epoch, for `TIME`.
+    fn unix_micros(&self) -> u64;
+
+    /// Appends the node's lines of a section of `INFO`: `server`, `memory`, `stats`, `replication`,
+    /// `cluster`, `keyspace` or one of its own. Every line must be true.
+    fn info(&self, section: &str, lines: &mut Vec<(String, String)>);
+
+    /// Key lookups by the commands of all connections on this node; `None` if they are not counted.
+    fn lookups(&self) -> Option<Lookups> {
+        None
+    }
+
+    /// The cluster's stores, as `CLUSTER` shows them. Never blocks.
+    fn cluster(&self) -> ClusterView {
+        ClusterView::default()
+    }
+
+    /// The version that all nodes understand, as far as this node knows.
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::CURRENT
+    }
+
+    /// Whether the process can take so many more bytes without running short of memory. May ask the system.
+    fn has_memory_for(&self, _bytes: usize) -> bool {
+        true
+    }
+
+    /// Random bytes that nobody can guess, for passwords; `None` if the process has no source of them.
+    fn secret(&self) -> Option<[u8; 512]> {
+        None
+    }
+
+    /// Runs a command that needs more than this door. Returns the reply, or `None`; then the reply
+    /// goes to `sink` later, once, as the response to `token`.
+    fn run(&self, errand: Errand, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        let (_, _, _) = (errand, sink, token);
+        Some(reply::error("ERR this process is no part of a cluster"))
+    }
+}
+
+/// State that all connections of a Redis door share.
+pub struct Door {
+    /// Limits and timeouts.
+    pub config: Config,
+    /// The known ranges and their leaders.
+    pub cache: Arc<SharedCache>,
+    /// The process that the door belongs to.
+    pub node: Arc<dyn Node>,
+    /// The open connections.
+    pub clients: Arc<Clients>,
+    /// The door's counters.
+    pub metrics: DoorMetrics,
+    /// The subscriptions. A process has one hub, even if it has several doors.
+    pub pubsub: Arc<Hub>,
+    /// Parameters that `CONFIG SET` changes.
+    pub settings: Settings,
+    /// Receives the traced requests; `None` = no request is traced.
+    pub tracer: Option<Arc<dyn Tracer>>,
+    /// The process's transactions across ranges; every node has them. A door without them, as in tests,
+    /// refuses commands with keys in several ranges, and lets no command wait.
+    pub transactions: Option<Arc<Transactions>>,
+    pub(super) users: Mutex<Arc<Users>>,
+    /// Grows after each change of `users`.
+    pub(super) users_generation: AtomicU64,
+    pub(super) refusals: Refusals,
+    /// Bytes that clients who must log in have used beyond their own.
+    pub(crate) strangers_bytes: AtomicUsize,
+    pub(super) slow: SlowLog,
+    pub(super) latency: Latency,
+    pub(super) since: Mutex<Since>,
+    pub(super) http_logged: browser::Logged,
+    pub(super) rates: Rates,
+    /// Each connection that waits holds a clone, so its reference count gives the blocked clients.
+    pub(super) blocked: Arc<()>,
+    pub(super) downloading: Downloading,
+}
+
+impl Door {
+    /// Gives a new door the hub of its process, through which other nodes reach its connections.
+    pub fn set_hub(&mut self, hub: Arc<Hub>) {
+        self.clients = hub.clients.clone();
+        self.pubsub = hub;
+    }
+
+    /// A door without connections.
+    pub fn new(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> Self {
+        let pubsub = Arc::<Hub>::default();
+        Door {
+            config,
+            cache,
+            node,
+            clients: pubsub.clients.clone(),
+            metrics: tally::metrics(),
+            pubsub,
+            settings: Settings::new(&config),
+            tracer: None,
+            transactions: None,
+            users: Mutex::default(),
+            users_generation: AtomicU64::new(0),
+            refusals: Refusals::default(),
+            strangers_bytes: AtomicUsize::new(0),
+            slow: SlowLog::default(),
+            latency: Latency::default(),
+            since: Mutex::default(),
+            http_logged: browser::Logged::default(),
+            rates: Rates::default(),
+            blocked: Arc::default(),
+            downloading: Downloading::new(&config),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! `FLUSHDB` and `FLUSHALL` outside of transactions: a [walk](super::walk) for each range, many at a time.
+//!
+//! The command begins as one walk. Before a walk asks for a page, it hands the keys behind that range to a new walk.
+//!
+//! Invariants:
+//! - The walks' stretches are disjoint, and each page names the end of its stretch. So no key is removed twice, even if
+//!   ranges merge meanwhile.
+//! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
+
+use super::walk::{AfterPage, Walk};
+use crate::reply::is_error;
+use crate::session::unanswered::{door_error, Stage};
+use crate::session::Session;
+use bytes::Bytes;
+use rangekv_model_redis::reply;
+use rangekv_proto::EvaluatorId;
+use rangekv_router::dispatch::{Call, CallId, Dispatcher};
+use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Pages under way at the same time.
+const PAGES_MAX: usize = 64;
+
+/// A `FLUSHDB` or `FLUSHALL` in progress.
+pub(crate) struct Flush {
+    /// The command's name.
+    pub name: &'static str,
+    /// Walks whose next page is to be asked for.
+    due: VecDeque<Walk>,
+    /// Walks that wait for a page, by the part of their call.
+    asked: BTreeMap<u32, Walk>,
+    calls: u32,
+    may_have_removed: bool,
+    /// The first failure: a range's error reply, or why there was no reply. No further page is asked for after it.
+    failure: Option<Result<Bytes, DoorError>>,
+}
+
+impl Flush {
+    /// Carries out `walk`.
+    pub fn new(walk: Walk) -> Self {
+        Flush {
+            name: walk.name(),
+            due: [walk].into(),
+            asked: BTreeMap::new(),
+            calls: 0,
+            may_have_removed: false,
+            failure: None,
+        }
+    }
+
+    /// Asks for the pages that are due, at most one of each range. `now_ms` and `deadline_ms` are the calls' times.
+    fn ask(
+        &mut self,
+        command: u64,
+        calls: &mut Dispatcher,
+        (now_ms, deadline_ms): (u64, u64),
+        stores: &dyn Stores,
+    ) {
+        calls.refresh();
+        let mut later = VecDeque::new();
+        while self.failure.is_none() && self.asked.len() < PAGES_MAX {
+            let Some(mut walk) = self.due.pop_front() else {
+                break;
+            };
+            let route = calls.lookup(walk.at());
+            let range = route.as_ref().map(|route| &route.range);
+            if !calls.is_clear(range) {
+                later.push_back(walk);
+                continue;
+            }
+            if let Some(range) = range {
+                self.due.extend(walk.split_off(&range.end));
+            }
+            self.calls = self.calls.wrapping_add(1);
+            let part = self.calls;
+            let (id, key) = (CallId { command, part }, walk.at().clone());
+            let mut call = Call::new(id, key, EvaluatorId::REDIS, false, walk.page(), deadline_ms);
+            call.patient = true;
+            self.asked.insert(part, walk);
+            // Only reads are answered at once.
+            calls.start(call, route, now_ms, stores);
+        }
+        self.due.append(&mut later);
+    }
+
+    /// Takes in the result of the call `part`, from a range that ends at `range_end`. Returns the command's reply, if
+    /// this was the last one.
+    pub fn on_page(
+        &mut self,
+        part: u32,
+        page: Result<Bytes, DoorError>,
+        range_end: &Bytes,
+    ) -> Option<Bytes> {
+        let mut walk = self.asked.remove(&part)?;
+        match page.map(|page| walk.on_page(&page, range_end)) {
+            Ok(AfterPage::Reply(error)) if is_error(&error) => {
+                self.failure.get_or_insert(Ok(error));
+            }
+            Ok(after) => {
+                self.may_have_removed = true;
+                self.due
+                    .extend(matches!(after, AfterPage::Again).then_some(walk));
+            }
+            Err(error) => {
+                self.may_have_removed |= error.may_have_effect();
+                self.failure.get_or_insert(Err(error));
+            }
+        }
+        if !self.asked.is_empty() {
+            return None;
+        }
+        let why = match &self.failure {
+            None => return self.due.is_empty().then(reply::ok),
+            Some(Ok(error)) if !self.may_have_removed => return Some(error.clone()),
+            Some(Err(error)) if !self.may_have_removed => return Some(door_error(error)),
+            Some(Ok(error)) => String::from_utf8_lossy(error[1..].trim_ascii()).into_owned(),
+            Some(Err(error)) => error.to_string(),
+        };
+        let why = format!("some of the keys may be deleted; {why}");
+        Some(door_error(&DoorError::OutcomeUnknown(why)))
+    }
+}
+
+impl Session {
+    /// Asks for the next pages, if the running walk is a [`Flush`].
+    pub(crate) fn flush(&mut self, now_ms: u64, stores: &dyn Stores) {
+        let Some(number) = self.walking else { return };
+        let index = number.checked_sub(self.first);
+        let entry = index.and_then(|index| self.queue.get_mut(index as usize));
+        if let Some(Stage::Flush(flush)) = entry.map(|entry| &mut entry.stage) {
+            self.page_due = false;
+            let times = (now_ms, now_ms + self.door.config.deadline_ms);
+            flush.ask(number, &mut self.calls, times, stores);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_model_redis::codec::Protocol;
+    use rangekv_model_redis::table::spec;
+
+    /// The first word of the reply after two pages with these results.
+    fn reply_after(
+        first: Result<&'static str, DoorError>,
+        second: Result<&'static str, DoorError>,
+    ) -> String {
+        let args = [Bytes::from("FLUSHALL")];
+        let spec = spec::lookup(&args[0]).unwrap();
+        let walk = || Walk::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
+        let mut flush = Flush::new(walk());
+        flush.asked.extend([(1, walk()), (2, walk())]);
+        let end = Bytes::new();
+        assert_eq!(
+            flush.on_page(2, second.map(Bytes::from), &end),
+            None,
+            "one is open"
+        );
+        let reply = flush.on_page(1, first.map(Bytes::from), &end).unwrap();
+        let text = String::from_utf8_lossy(&reply);
+        text.split(' ').next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_failure_waits_for_the_other_pages_and_says_if_they_had_an_effect() {
+        let down = || DoorError::Unavailable("no leader".into());
+        let unknown = || DoorError::OutcomeUnknown("no answer".into());
+        let done = || Ok("*2\r\n$0\r\n\r\n:1\r\n");
+        assert_eq!(reply_after(Err(down()), Err(down())), "-CLUSTERDOWN");
+        assert_eq!(reply_after(Err(down()), Ok("-ERR no\r\n")), "-ERR");
+        assert_eq!(reply_after(Err(unknown()), Err(down())), "-UNKNOWN");
+        assert_eq!(reply_after(done(), Err(down())), "-UNKNOWN");
+        assert_eq!(reply_after(done(), Ok("-ERR no\r\n")), "-UNKNOWN");
+    }
+}

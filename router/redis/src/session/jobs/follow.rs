@@ -1,0 +1,54 @@
+//! `XREAD` and `XREADGROUP` with `BLOCK` on a connection.
+//!
+//! They wait as [other commands](super::blocking) do. `$` means what is added after the command, so its value is asked for
+//! first. All tries then have ids in its place.
+
+use crate::cross_range::Wait;
+use crate::reply as parse;
+use crate::session::unanswered::Stage;
+use crate::session::Session;
+use bytes::Bytes;
+use rangekv_model_redis::table::spec::{Group, Spec};
+use rangekv_model_redis::types::stream::follow::Follow;
+
+/// Whether the command is an `XREAD` that waits and still has a `$`.
+pub(crate) fn has_open_end(spec: &Spec, args: &[Bytes]) -> bool {
+    let reads = spec.group == Group::Stream && spec.name == "xread";
+    reads && Follow::parse(args).is_some_and(|follow| follow.has_open_end(args))
+}
+
+/// The same wait, but for entries if the command reads streams.
+pub(crate) fn for_entries(wait: Wait, spec: &Spec, args: &[Bytes]) -> Wait {
+    let follow = Follow::parse(args).filter(|_| spec.group == Group::Stream);
+    let Some(follow) = follow else {
+        return wait;
+    };
+    let ids = follow.keys.clone().map(|key| follow.after(args, key));
+    let ids = ids.collect();
+    wait.for_entries(follow.group, ids)
+}
+
+impl Session {
+    /// Takes in where the streams of an `XREAD` end. It is sent now.
+    pub(crate) fn ends_known(
+        &mut self,
+        number: u64,
+        spec: &'static Spec,
+        mut args: Vec<Bytes>,
+        reply: Bytes,
+    ) {
+        let ids = parse::array(&reply);
+        let (Some(follow), Some(ids)) = (Follow::parse(&args), ids) else {
+            return self.take_reply_to(number, reply, args);
+        };
+        for (key, id) in follow.keys.clone().zip(ids) {
+            let typed = &mut args[follow.id_of(key)];
+            if let Some(Some(id)) = parse::bulk(&id).filter(|_| *typed == "$") {
+                *typed = id;
+            }
+        }
+        let index = (number - self.first) as usize;
+        self.queue[index].stage = Stage::Waiting { spec, args };
+        self.waiting.push_front(number);
+    }
+}

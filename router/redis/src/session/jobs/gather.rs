@@ -1,0 +1,224 @@
+//! Commands that are split into a part per range, and whose reply is merged from the replies of the
+//! parts: `MGET`, sums such as `DEL`, and commands that combine values, such as `LCS` and `SUNION`.
+//! The values of the latter are fetched and combined here.
+//!
+//! The parts are steps of a transaction across ranges (`txn/redis/apart.rs`), which makes the command atomic.
+
+use crate::reply as parse;
+use bytes::Bytes;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::internal::records;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_proto::Route;
+use rangekv_router::cache::Routes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How the replies to the parts are merged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Merge {
+    /// Elements in the order of the keys.
+    Array,
+    /// The sum of integers.
+    Sum,
+    /// Values, which LCS compares here.
+    Lcs,
+    /// Records, over which the command is evaluated here.
+    Records,
+}
+
+/// A command in parts.
+#[derive(Debug)]
+pub(crate) struct Gather {
+    merge: Merge,
+    db: u8,
+    protocol: Protocol,
+    /// The command as the client sent it.
+    args: Vec<Bytes>,
+    /// Positions of its keys among the arguments.
+    positions: Vec<usize>,
+    parts: Vec<RangePart>,
+    unanswered: usize,
+    /// An error reply to a part, which becomes the reply to the whole command.
+    failed: Option<Bytes>,
+}
+
+#[derive(Debug)]
+struct RangePart {
+    /// Indexes into `positions`.
+    of: Vec<u32>,
+    reply: Option<Bytes>,
+}
+
+/// Keys that lie in one range: its route, and their indexes in ascending order.
+pub(crate) type Group = (Option<Arc<Route>>, Vec<u32>);
+
+/// Groups keys by the range that holds them. Keys without a route form the last group.
+pub(crate) fn group(cache: &Routes, keys: &[Bytes], of: &[u32]) -> Vec<Group> {
+    let mut order = of.to_vec();
+    order.sort_unstable_by(|a, b| keys[*a as usize].cmp(&keys[*b as usize]));
+    let mut groups: Vec<Group> = Vec::new();
+    let mut unrouted = Vec::new();
+    for index in order {
+        let key = &keys[index as usize];
+        match groups.last_mut() {
+            Some((Some(route), group)) if route.range.contains(key) => group.push(index),
+            _ => match cache.lookup(key) {
+                Some(route) => groups.push((Some(route.clone()), vec![index])),
+                None => unrouted.push(index),
+            },
+        }
+    }
+    if !unrouted.is_empty() {
+        groups.push((None, unrouted));
+    }
+    for (_, group) in &mut groups {
+        group.sort_unstable();
+    }
+    groups
+}
+
+/// As [`group`], for all keys.
+pub(crate) fn group_all(cache: &Routes, keys: &[Bytes]) -> Vec<Group> {
+    let all: Vec<u32> = (0..keys.len() as u32).collect();
+    group(cache, keys, &all)
+}
+
+/// How a command over several ranges is merged; `None` if it can't be split.
+pub(crate) fn merge_of(spec: &Spec) -> Option<Merge> {
+    match spec.scope {
+        Scope::FanOutArray => Some(Merge::Array),
+        Scope::FanOutSum => Some(Merge::Sum),
+        Scope::Lcs => Some(Merge::Lcs),
+        Scope::FanOutRecords => Some(Merge::Records),
+        Scope::SingleRange | Scope::Connection | Scope::Node | Scope::Keyspace => None,
+    }
+}
+
+/// Adds the records in a range's reply; `None` if it can't be read.
+pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> Option<()> {
+    for pair in parse::array(reply)?.chunks_exact(2) {
+        all.insert(parse::bulk(&pair[0])??, parse::bulk(&pair[1])??);
+    }
+    Some(())
+}
+
+impl Gather {
+    /// A command without parts yet.
+    pub fn new(merge: Merge, spec: &Spec, db: u8, protocol: Protocol, args: Vec<Bytes>) -> Self {
+        let positions = spec::keys(spec, &args).collect();
+        Gather {
+            merge,
+            db,
+            protocol,
+            args,
+            positions,
+            parts: Vec::new(),
+            unanswered: 0,
+            failed: None,
+        }
+    }
+
+    /// Adds a part over the keys with these indexes. Returns its command.
+    pub fn add(&mut self, of: Vec<u32>) -> Bytes {
+        let args: Vec<Bytes> = match self.merge {
+            // A part of LCS has one key. LCS is not split if one range holds both keys.
+            Merge::Lcs => {
+                vec![
+                    Bytes::from_static(b"GET"),
+                    self.args[self.positions[of[0] as usize]].clone(),
+                ]
+            }
+            Merge::Records => {
+                let keys = of.iter().map(|i| self.positions[*i as usize]);
+                records::arguments(&self.args[0], keys.map(|at| self.args[at].clone()))
+            }
+            Merge::Array | Merge::Sum => std::iter::once(self.args[0].clone())
+                .chain(
+                    of.iter()
+                        .map(|i| self.args[self.positions[*i as usize]].clone()),
+                )
+                .collect(),
+        };
+        self.parts.push(RangePart { of, reply: None });
+        self.unanswered += 1;
+        encode_command(self.protocol, self.db, &args)
+    }
+
+    /// Takes in the reply to a part. Returns the whole reply if it was the last part.
+    pub fn answer(&mut self, part: u32, reply: Bytes) -> Option<Bytes> {
+        if parse::is_error(&reply) {
+            let reply = match self.merge {
+                Merge::Lcs => CommandError::LcsNotStrings.to_reply(),
+                Merge::Array | Merge::Sum | Merge::Records => reply,
+            };
+            self.failed.get_or_insert(reply);
+        } else {
+            self.parts[part as usize].reply = Some(reply);
+        }
+        self.unanswered -= 1;
+        if self.unanswered > 0 {
+            return None;
+        }
+        let whole = self.failed.take().or_else(|| self.merged());
+        Some(whole.unwrap_or_else(|| {
+            reply::error("ERR a range answered with a reply that can't be merged")
+        }))
+    }
+
+    fn records(&self) -> Option<BTreeMap<Bytes, Bytes>> {
+        let mut all = BTreeMap::new();
+        for part in &self.parts {
+            take_records(&mut all, part.reply.as_ref()?)?;
+        }
+        Some(all)
+    }
+
+    fn merged(&self) -> Option<Bytes> {
+        match self.merge {
+            Merge::Sum => {
+                let mut sum = 0i64;
+                for part in &self.parts {
+                    sum = sum.checked_add(parse::int(part.reply.as_ref()?)?)?;
+                }
+                Some(reply::int(sum))
+            }
+            Merge::Array => {
+                let mut elements = vec![Bytes::new(); self.positions.len()];
+                let mut bytes = 16;
+                for part in &self.parts {
+                    let reply = part.reply.as_ref()?;
+                    let of_part = parse::array(reply)?;
+                    if of_part.len() != part.of.len() {
+                        return None;
+                    }
+                    bytes += reply.len();
+                    for (i, element) in part.of.iter().zip(of_part) {
+                        elements[*i as usize] = element;
+                    }
+                }
+                let mut reply = Reply::with_capacity(self.protocol, bytes);
+                reply.array(elements.len());
+                for element in &elements {
+                    reply.raw(element);
+                }
+                Some(reply.finish())
+            }
+            Merge::Records => {
+                let (all, db) = (self.records()?, self.db);
+                Some(records::evaluate_over(&all, self.protocol, db, &self.args))
+            }
+            Merge::Lcs => {
+                let mut values = [Bytes::new(), Bytes::new()];
+                for part in &self.parts {
+                    let value = parse::bulk(part.reply.as_ref()?)?.unwrap_or_default();
+                    *values.get_mut(part.of[0] as usize)? = value;
+                }
+                let [a, b] = &values;
+                Some(rangekv_model_redis::lcs(self.protocol, &self.args, a, b))
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The `keyspace` section of `INFO`: how many keys each database holds.
+//!
+//! There is no running count. The keys of the whole cluster are counted on request, as for `DBSIZE`. But connecting
+//! clients and dashboards request `INFO` often, so it visits a limited number of records. If these do not cover all
+//! slots, the total is estimated from the slots that were counted: keys are ordered by slot, and hashing spreads them
+//! evenly over the slots. The line `keyspace_sampled_slots` then says how many slots were counted. The estimate is far
+//! off where one `{tag}` has most of the keys.
+
+use crate::session::commands::info;
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys;
+use std::collections::BTreeMap;
+
+/// Most records that are visited, which takes some tens of milliseconds.
+const RECORDS_MAX: u64 = 100_000;
+/// Most pages that are requested. Each range takes at least one.
+const PAGES_MAX: u32 = 1_000;
+/// How long a range may take to answer, in milliseconds, before `INFO` leaves the figures out.
+const PATIENCE_MS: u64 = 500;
+
+/// The counts so far.
+#[derive(Debug)]
+pub(crate) struct KeyspaceFigures {
+    /// The sections before this one, and its heading.
+    before: String,
+    /// The section was requested by name. Then the client waits for it, and gets an error if it
+    /// fails.
+    insists: bool,
+    /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
+    /// expire.
+    databases: BTreeMap<u8, [u64; 4]>,
+    records: u64,
+    pages: u32,
+}
+
+impl KeyspaceFigures {
+    /// For an `INFO` whose other text is `before`. If it `insists`, it fails without these figures.
+    pub fn new(insists: bool, before: String) -> Self {
+        KeyspaceFigures {
+            before,
+            insists,
+            databases: BTreeMap::new(),
+            records: 0,
+            pages: 0,
+        }
+    }
+
+    /// How long a page may take, in milliseconds; `None` = as long as a command.
+    pub fn patience_ms(&self) -> Option<u64> {
+        (!self.insists).then_some(PATIENCE_MS)
+    }
+
+    /// The reply if a range does not answer; `None` = an error.
+    pub fn without(&self, protocol: Protocol) -> Option<Bytes> {
+        (!self.insists).then(|| info::reply(&self.before, protocol))
+    }
+
+    /// Takes in a page's numbers. Returns `None` if they do not have the requested shape.
+    pub fn add(&mut self, numbers: &[i64]) -> Option<()> {
+        let (visited, databases) = numbers.split_first()?;
+        self.pages += 1;
+        self.records += u64::try_from(*visited).ok()?;
+        for of_one in databases.chunks(5) {
+            let [db, counts @ ..] = <[i64; 5]>::try_from(of_one).ok()?;
+            let sums = self.databases.entry(u8::try_from(db).ok()?).or_default();
+            for (sum, count) in sums.iter_mut().zip(counts) {
+                *sum = sum.saturating_add(u64::try_from(count).ok()?);
+            }
+        }
+        Some(())
+    }
+
+    /// Whether enough was visited.
+    pub fn is_enough(&self) -> bool {
+        self.records >= RECORDS_MAX || self.pages >= PAGES_MAX
+    }
+
+    /// The reply. It is exact if all slots were counted, that is, if `next_slot` is `None`.
+    /// Otherwise it is estimated from the slots before `next_slot`, where the next page would
+    /// begin.
+    pub fn reply(&self, next_slot: Option<u16>, protocol: Protocol) -> Bytes {
+        let slots = u64::from(next_slot.map_or(keys::SLOTS, |slot| slot.max(1)));
+        let scaled = |count: u64| {
+            let all = u128::from(count) * u128::from(keys::SLOTS) / u128::from(slots);
+            u64::try_from(all).unwrap_or(u64::MAX)
+        };
+        let mut lines = self.before.clone();
+        for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
+            lines.push_str(&format!(
+                "db{db}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
+                scaled(*keys),
+                scaled(*expiring),
+                left_ms.checked_div(*expiring).unwrap_or(0),
+                scaled(*hashes),
+            ));
+        }
+        if next_slot.is_some() {
+            lines.push_str(&format!("keyspace_sampled_slots:{slots}\r\n"));
+        }
+        info::reply(&lines, protocol)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(line: &str) -> Vec<Bytes> {
+        let words = line.split(' ');
+        words
+            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
+            .collect()
+    }
+
+    fn shown(reply: &Bytes) -> String {
+        let text = String::from_utf8_lossy(reply).into_owned();
+        text.split_once("\r\n").expect("a length").1.to_owned()
+    }
+
+    #[test]
+    fn the_section_is_the_last_of_the_usual_ones() {
+        for line in [
+            "INFO",
+            "info DEFAULT",
+            "INFO server Keyspace",
+            "INFO all",
+            "INFO everything",
+        ] {
+            assert!(info::shows(&args(line), info::KEYSPACE), "{line}");
+        }
+        for line in ["INFO server", "INFO keyspac", "INFO stats commandstats"] {
+            assert!(!info::shows(&args(line), info::KEYSPACE), "{line}");
+        }
+    }
+
+    #[test]
+    fn databases_are_summed_and_shown() {
+        let mut figures = KeyspaceFigures::new(false, "# Keyspace\r\n".into());
+        assert_eq!(
+            figures.add(&[5, 0, 3, 1, 1_000, 1, 7, 2, 0, 0, 0]),
+            Some(())
+        );
+        assert_eq!(figures.add(&[1, 0, 1, 1, 3_001, 1]), Some(()));
+        assert!(!figures.is_enough());
+        let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
+                        db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
+        assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
+    }
+
+    #[test]
+    fn what_was_not_counted_is_estimated_and_said_to_be() {
+        let mut figures = KeyspaceFigures::new(false, String::new());
+        figures
+            .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
+            .expect("numbers");
+        assert!(figures.is_enough());
+        let quarter = keys::SLOTS / 4;
+        assert_eq!(
+            shown(&figures.reply(Some(quarter), Protocol::Resp2)),
+            "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
+        );
+        // All of it in the first slot.
+        let all = shown(&figures.reply(Some(0), Protocol::Resp2));
+        assert!(all.ends_with("keyspace_sampled_slots:1\r\n\r\n"), "{all}");
+    }
+
+    #[test]
+    fn pages_of_another_shape_are_refused() {
+        for numbers in [
+            &[][..],
+            &[-1],
+            &[1, 0, 2, 3, 4],
+            &[1, 300, 1, 1, 1, 1],
+            &[1, 0, -1, 0, 0, 0],
+        ] {
+            let mut figures = KeyspaceFigures::new(false, String::new());
+            assert_eq!(figures.add(numbers), None, "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_info_that_insists_is_told_an_error() {
+        let insists = KeyspaceFigures::new(true, "x".into());
+        assert_eq!(
+            (insists.patience_ms(), insists.without(Protocol::Resp2)),
+            (None, None)
+        );
+        let usual = KeyspaceFigures::new(false, "x".into());
+        assert_eq!(usual.patience_ms(), Some(PATIENCE_MS));
+        let without = usual.without(Protocol::Resp2).expect("the rest");
+        assert_eq!(&without[..], b"$1\r\nx\r\n");
+    }
+}

@@ -1,0 +1,237 @@
+//! `SCAN`: its cursor is valid on any node, even if ranges, leaders and keys change between calls.
+//!
+//! A cursor names a *place*: a slot, and a hash within it. No node keeps state for it. [`cursor`] says
+//! how places are encoded below 2^53.
+//!
+//! - `hash` = 0: go on at the first key of `slot`. A page visits keys in record order, which is by slot. It returns the
+//!   keys of the slots that it read to their end, and leaves the last slot to the next page if it was read in part.
+//!   `COUNT` is a hint: at least one whole slot is returned.
+//! - `hash` > 0: go on within `slot`, which holds more keys than one reply should. Its keys are returned in the order
+//!   of a 48-bit hash of the user key. Each call reads the whole slot and returns the keys with the lowest hashes from
+//!   `hash` on. Keys that no cursor can separate are returned together.
+//!
+//! Redis's guarantee holds: a key that exists from the first call to the last is returned. Whether a cursor has passed
+//! a key depends on that key alone, not on its neighbours, which come and go. The key is returned once, unless a cursor
+//! is used twice.
+//!
+//! Bounds: a reply carries at most `max(COUNT, 4096)` keys beyond `COUNT`. With n keys in a
+//! slot (a database of 100 million has 6,100) a scan of that slot reads about n²/4096 keys:
+//! a million keys under one hash tag cost 244 passes over them; a greater `COUNT` divides that.
+//! Ordinals or prefixes of keys would be cheaper there, but an ordinal shifts when a key
+//! before it is deleted, and a prefix that fits into 48 bits does not tell such keys apart.
+
+use super::cursor::{self, ScanPosition, HASH_MAX};
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::internal::paging;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::types::generic::scan;
+use std::collections::BTreeMap;
+
+/// Most keys of one slot that are returned at once if `COUNT` is smaller.
+const SLOT_KEYS_MAX: usize = 4096;
+/// Most records that one page visits.
+const PAGE_RECORDS_MAX: u32 = 10_000;
+/// Pages that find nothing to return, after which the client gets a new cursor.
+const PAGES_MAX: u32 = 64;
+
+/// One call of `SCAN`.
+#[derive(Debug)]
+pub(crate) struct Scan {
+    slot: u16,
+    pattern: Bytes,
+    kind: Bytes,
+    count: usize,
+    keys_max: usize,
+    page_records: u32,
+    pages: u32,
+    order: Order,
+    cursor: u64,
+    result: Vec<Bytes>,
+}
+
+#[derive(Debug)]
+enum Order {
+    /// By slot: the keys found, in record order.
+    Slots(Vec<Bytes>),
+    /// Within one slot: the keys found with hashes from `from` up to, but not including, `below`, by the hash that a
+    /// cursor can express.
+    Hashes {
+        from: u64,
+        below: u64,
+        found: BTreeMap<u64, Vec<Bytes>>,
+        count: usize,
+    },
+}
+
+impl Scan {
+    /// Reads the arguments, or returns the error reply if they are wrong.
+    pub fn new(args: &[Bytes]) -> Result<Self, Bytes> {
+        let error = |error: CommandError| error.to_reply();
+        let place = cursor::read(scan::parse_cursor(&args[1]).map_err(error)?);
+        let place = place.ok_or_else(|| scan::INVALID_CURSOR.to_reply())?;
+        let options = scan::Options::of_keys(&args[2..]).map_err(error)?;
+        let pattern = options.pattern.map(paging::pattern).unwrap_or_default();
+        let kind = options.type_name.cloned().unwrap_or_default();
+        // No reply is longer than this, so a greater count means the same.
+        let count = options.count.min(1 << 20);
+        let order = match place.hash {
+            0 => Order::Slots(Vec::new()),
+            from => Order::hashes(from),
+        };
+        Ok(Scan {
+            slot: place.slot,
+            pattern,
+            kind,
+            count,
+            keys_max: count.max(SLOT_KEYS_MAX),
+            page_records: (count as u32).clamp(16, PAGE_RECORDS_MAX),
+            pages: 0,
+            order,
+            cursor: 0,
+            result: Vec::new(),
+        })
+    }
+
+    /// Where the first page begins.
+    pub fn start(&self) -> Bytes {
+        keys::slot_start(self.slot)
+    }
+
+    /// Most records that the next page visits.
+    pub fn page_records(&self) -> u32 {
+        match self.order {
+            Order::Slots(_) => self.page_records,
+            Order::Hashes { .. } => PAGE_RECORDS_MAX,
+        }
+    }
+
+    /// `MATCH`, as [`paging::pattern`] gives it.
+    pub fn pattern(&self) -> Bytes {
+        self.pattern.clone()
+    }
+
+    /// `TYPE`; empty = any.
+    pub fn kind(&self) -> Bytes {
+        self.kind.clone()
+    }
+
+    /// Takes in a page, after which the walk would go on at `next` (`None` = the walk's end).
+    /// Returns where it goes on; `None` = the reply is ready.
+    pub fn on_page(&mut self, user_keys: Vec<Bytes>, next: Option<Bytes>) -> Option<Bytes> {
+        self.pages += 1;
+        let reached = next
+            .as_ref()
+            .map_or(keys::SLOTS, |next| keys::slot_at(next));
+        match &mut self.order {
+            Order::Slots(found) => {
+                found.extend(user_keys);
+                if reached > self.slot {
+                    let enough = found.len() >= self.count || self.pages >= PAGES_MAX;
+                    if enough || next.is_none() {
+                        let mut found = std::mem::take(found);
+                        found.retain(|key| keys::slot(key) < reached);
+                        return self.finish(found, reached, 0);
+                    }
+                } else if found.len() > self.keys_max {
+                    self.order = Order::hashes(1);
+                    return Some(self.start());
+                }
+                self.page_records = (self.page_records * 2).min(PAGE_RECORDS_MAX);
+                next
+            }
+            Order::Hashes {
+                from,
+                below,
+                found,
+                count,
+            } => {
+                for key in user_keys {
+                    let hash = hash(&key);
+                    if keys::slot(&key) == self.slot && (*from..*below).contains(&hash) {
+                        let hash = cursor::at_or_before(hash);
+                        found.entry(hash).or_default().push(key);
+                        *count += 1;
+                    }
+                }
+                while let Some(last) = found.last_entry() {
+                    if *count - last.get().len() < self.keys_max {
+                        break;
+                    }
+                    *below = *last.key();
+                    *count -= last.remove().len();
+                }
+                if reached == self.slot {
+                    return next;
+                }
+                let below = *below;
+                let found = std::mem::take(found).into_values().flatten().collect();
+                if below > HASH_MAX {
+                    self.finish(found, self.slot + 1, 0)
+                } else {
+                    self.finish(found, self.slot, below)
+                }
+            }
+        }
+    }
+
+    /// The reply. Called when [`on_page`](Self::on_page) has said that it is ready.
+    pub fn reply(&mut self) -> Bytes {
+        // Bulk strings and arrays are the same in both protocol versions.
+        let mut reply = Reply::new(Protocol::Resp2);
+        reply
+            .array(2)
+            .bulk(self.cursor.to_string().as_bytes())
+            .array(self.result.len());
+        for key in self.result.drain(..) {
+            reply.bulk(&key);
+        }
+        reply.finish()
+    }
+
+    fn finish(&mut self, found: Vec<Bytes>, slot: u16, hash: u64) -> Option<Bytes> {
+        self.result = found;
+        self.cursor = match slot {
+            keys::SLOTS => 0,
+            slot => cursor::write(ScanPosition { slot, hash }),
+        };
+        None
+    }
+}
+
+impl Order {
+    fn hashes(from: u64) -> Self {
+        Order::Hashes {
+            from,
+            below: HASH_MAX + 1,
+            found: BTreeMap::new(),
+            count: 0,
+        }
+    }
+}
+
+/// The position of a key within its slot: 1 to 2^48 − 1. It is part of the meaning of a cursor, so
+/// it must be the same on every node and in every version: FNV-1a, then MurmurHash3's finalizer.
+fn hash(user_key: &[u8]) -> u64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    for byte in user_key {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    }
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    ((hash ^ (hash >> 33)) & HASH_MAX).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_is_part_of_the_cursor_format() {
+        // As computed by an independent implementation of the two published algorithms.
+        assert_eq!(hash(b""), 0x1f60_ba99_2926);
+        assert_eq!(hash(b"user:1000"), 0x27d0_40be_722c);
+    }
+}

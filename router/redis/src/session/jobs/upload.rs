@@ -1,0 +1,362 @@
+//! Long values on their way in: sent to their range while they arrive, see [`upload`].
+//!
+//! The connection keeps only those parts of a value that its range has not confirmed. When the whole command has
+//! arrived, it is executed like any other, with references in place of its long values.
+//!
+//! - The parts of a value are sent in order, several at a time. If the range did not take or did not confirm a part, it
+//!   is sent again, with all parts behind it. A part that arrives twice changes nothing.
+//! - A command that is too long, and that can't be sent in parts, is read to its end and refused. If the connection
+//!   were closed in the middle, a client that is still writing would not see the error.
+//!
+//! Invariant: while a value arrives, no other command is taken in. So the calls of its parts carry the number that the
+//! command will have, and all of them have ended when the command is executed.
+
+use crate::reply as parse;
+use crate::resp::{Parsed, Parser, ProtocolError};
+use crate::session::{door_error, Session};
+use bytes::{Bytes, BytesMut};
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::internal::upload::{self, Reference};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply;
+use rangekv_model_redis::table::spec;
+use rangekv_proto::EvaluatorId;
+use rangekv_router::dispatch::{Call, CallId, Outcome};
+use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
+use std::collections::VecDeque;
+
+/// Most parts of a value that are kept until they are confirmed.
+const PARTS_MAX: usize = 16;
+/// How often in a row sending parts may fail. Each attempt may take as long as a command.
+const FAILURES_MAX: u32 = 2;
+
+/// The long values of a command that is arriving.
+#[derive(Default)]
+pub(crate) struct Uploads {
+    /// References to the complete values, by their positions among the arguments.
+    complete: Vec<(usize, Reference)>,
+    arriving: Option<Arriving>,
+    /// Why the command will not be executed. The rest of it is read and discarded.
+    refusal: Option<Bytes>,
+}
+
+struct Arriving {
+    position: usize,
+    key: Bytes,
+    /// Record key of `key`.
+    record: Bytes,
+    /// Bytes that the client has yet to send.
+    missing: usize,
+    /// The last bytes received, fewer than a part.
+    gathered: BytesMut,
+    /// Parts that are not confirmed. The first begins at `upload.length`.
+    parts: VecDeque<Bytes>,
+    /// How many of `parts` have been sent.
+    sent: usize,
+    /// Calls that have not ended.
+    in_flight: usize,
+    calls: u32,
+    /// Reference to the confirmed bytes; `None` before the first part is confirmed.
+    upload: Option<Reference>,
+    failures: u32,
+}
+
+impl Arriving {
+    fn take_in(&mut self, bytes: &[u8], part_bytes: usize) {
+        self.missing -= bytes.len();
+        self.gathered.extend_from_slice(bytes);
+        while self.gathered.len() >= part_bytes || self.missing == 0 && !self.gathered.is_empty() {
+            let length = self.gathered.len().min(part_bytes);
+            self.parts
+                .push_back(self.gathered.split_to(length).freeze());
+        }
+    }
+
+    fn confirmed(&self) -> u64 {
+        self.upload.map_or(0, |upload| upload.length)
+    }
+
+    /// Takes in the end of a call: how much of the value the range has, or why that is unknown.
+    fn ended(&mut self, result: Result<Reference, DoorError>) -> Result<(), DoorError> {
+        self.in_flight -= 1;
+        match result {
+            Ok(upload) => {
+                let mut confirmed = self.confirmed();
+                while let Some(part) = self.parts.front() {
+                    if confirmed + part.len() as u64 > upload.length {
+                        break;
+                    }
+                    confirmed += part.len() as u64;
+                    self.parts.pop_front();
+                    self.sent = self.sent.saturating_sub(1);
+                    self.failures = 0;
+                }
+                self.upload = Some(Reference {
+                    length: confirmed,
+                    ..upload
+                });
+            }
+            // The part may still be written, but that has no effect.
+            Err(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))
+                if self.failures >= FAILURES_MAX =>
+            {
+                return Err(DoorError::Unavailable(why));
+            }
+            Err(error) if self.failures >= FAILURES_MAX => return Err(error),
+            Err(_) => {}
+        }
+        if self.in_flight == 0 && self.sent > 0 {
+            self.failures += 1;
+            self.sent = 0;
+        }
+        Ok(())
+    }
+}
+
+impl Uploads {
+    /// Whether more of the command can be taken in.
+    pub(crate) fn admits(&self) -> bool {
+        match &self.arriving {
+            None => true,
+            Some(arriving) if arriving.missing == 0 => false,
+            Some(arriving) => self.refusal.is_some() || arriving.parts.len() < PARTS_MAX,
+        }
+    }
+
+    /// Ends the arriving value if it is complete.
+    fn end_complete(&mut self) {
+        let refused = self.refusal.is_some();
+        let is_complete = |arriving: &mut Arriving| {
+            arriving.missing == 0
+                && arriving.in_flight == 0
+                && (refused || arriving.parts.is_empty())
+        };
+        if let Some(arriving) = self.arriving.take_if(is_complete) {
+            let upload = arriving.upload.map(|upload| (arriving.position, upload));
+            self.complete.extend(upload);
+        }
+    }
+}
+
+impl Session {
+    /// Executes the commands that were received, as far as they may be taken in now. Returns
+    /// whether more may be taken in.
+    pub fn take_in(
+        &mut self,
+        parser: &mut Parser,
+        buffer: &mut BytesMut,
+        args: &mut Vec<Bytes>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> bool {
+        while self.accepts_more() {
+            self.follow_users();
+            parser.set_stranger(self.is_stranger());
+            match parser.step(buffer, args) {
+                Ok(Parsed::Command) if self.uploads.is_some() => {
+                    self.execute_uploaded(args, now_ms, stores);
+                }
+                Ok(Parsed::Command) => {
+                    self.is_last_received = buffer.is_empty();
+                    self.execute(args, now_ms, stores);
+                }
+                Ok(Parsed::Nothing) => return true,
+                Ok(Parsed::Long) if self.await_users(now_ms) => {}
+                Ok(Parsed::Long) => self.begin_long(parser, buffer),
+                Ok(Parsed::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
+                Err(error) => {
+                    if matches!(error, ProtocolError::RequestTooBig(_)) {
+                        self.door.clients.count_too_long();
+                    }
+                    self.close(Some(&error.to_string()));
+                }
+            }
+        }
+        false
+    }
+
+    /// Decides how a long argument is taken.
+    #[cold]
+    fn begin_long(&mut self, parser: &mut Parser, buffer: &mut BytesMut) {
+        let can = self.transaction.queued().is_none();
+        let Some((length, position, spec, key)) =
+            parser.offer(buffer).map(|(length, mut arguments)| {
+                let position = arguments.len();
+                let spec = arguments.next().and_then(spec::lookup);
+                let key_at = spec.and_then(|spec| upload::key_of_value(spec.name, position));
+                let key = key_at.and_then(|at| arguments.nth(at - 1));
+                let key = key.filter(|key| can && key.len() <= upload::KEY_BYTES_MAX);
+                (length, position, spec, key.map(Bytes::copy_from_slice))
+            })
+        else {
+            return;
+        };
+        let refused = |uploads: &Uploads| uploads.refusal.is_some();
+        let refused = self.uploads.as_deref().is_some_and(refused);
+        if key.is_none() && parser.can_take_whole() && !refused {
+            // This can't fail: it was checked above.
+            return parser.take_whole().unwrap_or_default();
+        }
+        // The value is written to its range before the whole command can be checked.
+        let checked = spec.zip(key.clone()).filter(|_| !refused);
+        let denied =
+            checked.and_then(|(spec, key)| self.not_allowed(spec, &[spec.name.into(), key]));
+        let uploads = self.uploads.get_or_insert_default();
+        uploads.refusal = uploads.refusal.take().or(denied);
+        if key.is_none() && uploads.refusal.is_none() {
+            uploads.refusal = Some(reply::error(&format!(
+                "ERR the command has more than {} bytes. Only SET, SETNX, SETEX, PSETEX, GETSET, MSET and MSETNX take \
+                 longer values, outside of MULTI and for keys of up to {} bytes",
+                self.door.config.limits.request_bytes_max,
+                upload::KEY_BYTES_MAX,
+            )));
+        }
+        let key = key.unwrap_or_default();
+        uploads.arriving = Some(Arriving {
+            position,
+            record: keys::record_key(self.state.db, &key),
+            key,
+            missing: length,
+            gathered: BytesMut::new(),
+            parts: VecDeque::new(),
+            sent: 0,
+            in_flight: 0,
+            calls: 0,
+            upload: None,
+            failures: 0,
+        });
+        parser.take_in_chunks(buffer);
+    }
+
+    fn on_chunk(&mut self, bytes: &[u8], now_ms: u64, stores: &dyn Stores) {
+        let Some(uploads) = &mut self.uploads else {
+            return;
+        };
+        if let Some(arriving) = &mut uploads.arriving {
+            match uploads.refusal {
+                None => arriving.take_in(bytes, self.door.config.upload_part_bytes),
+                Some(_) => arriving.missing -= bytes.len(),
+            }
+        }
+        uploads.end_complete();
+        self.send_parts(now_ms, stores);
+    }
+
+    /// Sends the parts that have not been sent, or must be sent again.
+    pub(crate) fn send_parts(&mut self, now_ms: u64, stores: &dyn Stores) {
+        // Otherwise the waiting commands would have to wait for the parts, too.
+        if !self.waiting.is_empty() || self.walking.is_some() {
+            return;
+        }
+        let number = self.first + self.queue.len() as u64;
+        let Some(uploads) = self
+            .uploads
+            .as_mut()
+            .filter(|uploads| uploads.refusal.is_none())
+        else {
+            return;
+        };
+        let Some(arriving) = &mut uploads.arriving else {
+            return;
+        };
+        while let Some(part) = arriving.parts.get(arriving.sent).cloned() {
+            // The answer to the first part gives the version for the parts behind it.
+            if arriving.upload.is_none() && arriving.in_flight > 0 {
+                return;
+            }
+            self.calls.refresh();
+            let route = self.calls.lookup(&arriving.record);
+            if !self.calls.admits(route.as_deref()) {
+                return;
+            }
+            let before = arriving.parts.iter().take(arriving.sent);
+            let offset = arriving.confirmed() + before.map(|part| part.len() as u64).sum::<u64>();
+            let version = arriving.upload.map(|upload| upload.version);
+            let args = upload::part(&arriving.key, version, offset, part);
+            let command = encode_command(Protocol::Resp2, self.state.db, &args);
+            let id = CallId {
+                command: number,
+                part: arriving.calls,
+            };
+            let deadline_ms = now_ms + self.door.config.deadline_ms;
+            let key = arriving.record.clone();
+            let mut call = Call::new(id, key, EvaluatorId::REDIS, false, command, deadline_ms);
+            call.patient = true;
+            arriving.calls += 1;
+            arriving.sent += 1;
+            arriving.in_flight += 1;
+            // Writes are never answered at once.
+            self.calls.start(call, route, now_ms, stores);
+        }
+    }
+
+    /// Whether the command of this number is still arriving.
+    pub(crate) fn is_arriving(&self, number: u64) -> bool {
+        self.uploads.is_some() && number == self.first + self.queue.len() as u64
+    }
+
+    /// Takes in the outcome of a part's call.
+    pub(crate) fn part_ended(&mut self, outcome: Outcome) {
+        let Some(uploads) = &mut self.uploads else {
+            return;
+        };
+        let Some(arriving) = &mut uploads.arriving else {
+            return;
+        };
+        let mut refusal = None;
+        let result = outcome.result.and_then(|reply| {
+            let upload = parse::bulk(&reply).flatten();
+            upload
+                .and_then(|upload| Reference::parse(&upload))
+                .ok_or_else(|| {
+                    refusal = Some(reply);
+                    DoorError::Invalid("the range has refused a part of the value".into())
+                })
+        });
+        if let Err(error) = arriving.ended(result) {
+            refusal.get_or_insert_with(|| door_error(&error));
+        }
+        if let Some(refusal) = refusal {
+            uploads.refusal.get_or_insert(refusal);
+            arriving.parts.clear();
+            arriving.gathered = BytesMut::new();
+        }
+        uploads.end_complete();
+    }
+
+    /// Executes a command that has arrived completely, or answers why it is refused. Its long
+    /// values are in their ranges.
+    fn execute_uploaded(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn Stores) {
+        let Some(uploads) = self.uploads.take() else {
+            return;
+        };
+        let found = spec::lookup(&args[0]);
+        if let (None, Some(spec)) = (&uploads.refusal, found) {
+            let positions = uploads.complete.iter().map(|(position, _)| *position);
+            args[0] = upload::name_with(positions, spec.name);
+            for (position, upload) in &uploads.complete {
+                args[*position] = upload.to_bytes();
+            }
+            return self.execute_as(found, args, now_ms, stores);
+        }
+        let context = self.context();
+        self.state.skip_one = false;
+        self.tally.command(found, &self.door.metrics);
+        self.transaction.fail();
+        self.push_reply(context, uploads.refusal.unwrap_or_default());
+    }
+}
+
+/// The arguments for the slow log. A long value is replaced by its number of bytes.
+pub(crate) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
+    let with = args.first().and_then(upload::parse_name);
+    if let Some((positions, name)) = with {
+        args[0] = name;
+        for position in positions {
+            let length = Reference::parse(&args[position]).map_or(0, |upload| upload.length);
+            args[position] = format!("... ({length} more bytes)").into();
+        }
+    }
+    args
+}

@@ -1,0 +1,197 @@
+//! Counters of a session. They are added to the door's counters once per batch of inputs, so a pipeline of a thousand
+//! GETs costs one addition.
+//!
+//! A command's latency runs from the turn of the driver's loop that took it in, to the moment when its reply is in the
+//! connection's buffer. The clock is read once per turn, and again at the end of a turn that has answered commands of
+//! its own. Such commands run one after the other, so `INFO commandstats` divides the turn's time evenly among them.
+
+use super::unanswered::Context;
+use super::Session;
+use crate::metrics::{DoorMetrics, RESP_ERRORS};
+use bytes::Bytes;
+use rangekv_model_redis::table::spec::{self, Spec};
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Tally {
+    /// The connection's id, which selects the stripe of counters.
+    stripe: u64,
+    /// Index of the last command's name, and how many commands of that name came in a row.
+    run: (usize, u64),
+    /// Commands since the last [`flush`](Self::flush).
+    commands: u64,
+    /// Commands taken in and answered in this turn: the index of each name, and how many. Most turns have few names.
+    fresh: Vec<(usize, u64)>,
+    /// When this turn began.
+    turn_us: u64,
+}
+
+impl Tally {
+    pub(super) fn new(connection: u64) -> Self {
+        Tally {
+            stripe: connection,
+            ..Tally::default()
+        }
+    }
+
+    /// A turn of the driver's loop begins.
+    pub(super) fn begin_turn(&mut self, now_us: u64) {
+        self.turn_us = now_us;
+    }
+
+    /// When this turn began, in microseconds.
+    pub(super) fn turn_us(&self) -> u64 {
+        self.turn_us
+    }
+
+    /// Counts a command that was taken in; `None` = its name is unknown.
+    pub(super) fn command(&mut self, spec: Option<&'static Spec>, metrics: &DoorMetrics) {
+        self.commands += 1;
+        let index = position(spec);
+        if self.run.0 != index {
+            self.end_run(metrics);
+            self.run.0 = index;
+        }
+        self.run.1 += 1;
+    }
+
+    /// Counts a command that was refused before it began.
+    pub(super) fn rejected(&self, command: usize, metrics: &DoorMetrics) {
+        metrics.stripe(self.stripe).rejected(command);
+    }
+
+    /// Counts the reply to the command at a [`position`] that was taken in at `began_us`.
+    pub(super) fn replied(
+        &mut self,
+        command: usize,
+        began_us: u64,
+        reply: &[u8],
+        metrics: &DoorMetrics,
+    ) {
+        if reply.first() == Some(&b'-') {
+            let end = reply.iter().position(|b| matches!(b, b' ' | b'\r'));
+            let kind = metrics.kind(&reply[1..end.unwrap_or(reply.len())]);
+            metrics.stripe(self.stripe).error(kind);
+            metrics.stripe(self.stripe).failed(command);
+        }
+        if began_us != self.turn_us {
+            let took = self.turn_us.saturating_sub(began_us);
+            metrics.stripe(self.stripe).answered(command, took, 1);
+            metrics.stripe(self.stripe).took(command, took);
+            return;
+        }
+        match self.fresh.iter_mut().find(|(name, _)| *name == command) {
+            Some((_, count)) => *count += 1,
+            None => self.fresh.push((command, 1)),
+        }
+    }
+
+    /// Whether [`end_turn`](Self::end_turn) has something to count, and so needs the time.
+    pub(super) fn has_fresh(&self) -> bool {
+        !self.fresh.is_empty()
+    }
+
+    /// Ends the turn, and counts the latencies of the commands that it has taken in and answered.
+    pub(super) fn end_turn(&mut self, now_us: u64, metrics: &DoorMetrics) {
+        let took = now_us.saturating_sub(self.turn_us);
+        let stripe = metrics.stripe(self.stripe);
+        let all: u64 = self.fresh.iter().map(|(_, count)| count).sum();
+        for (command, count) in self.fresh.drain(..) {
+            stripe.answered(command, took, count);
+            stripe.took(command, took * count / all);
+        }
+    }
+
+    /// Adds the counts to the door's counters. Returns the number of commands.
+    pub(super) fn flush(&mut self, metrics: &DoorMetrics) -> u64 {
+        self.end_run(metrics);
+        std::mem::take(&mut self.commands)
+    }
+
+    fn end_run(&mut self, metrics: &DoorMetrics) {
+        let count = std::mem::take(&mut self.run.1);
+        if count > 0 {
+            metrics.stripe(self.stripe).requests(self.run.0, count);
+        }
+    }
+}
+
+impl Session {
+    /// Answers a command without running it. An error counts as a refusal.
+    pub(super) fn answer_instead(&mut self, context: Context, reply: Bytes) {
+        let mut command = context.command;
+        if reply.first() == Some(&b'-') {
+            self.tally.rejected(command, &self.door.metrics);
+            command = position(None);
+        }
+        self.push_reply(Context { command, ..context }, reply);
+    }
+}
+
+/// The counters of a Redis door.
+pub(super) fn metrics() -> DoorMetrics {
+    let names = spec::all().iter().map(|spec| spec.name);
+    DoorMetrics::new(names.collect(), RESP_ERRORS)
+}
+
+/// Index of a command's counters; `None` = its name is unknown.
+pub(super) fn position(spec: Option<&'static Spec>) -> usize {
+    spec.map_or(usize::MAX, index)
+}
+
+/// Position in the table of commands.
+pub(super) fn index(spec: &'static Spec) -> usize {
+    let (table, row) = (
+        spec::all().as_ptr() as usize,
+        std::ptr::from_ref(spec) as usize,
+    );
+    (row - table) / size_of::<Spec>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::Outcomes;
+
+    #[test]
+    fn every_row_knows_its_position() {
+        for (at, row) in spec::all().iter().enumerate() {
+            assert_eq!(index(row), at, "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn counts_by_name_kind_and_turn() {
+        let metrics = metrics();
+        let mut tally = Tally::new(3);
+        let (get, set) = (spec::lookup(b"GET"), spec::lookup(b"set"));
+        tally.begin_turn(1_000);
+        for spec in [get, get, set, None] {
+            tally.command(spec, &metrics);
+        }
+        assert_eq!(tally.flush(&metrics), 4);
+        let [of_get, of_set] = [get, set].map(position);
+        tally.replied(of_get, 1_000, b"$-1\r\n", &metrics);
+        tally.replied(of_get, 1_000, b"$-1\r\n", &metrics);
+        let wrong = b"-WRONGTYPE Operation against a key\r\n";
+        tally.replied(of_set, 1_000, wrong, &metrics);
+        assert!(tally.has_fresh());
+        tally.end_turn(1_015, &metrics);
+        tally.begin_turn(5_000);
+        tally.replied(of_set, 1_000, b"+OK\r\n", &metrics);
+        assert!(!tally.has_fresh());
+        let figures = metrics.figures();
+        assert_eq!(figures.requests, [("get", 2), ("set", 1), ("other", 1)]);
+        assert_eq!(figures.errors[1], ("WRONGTYPE", 1));
+        let outcome = |time_us, failed| Outcomes {
+            time_us,
+            rejected: 0,
+            failed,
+        };
+        // Of the 15 microseconds of the first turn the GETs have two thirds.
+        let expected = [outcome(10, 0), outcome(5 + 4_000, 1), outcome(0, 0)];
+        assert_eq!(figures.outcomes, expected);
+        assert_eq!(figures.latency_buckets.iter().sum::<u64>(), 4);
+        assert_eq!(figures.latency_sum_us, 3 * 15 + 4_000);
+    }
+}

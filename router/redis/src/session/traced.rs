@@ -1,0 +1,69 @@
+//! Traces commands from the moment they are read until the reply is in the connection's buffer.
+
+use super::Session;
+use rangekv_model_redis::table::spec::Spec;
+use rangekv_proto::Mark;
+use rangekv_router::trace::{Answered, Asked, Open};
+
+/// Stands for unknown commands, whose names may be private to the client.
+const UNKNOWN: &str = "unknown";
+/// Most letters of an error's first word that are reported.
+const WORD_MAX: usize = 32;
+
+impl Session {
+    /// Begins to trace the command that is being taken in.
+    pub(super) fn begin_trace(&mut self, mark: Mark, spec: Option<&'static Spec>) {
+        let Some(tracer) = &self.door.tracer else {
+            return;
+        };
+        self.calls.trace(Open {
+            command: self.first + self.queue.len() as u64,
+            mark,
+            name: spec.map_or(UNKNOWN, |spec| spec.name),
+            began_ns: tracer.unix_ns(),
+            asked: Asked::default(),
+        });
+    }
+
+    /// Reports the command at the front of the queue, which has its reply, if it is traced. Called
+    /// only while some command is traced.
+    #[cold]
+    pub(super) fn end_trace(&mut self, reply: &[u8]) {
+        let (Some(open), Some(tracer)) = (self.calls.end_trace(self.first), &self.door.tracer)
+        else {
+            return;
+        };
+        tracer.answered(Answered {
+            mark: open.mark,
+            name: open.name,
+            began_ns: open.began_ns,
+            ended_ns: tracer.unix_ns(),
+            asked: open.asked,
+            error: error_word(reply),
+        });
+    }
+}
+
+/// The first word of an error, such as `WRONGTYPE`.
+fn error_word(reply: &[u8]) -> Option<String> {
+    let text = reply.strip_prefix(b"-")?;
+    let end = text.iter().position(|b| !b.is_ascii_alphanumeric());
+    let word = &text[..end.unwrap_or(text.len()).min(WORD_MAX)];
+    Some(String::from_utf8_lossy(word).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::error_word;
+
+    #[test]
+    fn an_error_is_told_by_its_first_word() {
+        assert_eq!(
+            error_word(b"-WRONGTYPE Operation\r\n").as_deref(),
+            Some("WRONGTYPE")
+        );
+        assert_eq!(error_word(b"-ERR\r\n").as_deref(), Some("ERR"));
+        assert_eq!(error_word(b"+OK\r\n"), None);
+        assert_eq!(error_word(b"$-1\r\n"), None);
+    }
+}

@@ -1,0 +1,138 @@
+//! `ACL SETUSER`, `ACL DELUSER` and `CONFIG SET requirepass`, as changes of the records of users.
+
+use super::{record_name, stored, PasswordHash, Records, Users, DEFAULT};
+use bytes::Bytes;
+use rangekv_model_redis::acl::has_blank;
+use rangekv_model_redis::reply;
+use std::fmt;
+
+/// Most words of rules in one command. Each rule is compared with the user's other rules.
+const RULES_MAX: usize = 10_000;
+
+/// A change that a client has asked for.
+#[derive(Clone)]
+pub struct Change(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    Set {
+        name: Bytes,
+        rules: Vec<Bytes>,
+        /// For the user, if it is new.
+        incarnation: u64,
+        /// The password that the node was started with, if the user is `default`.
+        required: Option<PasswordHash>,
+    },
+    Delete(Vec<Bytes>),
+}
+
+impl Change {
+    /// `ACL SETUSER`. No two calls have the same `incarnation`. The error is the reply.
+    pub(crate) fn set(
+        users: &Users,
+        name: &Bytes,
+        words: &[Bytes],
+        incarnation: u64,
+    ) -> Result<Self, Bytes> {
+        if has_blank(name) {
+            return Err(reply::error(
+                "ERR Usernames can't contain spaces or null characters",
+            ));
+        }
+        let count = |word: &Bytes| word.split(u8::is_ascii_whitespace).count();
+        if words.iter().map(count).sum::<usize>() > RULES_MAX {
+            return Err(reply::error(&format!(
+                "ERR ACL SETUSER takes at most {RULES_MAX} rules"
+            )));
+        }
+        Ok(Change(Kind::Set {
+            name: name.clone(),
+            rules: join_selectors(words)?,
+            incarnation,
+            required: users.required.clone().filter(|_| name == DEFAULT),
+        }))
+    }
+
+    /// `CONFIG SET requirepass`. The error is the reply.
+    pub(crate) fn require(users: &Users, password: &[u8]) -> Result<Self, Bytes> {
+        let rule = match password {
+            [] => "nopass".into(),
+            _ => [b">", password].concat().into(),
+        };
+        Change::set(users, &DEFAULT.into(), &["resetpass".into(), rule], 0)
+    }
+
+    /// `ACL DELUSER`. The error is the reply.
+    pub(crate) fn delete(names: &[Bytes]) -> Result<Self, Bytes> {
+        if names.iter().any(|name| name == DEFAULT) {
+            return Err(reply::error("ERR The 'default' user cannot be removed"));
+        }
+        Ok(Change(Kind::Delete(names.to_vec())))
+    }
+
+    /// Changes the records, and returns the reply. After an error they are unchanged; its text is for the client alone,
+    /// since it may quote a password.
+    pub fn apply(&self, records: &mut Records) -> Result<Bytes, String> {
+        let (mut user, rules, required) = match &self.0 {
+            Kind::Delete(names) => {
+                let removed = names
+                    .iter()
+                    .filter_map(|name| records.remove(&record_name(name)));
+                return Ok(reply::int(removed.count() as i64));
+            }
+            Kind::Set {
+                name,
+                rules,
+                incarnation,
+                required,
+            } => (stored(records, name, *incarnation), rules, required),
+        };
+        // Rules about passwords start from what the client sees. Other rules leave the node's password out of the record.
+        let required = required
+            .as_ref()
+            .filter(|_| rules.iter().any(is_about_passwords));
+        if let Some(hash) = required.filter(|_| user.takes_any_password) {
+            user.add_password(hash.clone());
+        }
+        for rule in rules {
+            user.apply(rule).map_err(|why| {
+                let rule = String::from_utf8_lossy(rule);
+                format!("Error in ACL SETUSER modifier '{rule}': {why}")
+            })?;
+        }
+        if required.is_some() && user.takes_any_password {
+            return Err(
+                "this node was started with a password, so the user 'default' must keep one".into(),
+            );
+        }
+        records.insert(record_name(&user.name), user.encode());
+        Ok(reply::ok())
+    }
+}
+
+impl fmt::Debug for Change {
+    /// Leaves the rules out: they hold passwords.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Change").finish_non_exhaustive()
+    }
+}
+
+fn is_about_passwords(rule: &Bytes) -> bool {
+    matches!(rule.first(), Some(b'>' | b'<' | b'#' | b'!')) || rule.eq_ignore_ascii_case(b"nopass")
+}
+
+/// Makes one rule of the words of each selector.
+fn join_selectors(mut words: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
+    let mut rules = Vec::new();
+    while let Some(first) = words.first() {
+        let ends = |word: &Bytes| !first.starts_with(b"(") || word.ends_with(b")");
+        let Some(last) = words.iter().position(ends) else {
+            let first = String::from_utf8_lossy(first);
+            let text = format!("ERR Unmatched parenthesis in acl selector starting at '{first}'.");
+            return Err(reply::error(&text));
+        };
+        rules.push(words[..=last].join(&b' ').into());
+        words = &words[last + 1..];
+    }
+    Ok(rules)
+}

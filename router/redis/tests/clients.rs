@@ -1,0 +1,369 @@
+//! `CLIENT`: what it shows of connections, and what it does to them.
+
+use crate::common;
+
+use bytes::Bytes;
+use common::{Faults, World};
+use parking_lot::Mutex;
+use rangekv_proto::{ReplySink, StoreId};
+use rangekv_router_redis::session::{Config, Door, Errand, Node};
+use std::sync::Arc;
+
+fn text(reply: &Bytes) -> String {
+    String::from_utf8_lossy(reply).into_owned()
+}
+
+#[test]
+fn clients_are_described_and_chosen() {
+    let mut world = World::new(21, 3, Faults::default());
+    let mut other = common::session(&world.door, 2);
+    std::mem::swap(&mut world.session, &mut other);
+    for line in ["SUBSCRIBE a b", "PSUBSCRIBE x*", "SSUBSCRIBE s"] {
+        world.send(line);
+        world.settle();
+    }
+    std::mem::swap(&mut world.session, &mut other);
+    let line = world.ask("CLIENT LIST TYPE pubsub");
+    assert!(line.contains("id=2 ") && !line.contains("id=1 "), "{line}");
+    assert!(
+        line.contains(" flags=P db=0 sub=2 psub=1 ssub=1 multi=-1 watch=0 qbuf=0 qbuf-free=0 ")
+            && line.contains(" cmd=ssubscribe user=default redir=-1 resp=2 "),
+        "{line}"
+    );
+    let line = world.ask("CLIENT LIST TYPE normal");
+    assert!(line.contains("id=1 ") && !line.contains("id=2 "), "{line}");
+    assert!(
+        line.contains(" flags=N ") && line.contains(" cmd=client|list "),
+        "{line}"
+    );
+    assert_eq!(world.ask("CLIENT LIST TYPE replica"), "$0\r\n\r\n");
+    // Messages that the subscriber does not take.
+    world.ask("PUBLISH a hello");
+    let line = world.ask("CLIENT LIST ID 2");
+    assert!(line.contains(" oll=1 omem=99 "), "{line}");
+    for line in ["WATCH k l", "MULTI", "SET k 1"] {
+        world.ask(line);
+    }
+    let mine = world.door.clients.all()[0].clone();
+    assert_eq!(mine.id, 1);
+    let mut third = common::session(&world.door, 3);
+    std::mem::swap(&mut world.session, &mut third);
+    let line = world.ask("CLIENT LIST ID 1");
+    assert!(
+        line.contains(" flags=x ") && line.contains(" multi=1 watch=2 "),
+        "{line}"
+    );
+    let info = world.ask("INFO clients");
+    let watching = "\nwatching_clients:1\r\ntotal_watched_keys:2\r";
+    assert!(info.contains(watching), "{info}");
+    std::mem::swap(&mut world.session, &mut third);
+    world.ask("DISCARD");
+    for (command, expected) in [
+        ("CLIENT KILL TYPE normal ID 1", ":0\r\n"),
+        ("CLIENT KILL TYPE pubsub ID 1", ":0\r\n"),
+        ("CLIENT KILL TYPE pubsub", ":1\r\n"),
+        ("CLIENT KILL TYPE x", "-ERR Unknown client type 'x'\r\n"),
+        (
+            "CLIENT KILL ID 0",
+            "-ERR client-id should be greater than 0\r\n",
+        ),
+        (
+            "CLIENT KILL ID x",
+            "-ERR client-id should be greater than 0\r\n",
+        ),
+        ("CLIENT KILL ID 1 SKIPME maybe", "-ERR syntax error\r\n"),
+        ("CLIENT KILL USER nobody", "-ERR No such user 'nobody'\r\n"),
+        ("CLIENT UNBLOCK 2", ":0\r\n"),
+        (
+            "CLIENT UNBLOCK x",
+            "-ERR value is not an integer or out of range\r\n",
+        ),
+        (
+            "CLIENT UNBLOCK 2 FOO",
+            "-ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR\r\n",
+        ),
+        ("CLIENT TRACKING ON", "+OK\r\n"),
+        ("CLIENT TRACKING OFF", "+OK\r\n"),
+    ] {
+        assert_eq!(world.ask(command), expected, "{command}");
+    }
+    let info = world.ask("INFO stats");
+    for line in [
+        "pubsub_channels:2",
+        "pubsub_patterns:1",
+        "pubsubshard_channels:1",
+    ] {
+        assert!(info.contains(&format!("\r\n{line}\r\n")), "{info}");
+    }
+}
+
+#[test]
+fn a_pause_holds_commands_and_nothing_else() {
+    let mut world = World::new(22, 3, Faults::default());
+    world.ask("SET k 1");
+    for (command, error) in [
+        (
+            "CLIENT PAUSE x",
+            "-ERR timeout is not an integer or out of range\r\n",
+        ),
+        ("CLIENT PAUSE -1", "-ERR timeout is negative\r\n"),
+        (
+            "CLIENT PAUSE 1 FOO",
+            "-ERR CLIENT PAUSE mode must be WRITE or ALL\r\n",
+        ),
+    ] {
+        assert_eq!(world.ask(command), error);
+    }
+    // Longer than a command may take: its deadline starts anew when the pause is over.
+    assert_eq!(world.ask("CLIENT PAUSE 20000 WRITE"), "+OK\r\n");
+    let began = world.now;
+    assert_eq!(world.ask("GET k"), "$1\r\n1\r\n");
+    assert!(world.now < began + 100);
+    world.send("SET k 2");
+    world.send("GET k");
+    world.send("PING");
+    assert!(world.settle() >= 19_000, "the pause lasts");
+    let replies: Vec<String> = world.replies().iter().map(text).collect();
+    assert_eq!(replies, ["+OK\r\n", "$1\r\n2\r\n", "+PONG\r\n"]);
+    // Another connection ends the pause early.
+    assert_eq!(world.ask("CLIENT PAUSE 20000"), "+OK\r\n");
+    world.send("GET k");
+    for _ in 0..50 {
+        world.step();
+    }
+    assert!(world.replies().is_empty());
+    let mut other = common::session(&world.door, 2);
+    std::mem::swap(&mut world.session, &mut other);
+    assert_eq!(world.ask("PING"), "+PONG\r\n");
+    assert_eq!(world.ask("CLIENT UNPAUSE"), "+OK\r\n");
+    std::mem::swap(&mut world.session, &mut other);
+    assert!(world.settle() < 100);
+    assert_eq!(world.replies().len(), 1);
+    // A transaction that only reads is not held by a pause of writes.
+    for line in ["MULTI", "GET k", "CLIENT PAUSE 5000 WRITE"] {
+        world.ask(line);
+    }
+    let began = world.now;
+    assert!(world.ask("EXEC").starts_with("*2\r\n$1\r\n2"));
+    assert!(world.now < began + 100);
+    for line in ["MULTI", "INCR k"] {
+        world.ask(line);
+    }
+    assert_eq!(world.ask("EXEC"), "*1\r\n:3\r\n");
+    assert!(world.now >= began + 4_900);
+}
+
+#[test]
+fn a_pause_of_writes_holds_all_that_may_write() {
+    let library = "#!lua name=l\nredis.register_function('rw', function() return 1 end) \
+                   redis.register_function{function_name='ro', callback=function() return 1 end, flags={'no-writes'}}";
+    let commands: [(&[&[&str]], bool); 9] = [
+        (&[&["EVAL", "return 1", "0"]], true),
+        (&[&["EVAL_RO", "return 1", "0"]], false),
+        (&[&["EVAL", "#!lua flags=no-writes\nreturn 1", "0"]], false),
+        (&[&["FCALL", "rw", "0"]], true),
+        (&[&["FCALL", "RO", "0"]], false),
+        (&[&["FUNCTION", "FLUSH"]], true),
+        (&[&["FUNCTION", "LIST"]], false),
+        (&[&["XGROUP", "DESTROY", "s", "g"]], true),
+        (&[&["MULTI"], &["PUBLISH", "c", "m"], &["EXEC"]], true),
+    ];
+    for (lines, is_held) in commands {
+        let mut world = World::new(23, 3, Faults::default());
+        world.send_args(&["FUNCTION", "LOAD", "REPLACE", library]);
+        world.settle();
+        world.replies();
+        world.ask("CLIENT PAUSE 500 WRITE");
+        lines.iter().for_each(|line| world.send_args(line));
+        assert_eq!(world.settle() > 400, is_held, "{lines:?}");
+    }
+}
+
+#[test]
+fn a_client_that_a_pause_holds_is_blocked() {
+    let mut world = World::new(24, 3, Faults::default());
+    let mut other = World::new(25, 3, Faults::default());
+    other.session = common::session(&world.door, 2);
+    world.ask("CLIENT PAUSE 500 WRITE");
+    world.send("SET k 1");
+    world.step();
+    assert!(other.ask("INFO clients").contains("blocked_clients:1\r"));
+    assert!(other.ask("CLIENT LIST ID 1").contains(" flags=b "));
+    assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
+    world.settle();
+    assert!(other.ask("INFO clients").contains("blocked_clients:0\r"));
+    assert!(other.ask("CLIENT LIST ID 1").contains(" flags=N "));
+}
+
+#[test]
+fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
+    let ids = |store: u64, unix_us: u64| {
+        let door = Door::new(
+            Config::default(),
+            Arc::default(),
+            Arc::new(common::TestNode),
+        );
+        door.clients.begin_ids(StoreId(store), unix_us);
+        let open = |_| common::Closed::default().open(&door, 0).id;
+        let ids: Vec<u64> = (0..100).map(open).collect();
+        assert!(ids.is_sorted() && door.clients.accepted() == 100);
+        ids
+    };
+    let mut all = std::collections::BTreeSet::new();
+    // Stores that join have ids from 100,000 on.
+    for store in [1, 2, 100_000, 108_192, (1 << 20) - 1, (1 << 40) + 7] {
+        for started_us in [1_800_000_000_000_000, 1_800_000_000_020_000, u64::MAX] {
+            for id in ids(store, started_us) {
+                assert!(
+                    id < 1 << 53 && all.insert(id),
+                    "{store}, {started_us}: {id}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn replies_are_left_out_when_the_client_says_so() {
+    let mut world = World::new(13, 3, Faults::default());
+    for command in [
+        "CLIENT REPLY OFF",
+        "SET k v",
+        "PING",
+        "CLIENT REPLY ON",
+        "CLIENT REPLY SKIP",
+        "SET k w",
+        "GET k",
+        "QUIT",
+        "PING",
+    ] {
+        world.send(command);
+    }
+    world.settle();
+    let replies: Vec<String> = world.replies().iter().map(text).collect();
+    assert_eq!(replies, ["+OK\r\n", "$1\r\nw\r\n", "+OK\r\n"]);
+    assert!(world.session.is_finished());
+}
+
+#[test]
+fn clients_are_killed_by_their_age() {
+    let mut world = World::new(14, 3, Faults::default());
+    let _other = common::session(&world.door, 2);
+    let age_s = world.now / 1000 + 10;
+    let kill = format!("CLIENT KILL MAXAGE {age_s}");
+    assert_eq!(world.ask(&kill), ":0\r\n");
+    world.now += 11_000;
+    assert_eq!(world.ask(&kill), ":1\r\n");
+}
+
+#[test]
+fn info_has_what_monitoring_tools_read() {
+    let mut world = World::new(13, 3, Faults::default());
+    world.door.sample(1_000);
+    world.session.begin_turn(5_000);
+    for command in ["SET k v", "GET k", "GET k", "GET", "LPUSH k v"] {
+        world.ask(command);
+    }
+    world.session.end_turn(|| 5_900);
+    world.door.sample(3_000);
+    let info = world.ask("INFO everything");
+    for line in [
+        "blocked_clients:0",
+        "instantaneous_ops_per_sec:2",
+        "evicted_keys:0",
+        "keyspace_hits:7",
+        "keyspace_misses:2",
+        "expired_keys:1",
+        "expired_subkeys:3",
+        "evicted_scripts:0",
+        "watching_clients:0",
+        "cmdstat_get:calls=2,usec=360,usec_per_call=180.00,rejected_calls=1,failed_calls=0",
+        "cmdstat_lpush:calls=1,usec=180,usec_per_call=180.00,rejected_calls=0,failed_calls=1",
+    ] {
+        assert!(info.contains(&format!("\r\n{line}\r\n")), "{line}: {info}");
+    }
+    assert_eq!(world.ask("CONFIG RESETSTAT"), "+OK\r\n");
+    let info = world.ask("INFO everything");
+    for line in ["keyspace_hits:0", "keyspace_misses:0", "expired_keys:0"] {
+        assert!(info.contains(&format!("\r\n{line}\r\n")), "{line}: {info}");
+    }
+    assert!(!info.contains("cmdstat_get:"), "{info}");
+    // A table in docs/INFO.md names each field, or a part of it before `…`.
+    let page = include_str!("../../../docs/INFO.md");
+    let names = info.lines().filter_map(|line| line.split_once(':'));
+    for (name, _) in names.filter(|(name, _)| !name.starts_with("rangekv_")) {
+        let mut groups = ["cmdstat_", "errorstat_", "db"].into_iter();
+        let known = groups.find(|group| name.starts_with(group));
+        let written = known.map_or(format!("`{name}`"), |group| format!("`{group}…`"));
+        assert!(page.contains(&written), "{name}");
+    }
+}
+
+/// A node whose errands do not end.
+#[derive(Default)]
+struct Patient(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
+
+impl Node for Patient {
+    fn unix_micros(&self) -> u64 {
+        0
+    }
+    fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
+    fn run(&self, errand: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        if let Errand::Wait { waiter, .. } = errand {
+            *self.1.lock() = waiter;
+        }
+        *self.0.lock() = Some(token);
+        None
+    }
+}
+
+#[test]
+fn a_client_in_a_wait_is_blocked() {
+    let world = World::new(14, 3, Faults::default());
+    let node = Arc::new(Patient::default());
+    let door = Door::new(Config::default(), Default::default(), node.clone());
+    let door = Arc::new(door);
+    let (mut waiting, mut other) = (common::session(&door, 1), common::session(&door, 2));
+    let words = |line: &str| line.split(' ').map(|w| Bytes::from(w.to_owned())).collect();
+    let mut blocked = || {
+        other.execute(&mut words("INFO clients"), 0, &*world.fake);
+        let info = text(&other.replies().split().freeze());
+        let found = info
+            .lines()
+            .find(|line| line.starts_with("blocked_clients:"));
+        found.expect("the field").to_owned()
+    };
+    assert_eq!(blocked(), "blocked_clients:0");
+    waiting.execute(&mut words("WAIT 9 0"), 0, &*world.fake);
+    waiting.pump(0, &*world.fake);
+    assert_eq!(blocked(), "blocked_clients:1");
+    let token = node.0.lock().expect("the node was asked");
+    waiting.on_response(token, Ok(Bytes::from(":0\r\n")), 1, &*world.fake);
+    waiting.pump(1, &*world.fake);
+    assert_eq!(text(&waiting.replies().split().freeze()), ":0\r\n");
+    assert_eq!(blocked(), "blocked_clients:0");
+}
+
+#[test]
+fn client_unblock_ends_a_wait() {
+    let node = Arc::new(Patient::default());
+    let door = Arc::new(Door::new(Config::default(), Arc::default(), node.clone()));
+    let [mut waiting, mut other] = [1, 2].map(|seed| World {
+        session: common::session(&door, seed),
+        ..World::new(seed, 3, Faults::default())
+    });
+    for (how, expected) in [("ERROR", "-UNBLOCKED "), ("TIMEOUT", ":2")] {
+        waiting.send("WAIT 9 0");
+        waiting.step();
+        assert_eq!(node.1.lock().strong_count(), 1, "the errand goes on");
+        assert_eq!(other.ask(&format!("CLIENT UNBLOCK 1 {how}")), ":1\r\n");
+        waiting.step();
+        assert_eq!(node.1.lock().strong_count(), 0, "the errand ends");
+        let token = node.0.lock().expect("the node was asked");
+        let World { session, fake, .. } = &mut waiting;
+        session.on_response(token, Ok(":2\r\n".into()), 1, &**fake);
+        waiting.settle();
+        assert!(text(&waiting.replies()[0]).starts_with(expected), "{how}");
+        assert_eq!(other.ask("CLIENT UNBLOCK 1"), ":0\r\n");
+    }
+}

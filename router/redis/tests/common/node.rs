@@ -1,0 +1,109 @@
+//! The rest of a node, as far as sessions ask it.
+
+use super::*;
+use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::users::{Records, Users};
+
+pub struct TestNode;
+
+thread_local! {
+    static LIBRARIES: RefCell<Map> = const { RefCell::new(Map::new()) };
+/// The records of users, and whether the door has yet to be told.
+static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), false)) };
+    /// Errands that are done. `World::step` tells the session.
+    pub static ERRANDS: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Gives the door the users and settings if they have changed.
+pub fn tell_users(door: &Door) {
+    if USERS.with_borrow_mut(|(_, are_new)| std::mem::take(are_new)) {
+        replicate(door);
+    }
+}
+
+/// Gives the door the users and settings.
+pub fn replicate(door: &Door) {
+    USERS.with_borrow(|(records, _)| {
+        let values = Values::new(records);
+        door.pubsub.news.set_classes(values.events());
+        door.set_settings(values);
+        door.set_users(Users::new(records, None, true));
+    });
+}
+
+/// Changes the records of users and settings, for the errand with this token.
+fn change_records(token: u64, apply: impl FnOnce(&mut Records) -> Result<Bytes, String>) {
+    let reply = USERS.with_borrow_mut(|(records, are_new)| {
+        *are_new = true;
+        apply(records)
+    });
+    let reply = reply.unwrap_or_else(|why| format!("-ERR {why}\r\n").into());
+    ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
+}
+
+/// Evaluates a command over a range that holds everything.
+fn alone(map: &mut Map, command: &Bytes) -> Bytes {
+    let context = Context {
+        now_ms: 0,
+        latest_ms: 0,
+        seed: 0,
+        start: b"",
+        end: b"",
+        cluster: ClusterVersion::CURRENT,
+    };
+    let mut txn = Txn::new(&*map);
+    let reply = RedisModel.evaluate(&context, command, &mut txn);
+    let writes = txn.into_writes();
+    apply(map, writes);
+    reply
+}
+
+impl Node for TestNode {
+    fn unix_micros(&self) -> u64 {
+        1_700_000_000_123_456
+    }
+    fn cluster_version(&self) -> rangekv_proto::ClusterVersion {
+        rangekv_proto::ClusterVersion::CURRENT
+    }
+    fn lookups(&self) -> Option<Lookups> {
+        Some(Lookups {
+            found: 7,
+            missed: 2,
+            expired: 1,
+            expired_fields: 3,
+        })
+    }
+    /// Answers that there are no replicas. The libraries of functions are those of the thread.
+    fn run(&self, errand: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        let (local, protocol) = match errand {
+            Errand::Wait {
+                local, protocol, ..
+            } => (local, protocol),
+            Errand::Functions { command, .. } => {
+                let reply = LIBRARIES.with_borrow_mut(|map| alone(map, &command));
+                ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
+                return None;
+            }
+            Errand::Users(change) => {
+                change_records(token, |records| change.apply(records));
+                return None;
+            }
+            Errand::Settings(change) => {
+                change_records(token, |records| change.apply(records));
+                return None;
+            }
+            _ => return Some(Bytes::from_static(b"-ERR no cluster\r\n")),
+        };
+        let mut reply = Reply::new(protocol);
+        match local {
+            None => reply.int(0),
+            Some(_) => reply.array(2).int(1).int(0),
+        };
+        Some(reply.finish())
+    }
+    fn info(&self, section: &str, lines: &mut Vec<(String, String)>) {
+        if section == "memory" {
+            lines.push(("used_memory".into(), "1".into()));
+        }
+    }
+}

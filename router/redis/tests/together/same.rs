@@ -1,0 +1,132 @@
+//! Random commands are answered by many ranges as by one.
+
+use super::compare::{same_reply, show};
+use super::grammar::{self, Rng};
+use super::{rest, streams, world, Faults, World};
+use bytes::Bytes;
+
+const STEPS: usize = 60;
+const SEQUENCES: u64 = 400;
+
+fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+fn steps(seed: u64) -> Vec<Vec<Bytes>> {
+    let mut rng = Rng::new(seed ^ 0x70_6e7e);
+    let mut steps = Vec::new();
+    let about_streams = seed.is_multiple_of(5);
+    let command = |rng: &mut Rng, step: usize| {
+        if about_streams {
+            streams::command(rng, step)
+        } else {
+            grammar::command(rng, seed)
+        }
+    };
+    while steps.len() < STEPS {
+        if rng.one_in(2) {
+            steps.push(command(&mut rng, steps.len()));
+            continue;
+        }
+        steps.push(words("MULTI"));
+        for _ in 0..rng.below(8) {
+            steps.push(command(&mut rng, steps.len()));
+        }
+        steps.push(words("EXEC"));
+    }
+    steps
+}
+
+/// Random choices differ, because evaluations are counted differently.
+fn is_random(command: &[Bytes]) -> bool {
+    let name = command[0].to_ascii_lowercase();
+    name.ends_with(b"randmember") || name.ends_with(b"randfield") || name == b"spop"
+}
+
+fn run(world: &mut World, command: &[Bytes]) -> Bytes {
+    let mut args = command.to_vec();
+    world.session.execute(&mut args, world.now, &*world.fake);
+    world.settle();
+    world.session.replies().split().freeze()
+}
+
+/// The first difference, if there is any.
+fn compare(seed: u64, steps: &[Vec<Bytes>]) -> Option<String> {
+    let mut one = World::new(seed, 3, Faults::default());
+    let mut many = world(seed, Faults::default());
+    for world in [&mut one, &mut many] {
+        world.fake.set_clock(|_| 1_700_000_000_000);
+        let protocol = if seed.is_multiple_of(2) {
+            "HELLO 2"
+        } else {
+            "HELLO 3"
+        };
+        run(world, &words(protocol));
+    }
+    let mut queued: Vec<Vec<Bytes>> = Vec::new();
+    for (at, command) in steps
+        .iter()
+        .filter(|command| !is_random(command))
+        .enumerate()
+    {
+        let (expected, found) = (run(&mut one, command), run(&mut many, command));
+        let elements = |reply| rangekv_router_redis::reply::array(reply);
+        let same = if command[0][..] == *b"EXEC" {
+            match (elements(&expected), elements(&found)) {
+                (Some(expected), Some(found)) => {
+                    let pairs = queued.iter().zip(expected.iter().zip(&found));
+                    expected.len() == found.len()
+                        && pairs.into_iter().all(|(c, (a, b))| same_reply(c, b, a))
+                }
+                _ => expected == found,
+            }
+        } else {
+            same_reply(command, &found, &expected)
+        };
+        if !same {
+            return Some(format!(
+                "step {at}: {}\n  one range   {expected:?}\n  many ranges {found:?}",
+                show(command)
+            ));
+        }
+        match &expected[..] {
+            b"+QUEUED\r\n" => queued.push(command.clone()),
+            _ => queued.clear(),
+        }
+    }
+    rest(&mut many);
+    None
+}
+
+#[test]
+fn many_ranges_answer_as_one() {
+    let number = |name: &str| -> Option<u64> { std::env::var(name).ok()?.parse().ok() };
+    let seeds = match number("RANGEKV_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("RANGEKV_SEQUENCES").unwrap_or(SEQUENCES),
+    };
+    for seed in seeds {
+        let mut steps = steps(seed);
+        if compare(seed, &steps).is_none() {
+            continue;
+        }
+        // Removes smaller and smaller pieces as long as the rest still fails.
+        let mut size = steps.len() / 2;
+        while size > 0 {
+            let mut at = 0;
+            while at < steps.len() {
+                let mut fewer = steps.clone();
+                fewer.drain(at..(at + size).min(steps.len()));
+                if compare(seed, &fewer).is_some() {
+                    steps = fewer
+                } else {
+                    at += size
+                }
+            }
+            size /= 2;
+        }
+        let lines: Vec<String> = steps.iter().map(|command| show(command)).collect();
+        let why = compare(seed, &steps).expect("it failed before");
+        panic!("RANGEKV_SEED={seed}\n{}\n{why}", lines.join("\n"));
+    }
+}

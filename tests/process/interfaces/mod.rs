@@ -1,0 +1,18 @@
+//! What clients and operators see through each door.
+
+mod access_keys;
+mod dynamo;
+mod events;
+mod functions;
+pub(crate) mod grpc;
+mod indexes;
+mod kv;
+mod pubsub;
+mod redis;
+mod sdk;
+pub(crate) mod security;
+pub(crate) mod status;
+mod traces;
+mod users;
+mod vault;
+mod web_pages;

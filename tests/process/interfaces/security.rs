@@ -1,0 +1,111 @@
+//! `--secure`, as real clients see it. The scripts in tests/security start their own nodes.
+
+use super::grpc::python;
+use crate::cluster::{rangekv, until, Cluster, PATIENCE};
+use crate::process::Process;
+use ::redis::cluster::ClusterClientBuilder;
+use ::redis::{cmd, Client, ClientTlsConfig, TlsCertificates, TypedCommands};
+use std::path::Path;
+use std::process::Command;
+
+#[test]
+fn the_table_of_ports_and_roles_is_true() {
+    check("table.py");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn a_cluster_goes_to_tls_and_to_new_certificates_without_a_failed_request() {
+    check("rolling.py");
+}
+
+#[test]
+fn strangers_hold_neither_memory_nor_connections() {
+    check("strangers.py");
+}
+
+#[test]
+fn the_demo_and_placement_nodes_start_with_tls() {
+    check("starting.py");
+}
+
+#[test]
+fn redis_rs_logs_in_over_tls() {
+    let mut cluster = Cluster::new(1);
+    let (certs, address) = (cluster.root().join("certs"), cluster.nodes[0].redis);
+    let node = &mut cluster.nodes[0];
+    node.single = true;
+    let flags = [
+        "--require-client-certificates",
+        "--secure",
+        certs.to_str().unwrap(),
+    ];
+    node.flags = flags.map(String::from).into();
+    node.start();
+    let read = |name: &str| {
+        until(name, || {
+            std::fs::read(certs.join(name)).map_err(|e| e.to_string())
+        })
+    };
+    until("the door is open", || {
+        std::net::TcpStream::connect(address).map_err(|e| e.to_string())
+    });
+    let certificates = || TlsCertificates {
+        root_cert: Some(read("ca.crt")),
+        client_tls: Some(ClientTlsConfig {
+            client_cert: read("client.admin.crt"),
+            client_key: read("client.admin.key"),
+        }),
+    };
+    let url =
+        |login: &str, protocol: u8| format!("rediss://{login}@{address}/?protocol=resp{protocol}");
+    let connect = |url: String, tls| Client::build_with_tls(url, tls)?.get_connection();
+
+    let password = String::from_utf8(read("redis-password")).unwrap();
+    let administrator = format!("default:{}", password.trim());
+    let create = cmd("ACL")
+        .arg(&["SETUSER", "shop", "on", ">hunter2", "~cart:*", "+@all"])
+        .clone();
+    until("a user is created", || {
+        let admin = connect(url(&administrator, 2), certificates());
+        admin
+            .and_then(|mut admin| create.exec(&mut admin))
+            .map_err(|e| e.to_string())
+    });
+    for protocol in [2, 3] {
+        let mut shop = connect(url("shop:hunter2", protocol), certificates()).unwrap();
+        until("the store serves", || {
+            shop.set("cart:1", protocol).map_err(|e| e.to_string())
+        });
+        assert_eq!(shop.get_int("cart:1").unwrap(), Some(protocol.into()));
+        assert_eq!(shop.get("orders").unwrap_err().code(), Some("NOPERM"));
+        assert!(connect(url("shop:wrong", protocol), certificates()).is_err());
+    }
+    let nameless = TlsCertificates {
+        client_tls: None,
+        ..certificates()
+    };
+    assert!(connect(url("shop:hunter2", 2), nameless).is_err());
+    let by_slots = ClusterClientBuilder::new([url("shop:hunter2", 2)]).certs(certificates());
+    let mut shop = by_slots.build().unwrap().get_connection().unwrap();
+    assert_eq!(shop.get_int("cart:1").unwrap(), Some(3));
+}
+
+/// Runs a script of tests/security.
+pub fn check(script: &str) {
+    let turn = Cluster::new(0);
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/security");
+    let mut command = Command::new(python());
+    command.env("GRPC_VERBOSITY", "NONE");
+    command.arg("-Bu").arg(scripts.join(script));
+    command
+        .arg(rangekv().get_program())
+        .current_dir(turn.root());
+    let mut process = Process::spawn(script, &mut command, &turn.root().join("output"));
+    let status = process.wait(PATIENCE * 5);
+    println!("{}", process.output());
+    assert!(
+        status.is_some_and(|status| status.success()),
+        "{script}: {status:?}"
+    );
+}

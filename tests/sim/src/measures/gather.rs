@@ -1,0 +1,100 @@
+//! Shows that the placement driver undoes the splits that a steady load of transactions crosses, and then comes to rest.
+//! Nothing fails meanwhile. There are five stores and three replicas of each range, so replicas must move too.
+//!
+//! Virtual time has no busy processors and no gigabytes. `pd/tests/steady.rs` has a model of both.
+
+use super::reshape::Change;
+use crate::cluster::Cluster;
+use crate::faults::{Class, Faults};
+use crate::workloads::workload::Workload;
+use crate::world::schedule::{Time, MS, SEC};
+use rangekv_pd::operator::Scheduler;
+use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use std::collections::BTreeSet;
+
+/// The placement is at rest after this time.
+const SETTLED_MAX: Time = 60 * SEC;
+/// It is at rest if it has begun no operator for so long. That is longer than a group stays gathered without reason.
+const REST: Time = 40 * SEC;
+
+/// A steady load, and what the placement driver may do about it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Steady {
+    /// Scripts and other transactions on a few hot keys, as job queues have them, beside commands on single keys.
+    Queues,
+    /// The same, but `range-merge` is off.
+    QueuesWithoutMerges,
+    /// Only commands on single keys.
+    SingleKeys,
+}
+
+/// Runs `steady` on a keyspace that is split, until the placement is at rest. Returns when it began its last operator. An
+/// error is a bug that was found.
+pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
+    let mut faults = Faults::none();
+    faults.classes.push(Class::Placement);
+    if steady != Steady::QueuesWithoutMerges {
+        // This switches the setting on. The nemesis merges nothing, since it has no interval for that.
+        faults.classes.push(Class::Merge);
+    }
+    (faults.stores, faults.sync_mean) = (5, MS / 2);
+    (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
+    let mut workload = Workload::even(60, 8, 50 * MS);
+    if steady != Steady::SingleKeys {
+        workload.apart = Workload::apart(seed).apart;
+    }
+    let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
+    cluster.run_until(2 * SEC)?;
+    while cluster.data_leaders().len() < 5 {
+        cluster.reshape(Change::Split)?;
+        cluster.run_until(cluster.schedule.now() + SEC / 2)?;
+    }
+    cluster.keeps_pace = true;
+    let (mut proposed, mut changed) = (0, cluster.schedule.now());
+    while cluster.schedule.now() < changed + REST {
+        cluster.run_until(cluster.schedule.now() + SEC)?;
+        let all = cluster.proposed(|_| true);
+        if std::mem::replace(&mut proposed, all) != all {
+            changed = cluster.schedule.now();
+        }
+        if changed > SETTLED_MAX {
+            return Err(format!("no rest{}", cluster.placement_history()));
+        }
+    }
+    cluster.check_outcome(steady).map(|()| changed)
+}
+
+impl Cluster {
+    fn check_outcome(&self, steady: Steady) -> Result<(), String> {
+        let leaders = self.data_leaders();
+        let stores: BTreeSet<StoreId> = leaders.iter().copied().collect();
+        let gathered = self.proposed(|scheduler| scheduler == Scheduler::GatherRanges);
+        let is_right = match steady {
+            Steady::Queues => leaders.len() == 1,
+            Steady::QueuesWithoutMerges => leaders.len() >= 5,
+            Steady::SingleKeys => gathered == 0 && stores.len() >= 3,
+        };
+        let why = || self.placement_history() + &self.placement_reasons();
+        is_right
+            .then_some(())
+            .ok_or_else(|| format!("at rest with leaders on {leaders:?}{}", why()))
+    }
+
+    /// The leader of each data range.
+    fn data_leaders(&self) -> Vec<StoreId> {
+        let led = self.led().into_iter();
+        let data = led.filter(|(range, _)| range.id != PLACEMENT_RANGE);
+        data.map(|(_, leader)| leader.store).collect()
+    }
+
+    /// How many operators the `chosen` schedulers have proposed.
+    fn proposed(&self, chosen: impl Fn(Scheduler) -> bool) -> u64 {
+        let leader = self.placement_leader();
+        let all = leader
+            .into_iter()
+            .flat_map(|leader| leader.scheduler_status());
+        all.filter(|status| chosen(status.scheduler))
+            .map(|status| status.proposed_in_all)
+            .sum()
+    }
+}

@@ -12,6 +12,8 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use crate::layout::position::End;
 use crate::layout::value::Kind;
+use crate::table::key_specs::Movable;
+use crate::table::spec;
 use crate::types::list;
 use crate::types::stream;
 use crate::types::zset::zset_pop;
@@ -42,10 +44,10 @@ pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = By
 
 /// The timeout among the arguments of a blocking command, in milliseconds; 0 = none.
 pub fn timeout_ms(args: &[Bytes]) -> Result<u64, CommandError> {
-    let name = args[0].to_ascii_lowercase();
-    let at = match &name[..] {
-        b"xread" | b"xreadgroup" => return Ok(stream::waits_ms(args).unwrap_or(0)),
-        b"blmpop" | b"bzmpop" => 1,
+    let at = match spec::lookup(&args[0]).map(|spec| spec.movable) {
+        Some(Movable::AfterStreams(_)) => return Ok(stream::waits_ms(args).unwrap_or(0)),
+        // The timeout stands before the number of keys.
+        Some(Movable::Counted(at)) => usize::from(at) - 1,
         _ => args.len() - 1,
     };
     let typed = &args[at];

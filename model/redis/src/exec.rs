@@ -51,6 +51,9 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::WRITTEN_BYTES_MAX;
 use crate::layout::value::Value;
+use crate::table::key_specs::{Movable, Uses, CHANGES};
+use crate::table::plan::Plan;
+use crate::table::row;
 use crate::table::spec::{self, Flags, Group, Scope, Spec};
 use crate::table::subcommands;
 use bytes::Bytes;
@@ -78,20 +81,18 @@ pub static READS: Spec = sent_as(Flags::READONLY);
 pub static WRITES: Spec = sent_as(Flags::WRITE);
 
 const fn sent_as(flags: Flags) -> Spec {
-    Spec {
-        name: "exec",
-        arity: -2,
-        flags: flags.and(Flags::MOVABLE_KEYS),
-        first_key: 0,
-        last_key: 0,
-        key_step: 0,
-        count_at: 0,
-        group: Group::Transactions,
-        since: "1.2.0",
-        scope: Scope::SingleRange,
-        summary: "A transaction on its way to a range.",
-        evaluate,
-    }
+    let keys = row::movable(
+        row::NOWHERE,
+        Movable::Transaction,
+        Uses::All(CHANGES),
+        Plan::BySession,
+    );
+    let docs = (
+        Group::Transactions,
+        "1.2.0",
+        "A transaction on its way to a range.",
+    );
+    row::in_range("exec", -2, flags, keys, evaluate, docs)
 }
 
 /// Whether the router answers a queued command, rather than the range. The command has its place in
@@ -196,7 +197,7 @@ pub(crate) fn record_keys(args: &[Bytes]) -> Vec<Bytes> {
 fn only_key(command: &[u8]) -> Option<(u8, &[u8])> {
     let (db, count, name, key) = codec::beginning(command)?;
     let spec = spec::lookup(name)?;
-    let is_simple = spec.scope == Scope::SingleRange
+    let is_simple = spec.scope == Scope::Data
         && spec.first_key == 1
         && count > 1
         && !spec.flags.contains(Flags::CONTAINER)

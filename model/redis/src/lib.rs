@@ -60,8 +60,9 @@ use layout::value::Value;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, UNITS};
 use rangekv_model::quarantine;
 use std::ops::ControlFlow;
-use table::spec;
+use table::plan::Plan;
 use table::spec::{Flags, Group, Spec};
+use table::{spec, subcommands};
 pub use types::generic::object::BOUNDS;
 use types::hash::hash_expiry;
 use types::stream::follow;
@@ -178,13 +179,11 @@ fn may_grow(args: &[Bytes]) -> bool {
     {
         return true;
     }
-    spec::lookup(name).is_some_and(|spec| match spec.name {
-        "move" | "rename" | "renamenx" => true,
-        "xgroup" => {
-            let subcommand = args.get(1).map(|name| name.to_ascii_lowercase());
-            subcommand.is_some_and(|name| name.starts_with(b"create"))
-        }
-        _ => spec.flags.contains(Flags::DENYOOM),
+    spec::lookup(name).is_some_and(|spec| {
+        let has_writing_subcommands = spec.flags.contains(Flags::WRITE.and(Flags::CONTAINER));
+        let sub = has_writing_subcommands.then(|| subcommands::named(spec, args));
+        let flags = sub.flatten().map_or(spec.flags, |sub| sub.flags);
+        flags.contains(Flags::DENYOOM) || matches!(spec.plan, Plan::Transfer(_))
     })
 }
 
@@ -242,7 +241,7 @@ fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ra
             scattered: false,
         };
     }
-    let scattered = matches!(call.name, "sort" | "sort_ro");
+    let scattered = spec::lookup(call.name.as_bytes()).is_some_and(Spec::is_sort);
     call.txn.clear();
     let error = if scattered {
         CommandError::PatternOutsideRange

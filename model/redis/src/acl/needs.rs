@@ -3,8 +3,8 @@
 //! Invariant: every key that the command's arguments name is checked. They are found as for routing.
 
 use crate::number;
-use crate::table::key_specs;
-use crate::table::spec::{self, Flags, Group, Spec};
+use crate::table::key_specs::{self, Movable};
+use crate::table::spec::{self, Channels, Flags, Spec};
 use crate::table::subcommands::{self, Subcommand};
 use bytes::Bytes;
 use std::ops::Range;
@@ -38,20 +38,15 @@ impl<'a> Needs<'a> {
     /// The index of the first key that `allows` refuses. It is given a key and the bits of the rights needed.
     pub fn refused_key(&self, allows: impl Fn(&[u8], u8) -> bool) -> Option<usize> {
         let Needs { spec, sub, args } = *self;
-        if spec.group == Group::PubSub
-            || spec.name == "debug"
-            || sub.is_some_and(|sub| !sub.has_key())
-        {
+        if !spec.has_keys() || sub.is_some_and(|sub| !sub.has_key()) {
             return None;
         }
-        if spec.name == "migrate" {
+        if spec.movable == Movable::KeysOption {
             return migrated(args).find(|at| !allows(&args[*at], READ | WRITE));
         }
         spec::keys(spec, args).enumerate().find_map(|(n, at)| {
-            let uses = sub.map_or_else(
-                || key_specs::use_of(spec, args, n),
-                key_specs::of_subcommand,
-            );
+            let uses = sub.and_then(|sub| sub.key);
+            let uses = uses.unwrap_or_else(|| key_specs::use_of(spec, args, n));
             let needed = uses.split(' ').fold(0, |needed, word| match word {
                 "access" => needed | READ,
                 "update" | "insert" | "delete" => needed | WRITE,
@@ -61,12 +56,12 @@ impl<'a> Needs<'a> {
         })
     }
 
-    /// The indexes of the channels. Anybody may end a subscription.
+    /// The indexes of the channels.
     pub fn channels(&self) -> Range<usize> {
-        match self.spec.name {
-            "publish" | "spublish" => 1..self.args.len().min(2),
-            "subscribe" | "ssubscribe" | "psubscribe" => 1..self.args.len(),
-            _ => 0..0,
+        match self.spec.channels {
+            Channels::None => 0..0,
+            Channels::First => 1..self.args.len().min(2),
+            Channels::All | Channels::Patterns => 1..self.args.len(),
         }
     }
 

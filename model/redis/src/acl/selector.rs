@@ -6,6 +6,7 @@ use super::needs::{Needs, READ, WRITE};
 use super::Lack;
 use crate::glob;
 use crate::table::command_docs::{self, CATEGORIES};
+use crate::table::spec::Channels;
 use crate::table::spec::{self, Flags};
 use crate::table::subcommands;
 
@@ -203,7 +204,7 @@ impl Selector {
                 return Err((Lack::Key, at));
             }
         }
-        let is_pattern = needs.spec.name == "psubscribe";
+        let is_pattern = needs.spec.channels == Channels::Patterns;
         let is_refused = |at: &usize| !self.allows_channel(&needs.args[*at], is_pattern);
         let refused = needs.channels().find(is_refused);
         refused.map_or(Ok(()), |at| Err((Lack::Channel, at)))

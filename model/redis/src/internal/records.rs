@@ -25,6 +25,7 @@ use crate::layout::meta::{Meta, NO_VERSION};
 use crate::layout::text::Text;
 use crate::layout::value::{self, Kind, Value, RAW};
 use crate::reply::Reply;
+use crate::table::spec::{self, Group};
 use crate::types::generic::sort;
 use crate::RedisModel;
 use bytes::Bytes;
@@ -119,7 +120,8 @@ pub(crate) fn evaluate_in(txn: &mut Txn<'_>, protocol: Protocol, db: u8, args: &
 
 /// Evaluates `\0RECORDS`.
 pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
-    let name = call.args[1].to_ascii_lowercase();
+    let spec = spec::lookup(&call.args[1]).ok_or(CommandError::Syntax)?;
+    let (sorts, of_sorted_sets) = (spec.is_sort(), spec.group == Group::SortedSet);
     let mut found: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let mut bytes = 0;
     for index in 2..call.args.len() {
@@ -133,11 +135,10 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         let record = own_record(call, &key, &value)?;
         bytes += key.len() + record.len();
         found.insert(key.clone(), record);
-        let sorts = name.starts_with(b"sort");
         let wanted = match value.kind {
-            Kind::Set if matches!(name.first(), Some(b's' | b'z')) => keys::MEMBERS,
+            Kind::Set if sorts || of_sorted_sets || spec.group == Group::Set => keys::MEMBERS,
             Kind::SortedSet if sorts => keys::SCORES,
-            Kind::SortedSet if name.first() == Some(&b'z') => keys::MEMBERS,
+            Kind::SortedSet if of_sorted_sets => keys::MEMBERS,
             Kind::List if sorts => keys::POSITIONS,
             _ => continue,
         };

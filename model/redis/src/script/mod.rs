@@ -48,7 +48,7 @@ use super::number::parse_int;
 use super::reply::{self, Reply};
 use super::wait::Wanted;
 use crate::layout::keys::DATABASES;
-use crate::table::spec::{self, Flags, Group, Scope, Spec};
+use crate::table::spec::{self, Flags, Group, InScript, Scope, Spec};
 use crate::table::subcommands;
 use bytes::Bytes;
 pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
@@ -241,7 +241,10 @@ pub fn calls_function(name: &[u8]) -> bool {
 
 /// Whether the router answers this command of a script. It only counts the receivers of a `PUBLISH`.
 pub fn asks_nodes(spec: &Spec) -> bool {
-    matches!(spec.name, "info" | "publish" | "pubsub" | "spublish")
+    matches!(
+        spec.in_script,
+        InScript::AsksNodes | InScript::Publish { .. }
+    )
 }
 
 /// Reads the arguments of an `EVAL` or `FCALL`. The error is the reply to the client.
@@ -392,29 +395,27 @@ impl Own {
         if let Some(error) = self.refusal(spec, args) {
             return Ok(error);
         }
-        // Redis counts these three as writes here, because it may replicate them.
         let writes = || {
             spec.flags.contains(Flags::WRITE) && !spec::only_reads(args)
-                || matches!(spec.name, "publish" | "spublish" | "pfcount")
+                || spec.flags.contains(Flags::MAY_REPLICATE)
         };
         if self.is_read_only && writes() {
             return refuse("ERR Write commands are not allowed from read-only scripts.");
         }
-        match spec.name {
-            "time" => Ok(self.time(protocol)),
-            "info" => Err(spec),
-            "pubsub" => match subcommands::check(spec, args) {
+        match spec.in_script {
+            InScript::Time => Ok(self.time(protocol)),
+            InScript::AsksNodes => match subcommands::check(spec, args) {
                 Ok(()) => Err(spec),
                 Err(CommandError::Arity(_)) => refuse(WRONG_ARITY),
                 Err(_) => refuse(UNKNOWN_COMMAND),
             },
-            "select" => Ok(self.select(&args[1])),
-            "wait" | "waitaof" => Ok(wait(args, protocol)),
-            "ping" if args.len() == 1 => Ok(reply::simple("PONG")),
-            "ping" | "echo" => Ok(reply::bulk(&args[1])),
-            "publish" | "spublish" => {
+            InScript::Select => Ok(self.select(&args[1])),
+            InScript::Wait => Ok(wait(args, protocol)),
+            InScript::Echo if args.len() == 1 => Ok(reply::simple("PONG")),
+            InScript::Echo => Ok(reply::bulk(&args[1])),
+            InScript::Publish { is_shard } => {
                 self.messages.push(Message::Published {
-                    is_shard: spec.name == "spublish",
+                    is_shard,
                     channel: args[1].clone(),
                     payload: args[2].clone(),
                 });

@@ -3,7 +3,7 @@
 //! The shape of the replies is documented under `COMMAND`, `COMMAND INFO` and `COMMAND DOCS`.
 //! Left out on purpose: tips, and the grammar of arguments.
 
-use super::key_specs::{self, Begin, Find, KeySpec};
+use super::key_specs::{self, Begin, Find, KeySpec, Movable};
 use super::spec::{self, Flags, Group, Spec};
 use super::subcommands::{self, Subcommand};
 use crate::call::Outcome;
@@ -170,13 +170,10 @@ fn describe_all(protocol: Protocol) -> Bytes {
 
 /// The flags of a command. Those of a container are its subcommands' affair.
 fn shown_flags(spec: &Spec) -> Flags {
-    match spec.name {
-        "command" | "debug" => spec.flags,
-        _ if spec.flags.contains(Flags::CONTAINER) => Flags::NONE,
-        // Both keys of MOVE have the same name.
-        "move" => Flags::WRITE.and(Flags::FAST),
-        _ => spec.flags,
+    if spec.flags.contains(Flags::CONTAINER) && !spec.flags.contains(Flags::OWN_FLAGS) {
+        return Flags::NONE;
     }
+    spec.flags
 }
 
 fn describe(reply: &mut Reply, spec: &Spec) {
@@ -207,10 +204,10 @@ fn describe(reply: &mut Reply, spec: &Spec) {
 
 fn describe_sub(reply: &mut Reply, spec: &Spec, sub: &Subcommand) {
     begin_description(reply, sub.name, sub.arity, sub.flags);
-    let keys = if sub.has_key() {
+    let keys = if let Some(uses) = sub.key {
         reply.int(2).int(2).int(1);
         vec![KeySpec {
-            uses: key_specs::of_subcommand(sub),
+            uses,
             begin: Begin::Index(2),
             find: key_specs::ONE,
         }]
@@ -300,11 +297,8 @@ fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
     let mut categories = Vec::new();
     // What `EVAL_RO` and its kin read depends on the script.
     let runs_code = spec.group == Group::Scripting && spec.count_at > 0;
-    let on_all_keys = matches!(spec.name, "flushall" | "flushdb" | "dbsize" | "swapdb");
-    let of_connection = matches!(
-        spec.name,
-        "asking" | "readonly" | "readwrite" | "wait" | "waitaof" | "command"
-    );
+    let on_all_keys = spec.flags.contains(Flags::OF_KEYSPACE);
+    let of_connection = spec.flags.contains(Flags::OF_CONNECTION);
     match spec.group {
         _ if is_parent || spec.is_sort() => {}
         Group::Generic if !of_connection => categories.push("keyspace"),
@@ -321,7 +315,7 @@ fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
             categories.push(category);
         }
     }
-    if matches!(spec.name, "lastsave" | "role") {
+    if spec.flags.contains(Flags::OF_ADMIN) {
         categories.push("admin");
     }
     match spec.group {
@@ -406,10 +400,8 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     if has_subcommands && args.len() > 1 && sub.is_none() {
         return Err(CommandError::GetKeysUnknown);
     }
-    let reads_streams = matches!(spec.name, "xread" | "xreadgroup");
-    let has_keys = spec.first_key > 0 || spec.count_at > 0 || reads_streams;
-    let is_keyless = spec.group == Group::PubSub || spec.name == "debug";
-    if !has_keys || is_keyless || sub.is_some_and(|sub| !sub.has_key()) {
+    let reads_streams = matches!(spec.movable, Movable::AfterStreams(_));
+    if !spec.has_keys() || sub.is_some_and(|sub| !sub.has_key()) {
         return Err(CommandError::GetKeysNone);
     }
     if !spec.accepts(args.len()) || subcommands::check(spec, args).is_err() {
@@ -430,7 +422,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     // MOVE has the same name twice, for two databases.
     indexes.dedup();
     let is_keys = |arg: &Bytes| arg.eq_ignore_ascii_case(b"keys");
-    if spec.name == "migrate" && args[3].is_empty() {
+    if spec.movable == Movable::KeysOption && args[3].is_empty() {
         let word = args.iter().position(is_keys).unwrap_or(args.len());
         indexes = (word + 1..args.len()).collect();
     }
@@ -445,10 +437,8 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
     for (n, index) in indexes.into_iter().enumerate() {
         if with_flags {
             reply.array(2).bulk(&args[index]);
-            let uses = match sub {
-                Some(sub) => key_specs::of_subcommand(sub),
-                None => key_specs::use_of(spec, args, n),
-            };
+            let uses = sub.and_then(|sub| sub.key);
+            let uses = uses.unwrap_or_else(|| key_specs::use_of(spec, args, n));
             words(&mut reply, uses);
         } else {
             reply.bulk(&args[index]);

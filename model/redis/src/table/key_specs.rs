@@ -3,18 +3,89 @@
 //! `RO`, `RW`, `OW` and `RM` say that a command reads, changes, overwrites or removes a key. `access`, `update`, `insert`
 //! and `delete` say what it does to the value.
 
-use super::spec::{Flags, Group, Spec};
-use super::subcommands::Subcommand;
+use super::spec::{Flags, Spec};
 use bytes::Bytes;
 
-/// How a command uses a key, as words.
+/// How a command uses a key, as words. The rights that a user needs follow from them.
 pub(crate) type Use = &'static str;
 
-const READS: Use = "RO access";
-const LOOKS: Use = "RO";
-const CHANGES: Use = "RW access update";
-const STORES: Use = "OW update";
-const TAKES: Use = "RW access delete";
+/// Answers the value, or a part of it.
+pub(crate) const READS: Use = "RO access";
+/// Answers only facts about the value, such as its length.
+pub(crate) const LOOKS: Use = "RO";
+/// Answers from the value, and may store what it has computed there.
+pub(crate) const CACHES: Use = "RW access";
+/// Changes the value, and answers from it.
+pub(crate) const CHANGES: Use = "RW access update";
+/// Changes the value, and answers nothing from it.
+pub(crate) const UPDATES: Use = "RW update";
+/// Only adds to the value.
+pub(crate) const INSERTS: Use = "RW insert";
+/// Reads the value, and adds to it.
+pub(crate) const MERGES: Use = "RW access insert";
+/// Removes parts of the value.
+pub(crate) const DELETES: Use = "RW delete";
+/// Changes some parts of the value, and removes others.
+pub(crate) const UPDATES_AND_DELETES: Use = "RW update delete";
+/// Removes parts of the value, and answers them.
+pub(crate) const TAKES: Use = "RW access delete";
+/// Replaces the value.
+pub(crate) const STORES: Use = "OW update";
+/// Sets a key that does not exist.
+pub(crate) const CREATES: Use = "OW insert";
+/// Removes the key.
+pub(crate) const REMOVES: Use = "RM delete";
+/// The argument has a slot, but needs no right to a key. A shard channel is an example.
+pub(crate) const NOT_KEY: Use = "not_key";
+
+/// How a command uses each of its keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Uses {
+    /// All keys in the same way.
+    All(Use),
+    /// The first key in one way, and the others in another.
+    FirstThen(Use, Use),
+    /// As this function of the arguments says.
+    ByOptions(fn(&[Bytes]) -> Use),
+}
+
+/// How a command finds the keys that have no fixed position, or that lie in another database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Movable {
+    /// It has none.
+    No,
+    /// The argument at this index gives the number of keys behind it.
+    Counted(u8),
+    /// The first half of what follows the word `STREAMS`. That word stands at this index or later.
+    AfterStreams(u8),
+    /// The key behind `STORE` or `STOREDIST`.
+    StoreOption,
+    /// The keys that the patterns of `SORT` name, and the key behind `STORE` if the command has that option.
+    SortOptions { stores: bool },
+    /// All arguments behind the word `KEYS`.
+    KeysOption,
+    /// The first key's name again, in the database that the second argument names.
+    SameInDatabase,
+    /// The second key lies in the database that the option `DB` names.
+    DatabaseOption,
+    /// The keys of the commands in a transaction.
+    Transaction,
+}
+
+impl Movable {
+    /// The flags that follow from it. A key in another database has a fixed position.
+    pub(super) const fn flags(self) -> Flags {
+        match self {
+            Movable::No | Movable::SameInDatabase | Movable::DatabaseOption => Flags::NONE,
+            Movable::Counted(_)
+            | Movable::AfterStreams(_)
+            | Movable::StoreOption
+            | Movable::SortOptions { .. }
+            | Movable::KeysOption
+            | Movable::Transaction => Flags::MOVABLE_KEYS,
+        }
+    }
+}
 
 /// Where keys begin.
 pub(crate) enum Begin {
@@ -53,45 +124,13 @@ pub(crate) const ONE: Find = Find::Range {
     limit: 0,
 };
 
-/// How a command uses its first key, and the others if that differs.
-fn uses(spec: &Spec) -> (Use, Option<Use>) {
-    match spec.name {
-        "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory" | "object" | "scard"
-        | "sismember" | "strlen" | "touch" | "type" | "watch" | "xlen" | "zcard" => (LOOKS, None),
-        "bitfield" | "set" => ("RW access update variable_flags", None),
-        "decr" | "decrby" | "eval" | "evalsha" | "fcall" | "getex" | "getset" | "hgetex"
-        | "hincrby" | "hincrbyfloat" | "incr" | "incrby" | "incrbyfloat" | "move" | "setbit"
-        | "zincrby" => (CHANGES, None),
-        "hdel" | "lrem" | "ltrim" | "srem" | "xautoclaim" | "xdel" | "xdelex" | "xtrim"
-        | "zrem" | "zremrangebylex" | "zremrangebyrank" | "zremrangebyscore" => ("RW delete", None),
-        "xackdel" => ("RW update delete", None),
-        "append" | "hsetnx" | "linsert" | "lpush" | "lpushx" | "pfadd" | "rpush" | "rpushx"
-        | "sadd" => ("RW insert", None),
-        "blmpop" | "blpop" | "brpop" | "bzmpop" | "bzpopmax" | "bzpopmin" | "getdel"
-        | "hgetdel" | "lmpop" | "lpop" | "migrate" | "rpop" | "spop" | "zmpop" | "zpopmax"
-        | "zpopmin" => (TAKES, None),
-        "mset" | "psetex" | "restore" | "restore-asking" | "setex" => (STORES, None),
-        "msetnx" | "setnx" => ("OW insert", None),
-        "del" | "unlink" => ("RM delete", None),
-        "pfcount" => ("RW access", None),
-        "blmove" | "brpoplpush" | "lmove" | "rpoplpush" | "smove" => (TAKES, Some("RW insert")),
-        "rename" => (TAKES, Some(STORES)),
-        "renamenx" => (TAKES, Some("OW insert")),
-        "copy" | "georadius" | "georadiusbymember" | "sort" => (READS, Some(STORES)),
-        "xread" | "xreadgroup" => (READS, None),
-        "bitop" | "geosearchstore" | "sdiffstore" | "sinterstore" | "sunionstore"
-        | "zdiffstore" | "zinterstore" | "zrangestore" | "zunionstore" => (STORES, Some(READS)),
-        "pfmerge" => ("RW access insert", Some(READS)),
-        // A shard channel has a slot, but is not a key.
-        _ if spec.group == Group::PubSub => ("not_key", None),
-        _ if spec.is_readonly() => (READS, None),
-        _ => ("RW update", None),
-    }
-}
-
 /// The groups of a command's keys.
 pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
-    let (first, others) = uses(spec);
+    let (first, others) = match spec.uses {
+        Uses::All(all) => (all, None),
+        Uses::FirstThen(first, others) => (first, Some(others)),
+        Uses::ByOptions(_) => ("RW access update variable_flags", None),
+    };
     let mut specs = Vec::new();
     let mut add = |uses, begin, find| specs.push(KeySpec { uses, begin, find });
     let range = |last: i64| Find::Range {
@@ -114,17 +153,14 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
             None => add(first, begin, range(last - i64::from(spec.first_key))),
         }
     }
-    if spec.count_at > 0 {
-        let counted = Begin::Index(spec.count_at);
-        add(others.unwrap_or(first), counted, Find::Counted);
-    }
-    match spec.name {
-        "georadius" | "georadiusbymember" => {
+    match spec.movable {
+        Movable::Counted(at) => add(others.unwrap_or(first), Begin::Index(at), Find::Counted),
+        Movable::StoreOption => {
             let from = i64::from(spec.arity.unsigned_abs());
             add(STORES, Begin::Keyword("STORE", from), ONE);
             add(STORES, Begin::Keyword("STOREDIST", from), ONE);
         }
-        "migrate" => {
+        Movable::KeysOption => {
             let all = Find::Range {
                 last: -1,
                 step: 1,
@@ -133,62 +169,52 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
             let uses = "RW access delete incomplete";
             add(uses, Begin::Keyword("KEYS", -2), all);
         }
-        "sort" | "sort_ro" => {
+        Movable::SortOptions { stores } => {
             add(READS, Begin::Unknown, Find::Unknown);
-            if spec.name == "sort" {
+            if stores {
                 add(STORES, Begin::Unknown, Find::Unknown);
             }
         }
-        "xread" | "xreadgroup" => {
-            // Before that are the names of the group and the consumer.
-            let from = if spec.name == "xread" { 1 } else { 4 };
+        Movable::AfterStreams(from) => {
             let half = Find::Range {
                 last: -1,
                 step: 1,
                 limit: 2,
             };
-            add(first, Begin::Keyword("STREAMS", from), half);
+            add(first, Begin::Keyword("STREAMS", from.into()), half);
         }
-        _ => {}
+        Movable::No | Movable::SameInDatabase | Movable::DatabaseOption | Movable::Transaction => {}
     }
     specs
 }
 
-/// How a subcommand uses its key.
-pub(crate) fn of_subcommand(sub: &Subcommand) -> Use {
-    match sub.name {
-        "xgroup|create" | "xgroup|createconsumer" => "RW insert",
-        "xgroup|delconsumer" | "xgroup|destroy" => "RW delete",
-        _ if sub.flags.contains(Flags::WRITE) => "RW update",
-        _ if sub.name.starts_with("xinfo") => READS,
-        _ => LOOKS,
-    }
-}
-
 /// How a command with these arguments uses its key number `n`, from 0.
 pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
-    match spec.name {
-        "set" => {
-            let gets = args
-                .iter()
-                .skip(3)
-                .any(|arg| arg.eq_ignore_ascii_case(b"get"));
-            if gets {
-                CHANGES
-            } else {
-                STORES
-            }
-        }
-        "bitfield" if !args.iter().skip(2).any(changes_bits) => READS,
-        "bitfield" => CHANGES,
-        _ => match uses(spec) {
-            (_, Some(others)) if n > 0 => others,
-            (first, _) => first,
-        },
+    match spec.uses {
+        Uses::FirstThen(_, others) if n > 0 => others,
+        Uses::All(first) | Uses::FirstThen(first, _) => first,
+        Uses::ByOptions(of) => of(args),
     }
 }
 
-/// Whether an argument of `BITFIELD` names an operation that writes.
-fn changes_bits(arg: &Bytes) -> bool {
-    arg.eq_ignore_ascii_case(b"set") || arg.eq_ignore_ascii_case(b"incrby")
+/// How a `SET` uses its key.
+pub(super) fn of_set(args: &[Bytes]) -> Use {
+    let mut options = args.iter().skip(3);
+    if options.any(|option| option.eq_ignore_ascii_case(b"get")) {
+        CHANGES
+    } else {
+        STORES
+    }
+}
+
+/// How a `BITFIELD` uses its key.
+pub(super) fn of_bitfield(args: &[Bytes]) -> Use {
+    let writes = |option: &Bytes| {
+        option.eq_ignore_ascii_case(b"set") || option.eq_ignore_ascii_case(b"incrby")
+    };
+    if args.iter().skip(2).any(writes) {
+        CHANGES
+    } else {
+        READS
+    }
 }

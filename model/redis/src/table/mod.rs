@@ -5,5 +5,7 @@
 pub mod command_docs;
 pub(crate) mod commands;
 pub(crate) mod key_specs;
+pub mod plan;
+pub(crate) mod row;
 pub mod spec;
 pub mod subcommands;

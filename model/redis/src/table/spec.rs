@@ -2,9 +2,14 @@
 //!
 //! The commands themselves are in [`commands`](super::commands), a row for each.
 
-use super::commands::{Handler, TABLE};
+use super::commands::TABLE;
+use super::key_specs::{Movable, Uses, NOT_KEY};
+use super::plan::Plan;
+use super::row::Handler;
 use crate::layout::keys;
 use crate::number;
+use crate::types::generic::{keyspace, sort};
+use crate::types::{geo, stream};
 use bytes::Bytes;
 
 /// How much of the cluster a command concerns, and so which part of the system answers it.
@@ -14,21 +19,39 @@ pub enum Scope {
     Connection,
     /// The router itself, in its turn: the answer may need other stores, or a walk through keys.
     Node,
-    /// The leader of the one range in which all keys lie, in one evaluation.
-    SingleRange,
-    /// Several ranges, each for its own keys. The elements of their array replies are put back into
-    /// the order of the keys.
-    FanOutArray,
-    /// Several ranges, each for its own keys. Their integer replies are added.
-    FanOutSum,
-    /// As [`SingleRange`](Self::SingleRange) if both keys lie in one range. If not, the router
-    /// fetches both values with `GET` and calls `redis::lcs`.
-    Lcs,
-    /// As [`SingleRange`](Self::SingleRange) if all keys lie in one range. If not, the router
-    /// fetches their [`records`](crate::internal::records), and evaluates the command itself.
-    FanOutRecords,
+    /// The leader of the range in which the keys lie, in one evaluation. For keys in several ranges, see [`Spec::plan`].
+    Data,
     /// The router walks all ranges with the paged commands of [`paging`](crate::internal::paging).
     Keyspace,
+}
+
+/// Which arguments of a command are channels that a user needs the right to. Anybody may end a subscription.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Channels {
+    None,
+    First,
+    All,
+    /// All, and they are patterns.
+    Patterns,
+}
+
+/// How a command is answered if a script calls it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum InScript {
+    /// A command on data is evaluated. A command of the router is refused.
+    ByScope,
+    /// With the time of the evaluation.
+    Time,
+    /// It changes the script's database.
+    Select,
+    /// At once, because a script never waits for replicas.
+    Wait,
+    /// With its argument, or `PONG`.
+    Echo,
+    /// The router asks the nodes.
+    AsksNodes,
+    /// The message travels with the script's reply. The router counts the receivers.
+    Publish { is_shard: bool },
 }
 
 /// The chapter of the documentation that a command belongs to.
@@ -94,7 +117,7 @@ impl Group {
 
 /// A set of command flags.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Flags(u16);
+pub struct Flags(u32);
 
 impl Flags {
     /// No flags.
@@ -133,6 +156,18 @@ impl Flags {
     pub const BLOCKING: Flags = Flags(1 << 15);
     /// Has subcommands, and is known by both names; not shown as a flag.
     pub const CONTAINER: Flags = Flags(1 << 14);
+    /// A container whose own flags `COMMAND INFO` shows.
+    pub(crate) const OWN_FLAGS: Flags = Flags(1 << 16);
+    /// Of the ACL category `@keyspace`, although its group is another.
+    pub(crate) const OF_KEYSPACE: Flags = Flags(1 << 17);
+    /// Of the ACL category `@connection`, although its group is another.
+    pub(crate) const OF_CONNECTION: Flags = Flags(1 << 18);
+    /// Of the ACL category `@admin`, although it lacks the flag [`ADMIN`](Self::ADMIN).
+    pub(crate) const OF_ADMIN: Flags = Flags(1 << 19);
+    /// Redis may replicate it, so a read-only script must not call it.
+    pub(crate) const MAY_REPLICATE: Flags = Flags(1 << 20);
+    /// Only reads, although Redis does not flag it as [`READONLY`](Self::READONLY).
+    pub(crate) const ONLY_READS: Flags = Flags(1 << 21);
 
     /// Flags with their names, in the order in which `COMMAND INFO` lists them.
     pub const NAMES: &'static [(Flags, &'static str)] = &[
@@ -180,6 +215,12 @@ pub struct Spec {
     pub key_step: u8,
     /// Index of the argument that gives the number of keys after it, in addition to the keys above; 0 = none.
     pub count_at: u8,
+    /// How it finds further keys.
+    pub(crate) movable: Movable,
+    /// How it uses its keys.
+    pub(crate) uses: Uses,
+    /// How it is carried out if its keys lie in several ranges.
+    pub plan: Plan,
     /// Chapter of the documentation.
     pub group: Group,
     /// The first Redis version that had it.
@@ -190,6 +231,10 @@ pub struct Spec {
     pub summary: &'static str,
     /// Carries it out in a range. A command that the router answers is refused.
     pub(crate) evaluate: Handler,
+    /// Whether these arguments, which include a key, let a write command only read.
+    pub(super) only_reads: fn(&[Bytes]) -> bool,
+    pub(crate) channels: Channels,
+    pub(crate) in_script: InScript,
 }
 
 impl Spec {
@@ -207,17 +252,22 @@ impl Spec {
     pub fn may_have_several_keys(&self, argc: usize) -> bool {
         let (first, last) = (usize::from(self.first_key), i16::from(self.last_key));
         let one = last == first as i16 || (last < 0 && argc == first + 1);
-        !one || self.flags.contains(Flags::MOVABLE_KEYS)
+        !one || !matches!(self.movable, Movable::No)
     }
 
     /// Whether it is `SORT` or `SORT_RO`. Not all of their keys are known beforehand.
     pub fn is_sort(&self) -> bool {
-        self.group == Group::Generic && matches!(self.name, "sort" | "sort_ro")
+        matches!(self.plan, Plan::Sort)
+    }
+
+    /// Whether it names keys that a user needs the right to.
+    pub(crate) fn has_keys(&self) -> bool {
+        !matches!(self.uses, Uses::All(NOT_KEY))
     }
 
     /// Whether the request may be sent as read-only. This includes `WATCH`, which Redis does not flag.
     pub fn is_readonly(&self) -> bool {
-        self.flags.contains(Flags::READONLY) || self.name == "watch"
+        self.flags.contains(Flags::READONLY) || self.flags.contains(Flags::ONLY_READS)
     }
 }
 
@@ -272,39 +322,37 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
     } else {
         (last + 1).max(0) as usize
     };
-    let counted = match usize::from(spec.count_at) {
-        0 => 0..0,
-        at => {
+    let one = |at: Option<usize>| at.map_or(0..0, |at| at..at + 1);
+    let movable = match spec.movable {
+        Movable::Counted(at) => {
+            let at = usize::from(at);
             let count = args.get(at).and_then(|text| number::parse_int(text));
             let count = count.map_or(0, |count| count.clamp(0, argc)) as usize;
             at + 1..(at + 1 + count).min(args.len())
         }
-    };
-    let stored = match spec.name {
-        "sort" => crate::types::generic::sort::destination_at(args),
-        "georadius" | "georadiusbymember" => crate::types::geo::destination_at(args),
-        // The same name, in another database.
-        "move" => (args.len() > 1).then_some(1),
-        _ => None,
-    };
-    let streams = match spec.name {
-        "xread" | "xreadgroup" => crate::types::stream::keys_of(args),
-        _ => 0..0,
+        Movable::AfterStreams(_) => stream::keys_of(args),
+        Movable::StoreOption => one(geo::destination_at(args)),
+        Movable::SortOptions { stores: true } => one(sort::destination_at(args)),
+        Movable::SameInDatabase => 1..args.len().min(2),
+        // The session reads the keys of a `MIGRATE`, and sends commands of its own for them.
+        Movable::KeysOption
+        | Movable::No
+        | Movable::SortOptions { stores: false }
+        | Movable::DatabaseOption
+        | Movable::Transaction => 0..0,
     };
     let fixed = (first..end).step_by(usize::from(spec.key_step).max(1));
-    fixed.chain(counted).chain(stored).chain(streams)
+    fixed.chain(movable)
 }
 
 /// The record keys that the leader will read or write for a command on database `db`. They decide
 /// where the command is sent. These are the keys of [`keys()`], each in its own database, because
 /// `COPY … DB` and `MOVE` name another one for their destination.
 pub fn record_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    if std::ptr::eq(spec, &crate::exec::READS) || std::ptr::eq(spec, &crate::exec::WRITES) {
-        return crate::exec::record_keys(args);
-    }
-    let destination = match spec.name {
-        "copy" => crate::types::generic::keyspace::copy_destination(args),
-        "move" => crate::types::generic::keyspace::move_destination(args),
+    let destination = match spec.movable {
+        Movable::Transaction => return crate::exec::record_keys(args),
+        Movable::DatabaseOption => keyspace::copy_destination(args),
+        Movable::SameInDatabase => keyspace::move_destination(args),
         _ => None,
     };
     keys(spec, args)
@@ -325,17 +373,7 @@ pub(crate) fn only_reads(args: &[Bytes]) -> bool {
     let [name, _key, ..] = args else {
         return false;
     };
-    match lookup(name).map(|spec| spec.name) {
-        Some("sort") => crate::types::generic::sort::destination_at(args).is_none(),
-        Some("georadius" | "georadiusbymember") => {
-            crate::types::geo::destination_at(args).is_none()
-        }
-        Some("bitfield") => {
-            let mut operations = args[2..].chunks(3);
-            operations.all(|operation| operation[0].eq_ignore_ascii_case(b"get"))
-        }
-        _ => false,
-    }
+    lookup(name).is_some_and(|spec| (spec.only_reads)(args))
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
+use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
+use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Scope, Spec};
 use crate::error::{printable, CommandError};
 use bytes::Bytes;
@@ -22,6 +24,8 @@ pub struct Subcommand {
     pub since: &'static str,
     /// One sentence about it.
     pub summary: &'static str,
+    /// How it uses the key in its first argument; `None` if it has no key.
+    pub(crate) key: Option<Use>,
 }
 
 const fn of(
@@ -37,6 +41,22 @@ const fn of(
         flags,
         since,
         summary,
+        key: None,
+    }
+}
+
+/// A subcommand whose first argument is a key.
+const fn on_key(
+    name: &'static str,
+    arity: i8,
+    flags: Flags,
+    uses: Use,
+    since: &'static str,
+    summary: &'static str,
+) -> Subcommand {
+    Subcommand {
+        key: Some(uses),
+        ..of(name, arity, flags, since, summary)
     }
 }
 
@@ -237,7 +257,7 @@ static TABLE: &[Subcommand] = &[
         "Gives unused memory back to the system."),
     of("memory|stats", 2, Flags::NONE, "4.0.0",
         "Answers what this node's memory is used for."),
-    of("memory|usage", -3, Flags::READONLY, "4.0.0",
+    on_key("memory|usage", -3, Flags::READONLY, LOOKS, "4.0.0",
         "Answers how many bytes the records of a key have."),
     of("module|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
@@ -249,15 +269,15 @@ static TABLE: &[Subcommand] = &[
         "Refused: there are no modules."),
     of("module|unload", 3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
         "Refused: there are no modules."),
-    of("object|encoding", 3, Flags::READONLY, "2.2.3",
+    on_key("object|encoding", 3, Flags::READONLY, LOOKS, "2.2.3",
         "Answers how a value is represented."),
-    of("object|freq", 3, Flags::READONLY, "4.0.0",
+    on_key("object|freq", 3, Flags::READONLY, LOOKS, "4.0.0",
         "Answers how often a key is used, if that is recorded."),
     of("object|help", 2, HELP, "6.2.0",
         "Answers the subcommands."),
-    of("object|idletime", 3, Flags::READONLY, "2.2.3",
+    on_key("object|idletime", 3, Flags::READONLY, LOOKS, "2.2.3",
         "Answers for how long a key was not used."),
-    of("object|refcount", 3, Flags::READONLY, "2.2.3",
+    on_key("object|refcount", 3, Flags::READONLY, LOOKS, "2.2.3",
         "Answers how many references to a value there are."),
     of("pubsub|channels", -2, MESSAGES, "2.8.0",
         "Answers the channels that have subscribers."),
@@ -291,25 +311,25 @@ static TABLE: &[Subcommand] = &[
         "Counts the entries of the slow log."),
     of("slowlog|reset", 2, LOG, "2.2.12",
         "Empties the slow log."),
-    of("xgroup|create", -5, Flags::WRITE.and(Flags::DENYOOM), "5.0.0",
+    on_key("xgroup|create", -5, Flags::WRITE.and(Flags::DENYOOM), INSERTS, "5.0.0",
         "Creates a consumer group."),
-    of("xgroup|createconsumer", 5, Flags::WRITE.and(Flags::DENYOOM), "6.2.0",
+    on_key("xgroup|createconsumer", 5, Flags::WRITE.and(Flags::DENYOOM), INSERTS, "6.2.0",
         "Creates a consumer."),
-    of("xgroup|delconsumer", 5, Flags::WRITE, "5.0.0",
+    on_key("xgroup|delconsumer", 5, Flags::WRITE, DELETES, "5.0.0",
         "Deletes a consumer."),
-    of("xgroup|destroy", 4, Flags::WRITE, "5.0.0",
+    on_key("xgroup|destroy", 4, Flags::WRITE, DELETES, "5.0.0",
         "Deletes a consumer group."),
     of("xgroup|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    of("xgroup|setid", -5, Flags::WRITE, "5.0.0",
+    on_key("xgroup|setid", -5, Flags::WRITE, UPDATES, "5.0.0",
         "Sets where a group goes on reading."),
-    of("xinfo|consumers", 4, Flags::READONLY, "5.0.0",
+    on_key("xinfo|consumers", 4, Flags::READONLY, READS, "5.0.0",
         "Describes the consumers of a group."),
-    of("xinfo|groups", 3, Flags::READONLY, "5.0.0",
+    on_key("xinfo|groups", 3, Flags::READONLY, READS, "5.0.0",
         "Describes the groups of a stream."),
     of("xinfo|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
-    of("xinfo|stream", -3, Flags::READONLY, "5.0.0",
+    on_key("xinfo|stream", -3, Flags::READONLY, READS, "5.0.0",
         "Describes a stream."),
 ];
 
@@ -325,9 +345,7 @@ impl Subcommand {
 
     /// Whether its first argument is a key.
     pub fn has_key(&self) -> bool {
-        let data = ["memory|", "object|", "xgroup|", "xinfo|"];
-        let uses = self.flags.contains(Flags::READONLY) || self.flags.contains(Flags::WRITE);
-        uses && data.iter().any(|prefix| self.name.starts_with(prefix))
+        self.key.is_some()
     }
 }
 
@@ -373,20 +391,7 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
 
 /// How the router treats a subcommand that another part of the system answers than the command's row says.
 const fn instead(name: &'static str, group: Group, scope: Scope) -> Spec {
-    Spec {
-        name,
-        arity: -2,
-        flags: Flags::CONTAINER,
-        first_key: 0,
-        last_key: 0,
-        key_step: 0,
-        count_at: 0,
-        group,
-        since: "",
-        scope,
-        summary: "",
-        evaluate: |call| Err(CommandError::NotEvaluated(call.name)),
-    }
+    in_router(name, -2, Flags::CONTAINER, NONE, scope, (group, "", ""))
 }
 
 static MEMORY_OF_NODE: Spec = instead("memory", Group::Server, Scope::Connection);

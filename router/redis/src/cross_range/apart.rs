@@ -1,5 +1,7 @@
 //! One Redis command whose keys may lie in several ranges, as commands that each have their keys in one.
 //!
+//! The [`Plan`] in the command's row says how.
+//!
 //! | command | pieces, round by round |
 //! |---|---|
 //! | keys in one range | the command itself |
@@ -29,7 +31,8 @@ use rangekv_model_redis::internal::parcel::{self, Stored};
 use rangekv_model_redis::internal::{records, upload};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
-use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
+use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
+use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
@@ -162,25 +165,6 @@ impl Apart {
     }
 
     fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> Round {
-        if self.spec.group == Group::Scripting {
-            if self.spec.name.starts_with("evalsha") {
-                return Round::Reply(CommandError::NoScript.to_reply());
-            }
-            let Origin { unix_us, seed, .. } = self.origin;
-            let args = self.args.clone();
-            let rerun = Rerun::new(self.protocol, self.db, args, unix_us, seed);
-            let rerun = rerun.monitored(self.origin.is_monitored);
-            self.script = Some(Box::new(Script {
-                rerun,
-                replies: Replies::default(),
-                current: None,
-                inquires: false,
-                takes_long: false,
-                is_aside: false,
-            }));
-            self.then = Apart::run_script;
-            return self.run_script(Vec::new(), routes);
-        }
         if self.spec.scope == Scope::Keyspace {
             let (protocol, seed) = (self.protocol, self.origin.seed);
             return match Walk::in_transaction(self.spec, &self.args, self.db, protocol, seed) {
@@ -193,40 +177,38 @@ impl Apart {
         }
         let groups = gather::group_all(routes, &self.keys);
         let groups: Vec<Vec<u32>> = groups.into_iter().map(|(_, of)| of).collect();
-        // The keys that a pattern names are known only later.
-        let is_open = self.spec.is_sort() && self.args.iter().any(|arg| arg.contains(&b'*'));
-        if groups.len() <= 1 && !is_open {
-            return self.whole();
+        match self.spec.plan {
+            Plan::Script => self.begin_script(routes),
+            Plan::UnknownScript => Round::Reply(CommandError::NoScript.to_reply()),
+            // The keys that a pattern names are known only later.
+            Plan::Sort if self.args.iter().any(|arg| arg.contains(&b'*')) => self.begin_sort(),
+            Plan::OneKey | Plan::BySession => self.whole(),
+            _ if groups.len() <= 1 => self.whole(),
+            Plan::JoinArrays => self.gather(Merge::Array, groups),
+            Plan::AddIntegers => self.gather(Merge::Sum, groups),
+            Plan::Lcs => self.gather(Merge::Lcs, groups),
+            Plan::OverRecords => self.gather(Merge::Records, groups),
+            Plan::Store(store) => self.combine(store.destination, routes),
+            Plan::Sort => self.begin_sort(),
+            Plan::SetPairs => self.set(&groups, false),
+            Plan::SetPairsIfAbsent => self.set(&groups, true),
+            Plan::ReadStreams => self.read_streams(groups, false),
+            Plan::ReadStreamsInGroup => self.read_streams(groups, true),
+            Plan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
+            Plan::MoveElement | Plan::MoveLastElement => self.checked(Apart::look_at_ends),
+            Plan::MoveMember => self.checked(Apart::look_for_member),
+            Plan::FirstList => self.checked(|this, none| this.count(b"LLEN", none)),
+            Plan::FirstSortedSet => self.checked(|this, none| this.count(b"ZCARD", none)),
         }
-        match self.spec.name {
-            "mset" | "msetnx" => return self.set(&groups),
-            "xread" | "xreadgroup" => return self.read_streams(groups),
-            _ if self.spec.is_sort() => {
-                self.then = Apart::sort;
-                let sort = Bytes::from_static(b"SORT");
-                let source = std::iter::once(self.args[1].clone());
-                let args = records::arguments(&sort, source);
-                return Round::More(vec![self.piece(&[0], false, &args)]);
-            }
-            _ => {}
-        }
-        if let Some(merge) = gather::merge_of(self.spec) {
-            return self.gather(merge, groups);
-        }
-        let moves: fn(&mut Apart, Bytes) -> Round = match self.spec.name {
-            "rename" | "renamenx" | "copy" | "move" => Apart::take,
-            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => Apart::look_at_ends,
-            "smove" => Apart::look_for_member,
-            "lmpop" | "zmpop" | "blmpop" | "bzmpop" | "blpop" | "brpop" | "bzpopmin"
-            | "bzpopmax" => Apart::count,
-            _ => return self.combine(routes),
-        };
-        // These look at their arguments first. Without any keys, they answer only what is wrong there.
+    }
+
+    /// Checks the arguments by running the handler over no keys. If they are right, `begin` gets that reply.
+    fn checked(&mut self, begin: impl FnOnce(&mut Apart, Bytes) -> Round) -> Round {
         let empty = records::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
         if parse::is_error(&empty) && empty != CommandError::NoSuchKey.to_reply() {
             return Round::Reply(empty);
         }
-        moves(self, empty)
+        begin(self, empty)
     }
 
     // ---- Pieces
@@ -283,6 +265,23 @@ impl Apart {
     }
 
     // ---- EVAL
+
+    fn begin_script(&mut self, routes: &Routes) -> Round {
+        let Origin { unix_us, seed, .. } = self.origin;
+        let args = self.args.clone();
+        let rerun = Rerun::new(self.protocol, self.db, args, unix_us, seed);
+        let rerun = rerun.monitored(self.origin.is_monitored);
+        self.script = Some(Box::new(Script {
+            rerun,
+            replies: Replies::default(),
+            current: None,
+            inquires: false,
+            takes_long: false,
+            is_aside: false,
+        }));
+        self.then = Apart::run_script;
+        self.run_script(Vec::new(), routes)
+    }
 
     /// Runs the script up to the next command that needs a range.
     fn run_script(&mut self, mut answers: Vec<Bytes>, routes: &Routes) -> Round {
@@ -379,8 +378,7 @@ impl Apart {
 
     // ---- MSET, MSETNX
 
-    fn set(&mut self, groups: &[Vec<u32>]) -> Round {
-        let if_none = self.spec.name == "msetnx";
+    fn set(&mut self, groups: &[Vec<u32>], if_none: bool) -> Round {
         if self.args.len().is_multiple_of(2) {
             let error = CommandError::Arity(self.spec.name.to_owned());
             return Round::Reply(error.to_reply());
@@ -441,13 +439,13 @@ impl Apart {
 
     // ---- RENAME, RENAMENX, COPY
 
-    fn take(&mut self, _: Bytes) -> Round {
-        let moves = self.spec.name != "copy";
+    fn take(&mut self, transfer: Transfer) -> Round {
+        let moves = transfer != Transfer::Copy;
         let is = |arg: &Bytes| arg.eq_ignore_ascii_case(b"replace");
-        let replaces = match self.spec.name {
-            "rename" => true,
-            "renamenx" | "move" => false,
-            _ => self.args[3..].iter().any(is),
+        let replaces = match transfer {
+            Transfer::Rename => true,
+            Transfer::RenameIfAbsent | Transfer::Move => false,
+            Transfer::Copy => self.args[3..].iter().any(is),
         };
         let mut pieces = vec![self.on(0, moves, parcel::TAKE, &[])];
         if !replaces {
@@ -461,9 +459,9 @@ impl Apart {
         if let Some(error) = first_error(&replies) {
             return Round::Reply(error);
         }
-        let moves = self.spec.name != "copy";
+        let is = |transfer| self.spec.plan == Plan::Transfer(transfer);
         let Some(Some(value)) = parse::bulk(&replies[0]) else {
-            return Round::Reply(if self.spec.name.starts_with("rename") {
+            return Round::Reply(if is(Transfer::Rename) || is(Transfer::RenameIfAbsent) {
                 CommandError::NoSuchKey.to_reply()
             } else {
                 reply::int(0)
@@ -477,13 +475,14 @@ impl Apart {
         }
         let command = Bytes::from_static(self.spec.name.as_bytes());
         let mut pieces = vec![self.on(1, true, parcel::PUT, &[value, command])];
-        if moves {
-            let by = (self.spec.name == "move").then(|| Bytes::from_static(b"MOVE"));
+        if !is(Transfer::Copy) {
+            let by = is(Transfer::Move).then(|| Bytes::from_static(b"MOVE"));
             pieces.push(self.on(0, true, parcel::MOVED, by.as_slice()));
         }
-        let reply = match self.spec.name {
-            "rename" => reply::ok(),
-            _ => reply::int(1),
+        let reply = if is(Transfer::Rename) {
+            reply::ok()
+        } else {
+            reply::int(1)
         };
         self.last(reply, pieces)
     }
@@ -493,10 +492,10 @@ impl Apart {
     /// Whether the element leaves the source on the left, and arrives on the left.
     fn ends(&self) -> (bool, bool) {
         let is_left = |at: usize| self.args[at].eq_ignore_ascii_case(b"left");
-        match self.spec.name {
-            "lmove" | "blmove" => (is_left(3), is_left(4)),
-            _ => (false, true),
+        if self.spec.plan == Plan::MoveLastElement {
+            return (false, true);
         }
+        (is_left(3), is_left(4))
     }
 
     fn look_at_ends(&mut self, _: Bytes) -> Round {
@@ -568,11 +567,8 @@ impl Apart {
 
     // ---- LMPOP, ZMPOP
 
-    fn count(&mut self, none: Bytes) -> Round {
-        let name: &[u8] = match self.spec.name {
-            "lmpop" | "blmpop" | "blpop" | "brpop" => b"LLEN",
-            _ => b"ZCARD",
-        };
+    /// Asks for the size of each key by the command `name`. `none` is the reply if no key exists.
+    fn count(&mut self, name: &'static [u8], none: Bytes) -> Round {
         self.reply = Some(none);
         self.then = |this, replies, _| {
             let none = this.reply.take().unwrap_or_else(unreadable);
@@ -605,9 +601,8 @@ impl Apart {
 
     // ---- Commands that store a result
 
-    fn combine(&mut self, routes: &Routes) -> Round {
-        // PFMERGE reads the destination as well.
-        let reads_all = self.spec.name == "pfmerge";
+    fn combine(&mut self, destination: Destination, routes: &Routes) -> Round {
+        let reads_all = destination == Destination::FirstAndSource;
         let destination = self.destination();
         let sources = (0..self.keys.len()).filter(|key| reads_all || *key != destination);
         let sources: Vec<u32> = sources.map(|key| key as u32).collect();
@@ -656,9 +651,10 @@ impl Apart {
 
     /// Which of the keys gets the result.
     fn destination(&self) -> usize {
-        match self.spec.name {
-            "sort" | "georadius" | "georadiusbymember" => self.keys.len() - 1,
-            _ => 0,
+        let store = self.spec.plan.store().expect("the command stores a result");
+        match store.destination {
+            Destination::First | Destination::FirstAndSource => 0,
+            Destination::Last => self.keys.len() - 1,
         }
     }
 
@@ -696,6 +692,14 @@ impl Apart {
     }
 
     // ---- SORT
+
+    fn begin_sort(&mut self) -> Round {
+        self.then = Apart::sort;
+        let sort = Bytes::from_static(b"SORT");
+        let source = std::iter::once(self.args[1].clone());
+        let args = records::arguments(&sort, source);
+        Round::More(vec![self.piece(&[0], false, &args)])
+    }
 
     fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
         let named = self.fetch(replies);

@@ -15,13 +15,13 @@ use std::collections::VecDeque;
 type StreamEntries = VecDeque<(Bytes, Bytes)>;
 
 impl Apart {
-    pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>) -> Round {
+    pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> Round {
         // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
         let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
         if parse::is_error(&empty) && !empty.starts_with(b"-NOGROUP") {
             return Round::Reply(empty);
         }
-        if self.spec.name == "xread" {
+        if !in_group {
             return self.read_in_parts(groups);
         }
         // A group can be in any range, so all are asked before anything is delivered.

@@ -8,6 +8,7 @@ use crate::error::CommandError;
 use crate::layout::text::Edit;
 use crate::number::{integer, parse_int};
 use crate::reply::Reply;
+use bytes::Bytes;
 
 /// What happens to a number that does not fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,6 +165,12 @@ fn set_bits(bytes: &mut [u8], offset: u64, bits: u32, raw: u64) {
 pub(crate) fn bitfield(call: &mut Call<'_, '_>) -> Outcome {
     let subcommands = parse(call)?;
     carry_out(call, subcommands)
+}
+
+/// Whether a `BITFIELD` has nothing but `GET`.
+pub(crate) fn only_gets(args: &[Bytes]) -> bool {
+    let mut operations = args[2..].chunks(3);
+    operations.all(|operation| operation[0].eq_ignore_ascii_case(b"get"))
 }
 
 /// `BITFIELD_RO key [GET type offset] …`.

@@ -10,7 +10,8 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_model_redis::table::plan::Plan;
+use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::Route;
 use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
@@ -88,12 +89,12 @@ pub(crate) fn group_all(cache: &Routes, keys: &[Bytes]) -> Vec<Group> {
 
 /// How a command over several ranges is merged; `None` if it can't be split.
 pub(crate) fn merge_of(spec: &Spec) -> Option<Merge> {
-    match spec.scope {
-        Scope::FanOutArray => Some(Merge::Array),
-        Scope::FanOutSum => Some(Merge::Sum),
-        Scope::Lcs => Some(Merge::Lcs),
-        Scope::FanOutRecords => Some(Merge::Records),
-        Scope::SingleRange | Scope::Connection | Scope::Node | Scope::Keyspace => None,
+    match spec.plan {
+        Plan::JoinArrays => Some(Merge::Array),
+        Plan::AddIntegers => Some(Merge::Sum),
+        Plan::Lcs => Some(Merge::Lcs),
+        Plan::OverRecords => Some(Merge::Records),
+        _ => None,
     }
 }
 

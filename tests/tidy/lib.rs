@@ -117,6 +117,10 @@ const IMPURE: &[&str] = &[
 /// A longer file holds more than one idea, and should be split.
 const LINES_MAX: usize = 1_000;
 
+/// Folders, and the most lines in them that may compare the name of a Redis command.
+const NAME_COMPARISONS_MAX: &[(&[&str], usize)] =
+    &[(&["model/redis/src", "router/redis/src/cross_range"], 20)];
+
 #[test]
 fn crates_know_only_what_lies_below_them() {
     let mut wrong = Vec::new();
@@ -251,6 +255,61 @@ fn redis_types_and_layout_do_not_know_the_table() {
         }
     }
     assert_none(wrong);
+}
+
+/// What differs between commands belongs into their rows. Each comparison with a name is a place to forget a command.
+#[test]
+fn few_lines_compare_the_name_of_a_redis_command() {
+    let table = read(&root().join("model/redis/src/table/commands.rs"));
+    let rows = table.lines().filter(|line| line.starts_with("    in_r"));
+    let commands: BTreeSet<&str> = rows.filter_map(|row| row.split('"').nth(1)).collect();
+    assert!(commands.contains("get"), "the rows have another form now");
+    for (folders, lines_max) in NAME_COMPARISONS_MAX {
+        let mut found = Vec::new();
+        for path in folders
+            .iter()
+            .flat_map(|folder| files(&root().join(folder)))
+        {
+            if !is_rust(&path) || is_test(&shown(&path)) {
+                continue;
+            }
+            let text = read(&path);
+            let code = text
+                .split("#[cfg(test)]\nmod tests {")
+                .next()
+                .unwrap_or_default();
+            let lines = code_lines(code).into_iter();
+            let lines = lines.filter(|(_, line)| compares_name(line, &commands));
+            found.extend(
+                lines.map(|(number, line)| format!("{}:{number} {}", shown(&path), line.trim())),
+            );
+        }
+        assert!(
+            found.len() <= *lines_max,
+            "{} lines, of at most {lines_max}:\n{}",
+            found.len(),
+            found.join("\n")
+        );
+    }
+}
+
+/// Whether a line compares something with one of these names. Options such as `GET` are compared as bytes, so a literal of
+/// bytes counts only on a line that speaks of a name.
+fn compares_name(line: &str, commands: &BTreeSet<&str>) -> bool {
+    let parts: Vec<&str> = line.split('"').collect();
+    parts.windows(3).step_by(2).any(|three| {
+        let (before, after) = (three[0].strip_suffix('b'), three[2].trim_start());
+        let is_option = before.is_some() && !names(line, "name") && !line.contains("args[0]");
+        let before = before.unwrap_or(three[0]).trim_end();
+        let is_compared = ["==", "!=", "|", "case(", "starts_with("]
+            .iter()
+            .any(|end| before.ends_with(end))
+            || ["=>", "|", "if "]
+                .iter()
+                .any(|start| after.starts_with(start))
+            || line.contains("matches!(");
+        is_compared && !is_option && commands.contains(&three[1].to_ascii_lowercase()[..])
+    })
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
             continue;
         };
         let popped = crate::layout::position::pop(call, &mut list, end, 1);
-        call.save(&list);
+        call.save_and_notify(&list, list::pop_event(end));
         let mut reply = Reply::new(call.protocol);
         reply.array(2).bulk(&call.args[index]).bulk(&popped[0]);
         return Ok(reply.finish());

@@ -33,6 +33,8 @@ pub(crate) struct Call<'a, 'v> {
     pub writes: bool,
     /// Whether the command asked for a key outside the range.
     pub outside: bool,
+    /// The record keys that get a `keymiss` event if they are missing, sorted. Empty if nobody wants that event.
+    pub reported_if_missing: Vec<Bytes>,
 }
 
 impl<'a, 'v> Call<'a, 'v> {
@@ -54,6 +56,7 @@ impl<'a, 'v> Call<'a, 'v> {
             txn,
             writes: false,
             outside: false,
+            reported_if_missing: Vec::new(),
         }
     }
 }
@@ -80,6 +83,13 @@ impl Call<'_, '_> {
             hash_expiry::remove_due(self, key, &hash, usize::MAX);
             value = self.txn.get(key).map(Value::parse);
         }
+        if value.is_none() {
+            if let Ok(at) = self.reported_if_missing.binary_search(key) {
+                // A handler may read a key again.
+                self.reported_if_missing.remove(at);
+                self.notify_key(Classes::MISS, "keymiss", key);
+            }
+        }
         self.txn.count(Lookups {
             all: u32::from(!self.writes),
             missed: u32::from(!self.writes && value.is_none()),
@@ -99,9 +109,10 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Sets a record.
+    /// Sets the key's own record. Emits `new` if the key did not exist.
     pub fn put(&mut self, key: Bytes, record: Bytes) {
         if self.contains(&key) {
+            self.before_put(&key);
             self.txn.put(key, record);
         }
     }

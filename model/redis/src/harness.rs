@@ -162,6 +162,7 @@ impl Keyspace {
             txn: &mut txn,
             writes: true,
             outside: false,
+            reported_if_missing: Vec::new(),
         });
         let writes = txn.into_writes();
         self.seed = self.seed.wrapping_add(1);

@@ -56,15 +56,13 @@ use internal::paging;
 use internal::parcel;
 use internal::upload;
 use layout::keys;
-use layout::value::Value;
-use rangekv_model::eval::{Context, Evaluator, Txn, View, UNITS};
+use rangekv_model::eval::{Context, Evaluator, Txn, UNITS};
 use rangekv_model::quarantine;
 use std::ops::ControlFlow;
 use table::plan::Plan;
-use table::spec::{Flags, Group, Spec};
+use table::spec::{Flags, Spec};
 use table::{spec, subcommands};
 pub use types::generic::object::BOUNDS;
-use types::hash::hash_expiry;
 use types::stream::follow;
 pub use types::string::lcs::lcs;
 
@@ -217,24 +215,9 @@ struct Ran {
 
 fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
     let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
-    let has_events = call.txn.wishes() & !(UNITS | events::CALLS) != 0;
-    if has_events && remove_due_fields(&mut call) {
-        // The command's events follow from what it changes. The fields that have expired are no part of that.
-        let mut part = txn.part();
-        let ran = run(context, command, &mut part);
-        let done = part.into_done();
-        txn.take_over(done);
-        if ran.misrouted || ran.scattered {
-            txn.clear();
-        }
-        return ran;
-    }
     let outcome = dispatch(&mut call);
     if !call.outside {
         let reply = outcome.unwrap_or_else(|error| error.to_reply());
-        if has_events {
-            events::after(&mut call, &reply);
-        }
         return Ran {
             reply,
             misrouted: false,
@@ -255,35 +238,6 @@ fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ra
     }
 }
 
-/// Removes the fields that are due in the hashes that a command names, if it may write to hashes or to keys of any type.
-/// Returns whether it has written.
-fn remove_due_fields(call: &mut Call<'_, '_>) -> bool {
-    let may_change = |spec: &&Spec| {
-        spec.flags.contains(Flags::WRITE)
-            && matches!(spec.group, Group::Hash | Group::Generic)
-            && spec.accepts(call.args.len())
-    };
-    let Some(spec) = spec::lookup(&call.args[0]).filter(may_change) else {
-        return false;
-    };
-    let (now_ms, mut has_written) = (call.context.now_ms, false);
-    let Context { start, end, .. } = *call.context;
-    let is_inside = |key: &Bytes| **key >= *start && (end.is_empty() || **key < *end);
-    for key in spec::record_keys(spec, call.db, call.args)
-        .into_iter()
-        .filter(is_inside)
-    {
-        let value = call.txn.get(&key).map(Value::parse);
-        if let Some(hash) =
-            value.filter(|value| !value.is_expired(now_ms) && hash_expiry::is_due(value, now_ms))
-        {
-            hash_expiry::remove_due(call, &key, &hash, usize::MAX);
-            has_written = true;
-        }
-    }
-    has_written
-}
-
 fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
     let name = &call.args[0];
     if name.first() == Some(&0) {
@@ -297,6 +251,9 @@ fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
     }
     call.name = spec.name;
     call.writes = spec.flags.contains(spec::Flags::WRITE);
+    if call.is_subscribed(events::Classes::MISS) {
+        call.reported_if_missing = table::key_specs::read_keys(spec, call.db, call.args);
+    }
     (spec.evaluate)(call)
 }
 

@@ -29,15 +29,14 @@ use crate::call::{Call, Outcome};
 use crate::codec::Protocol;
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::{self, Classes};
-use crate::layout::collection::Collection;
+use crate::events::Classes;
 use crate::layout::keys;
-use crate::layout::meta::{Meta, NO_VERSION};
-use crate::layout::text::{self, Long};
-use crate::layout::value::{Kind, Value};
+use crate::layout::value::Value;
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
-use crate::types::stream::Stream;
+use crate::table::plan::{Plan, Transfer};
+use crate::table::spec;
+use crate::types::{self, data_type::DataType};
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
@@ -134,36 +133,12 @@ fn pack(view: &dyn View, key: &Bytes, record: Bytes) -> Result<Bytes, CommandErr
     let value = Value::parse(record.clone());
     let mut parcel = Vec::with_capacity(record.len() + 4);
     push(&mut parcel, &record);
-    if let Some(stream) = Stream::parse(key, &value) {
-        stream.records(view, &mut |sub_key, record| {
-            push(&mut parcel, sub_key);
-            push(&mut parcel, record);
-            continue_if(parcel.len() <= BYTES_MAX)
-        });
-        return within_bounds(parcel);
-    }
-    let collection = Collection::parse(key, &value);
-    let (version, end) = match (&collection, Long::parse(&value)) {
-        (Some(spread), _) if spread.packed().is_none() => (spread.meta.version, spread.live_end()),
-        (None, Some(long)) => {
-            let end = keys::version_prefix(key, long.version + 1).into();
-            (long.version, end)
-        }
-        (None, None) if value.kind != Kind::String => return Err(CommandError::WrongType),
-        _ => return Ok(parcel.into()),
-    };
-    let start = keys::version_prefix(key, version);
-    view.scan(&start, &end, &mut |element, record| {
-        if collection.as_ref().is_none_or(|of| of.is_live(element)) {
-            push(&mut parcel, &element[start.len()..]);
-            push(&mut parcel, record);
-        }
+    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
+    data_type.sub_records(view, key, &value, &mut |sub_key, record| {
+        push(&mut parcel, sub_key);
+        push(&mut parcel, record);
         continue_if(parcel.len() <= BYTES_MAX)
-    });
-    within_bounds(parcel)
-}
-
-fn within_bounds(parcel: Vec<u8>) -> Result<Bytes, CommandError> {
+    })?;
     if parcel.len() > BYTES_MAX {
         Err(TOO_LARGE)
     } else {
@@ -187,16 +162,34 @@ pub(crate) fn put(call: &mut Call<'_, '_>) -> Outcome {
     if !call.contains(&key) {
         return Err(CommandError::OutsideRange);
     }
-    let outcome = unpack(call, key.clone());
-    if outcome.is_ok() {
-        events::arrived(call, &key);
-    }
+    let outcome = arrive(call, &key);
     if outcome.is_err() {
         // Some elements may be written already, and `RENAME` must not remove the source in another range.
         call.txn.clear();
         call.txn.refuse();
     }
     outcome
+}
+
+/// Stores the value, and emits the event that the plan of the command in the last argument names.
+fn arrive(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
+    let plan = spec::lookup(&call.args[3]).map(|spec| spec.plan);
+    if let Some(Plan::Transfer(transfer)) = plan {
+        call.replace(key, |call| unpack(call, key.clone()))?;
+        let event = match transfer {
+            Transfer::Rename | Transfer::RenameIfAbsent => "rename_to",
+            Transfer::Copy => "copy_to",
+            Transfer::Move => "move_to",
+        };
+        call.notify_key(Classes::GENERIC, event, key);
+        return Ok(reply::ok());
+    }
+    unpack(call, key.clone())?;
+    // A router of a later version may name a command that this one does not know.
+    if let Some(store) = plan.and_then(Plan::store) {
+        call.notify_key(store.class, store.event, key);
+    }
+    Ok(reply::ok())
 }
 
 /// `\0MOVED key [MOVE]`.
@@ -208,24 +201,22 @@ pub(crate) fn moved(call: &mut Call<'_, '_>) -> Outcome {
             Some(_) => "move_from",
             None => "rename_from",
         };
-        events::note(call.txn, Classes::GENERIC, event, &key);
+        call.notify_key(Classes::GENERIC, event, &key);
         call.delete(key);
     }
     Ok(reply::int(is_there.into()))
 }
 
 /// Sets a key of this range to the value in the second argument.
-fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Outcome {
+fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Result<(), CommandError> {
     let mut parcel = call.args[2].clone();
     let record = next(&mut parcel).ok_or(DAMAGED)?;
     let value = Value::parse(record.clone());
-    let long = Long::parse(&value);
-    let meta = Meta::parse(&value).filter(|meta| meta.version != NO_VERSION);
-    let stream = Stream::parse(&key, &value);
-    if long.is_none() && meta.is_none() && stream.is_none() {
+    let has_sub_records = |data_type: &&dyn DataType| data_type.version(&key, &value).is_some();
+    let Some(data_type) = types::of(value.kind).filter(has_sub_records) else {
         call.put(key, record);
-        return Ok(reply::ok());
-    }
+        return Ok(());
+    };
     let version = call.fresh_version();
     let prefix = keys::version_prefix(&key, version);
     call.txn.begin_prefix(prefix.clone());
@@ -233,14 +224,7 @@ fn unpack(call: &mut Call<'_, '_>, key: Bytes) -> Outcome {
         let (end, record) = next(&mut parcel).zip(next(&mut parcel)).ok_or(DAMAGED)?;
         call.txn.put([&prefix[..], &end].concat(), record);
     }
-    if let Some(Long { length, .. }) = long {
-        text::put_pieces(call, key, value.expires_at_ms, Long { version, length })?;
-    } else if let Some(meta) = meta {
-        call.put(key, Meta { version, ..meta }.record());
-    } else if let Some(stream) = stream {
-        call.save_stream(&Stream { version, ..stream });
-    }
-    Ok(reply::ok())
+    data_type.put_with_version(call, &key, &value, version)
 }
 
 /// `\0MAKE n command`.

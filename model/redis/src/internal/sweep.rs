@@ -20,15 +20,14 @@ use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::continue_if;
 use crate::events::{self, Classes};
-use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::Meta;
-use crate::layout::text::Long;
 use crate::layout::value::{Kind, Value};
 use crate::number::parse_int;
 use crate::reply::Reply;
+use crate::types;
+use crate::types::data_type::{Judged, Owner};
 use crate::types::hash::hash_expiry;
-use crate::types::stream::{Judged, Stream};
 use bytes::Bytes;
 use rangekv_model::eval::{Lookups, View};
 
@@ -82,38 +81,12 @@ const FIELDS_MAX: usize = 10_000;
 /// A page ends after so many bytes of records, because garbage may be large.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// What the current user key says about the records below it.
-enum Owner {
-    /// There is no such key, or it has no elements.
-    None,
-    Collection(Collection),
-    Stream(Stream),
-    /// A string in pieces, whose sub-keys begin with these bytes.
-    Pieces(Vec<u8>),
-    /// A value of unknown type: none of this key's records may be touched.
-    Unknown(Bytes),
-}
-
-impl Owner {
-    fn of(record: Option<(&[u8], &[u8])>, now_ms: u64) -> Owner {
-        let Some((key, record)) = record else {
-            return Owner::None;
-        };
-        let value = Value::parse(record);
-        match Meta::parse(&value) {
-            _ if value.kind != Kind::Unknown && value.is_expired(now_ms) => Owner::None,
-            Some(meta) => Owner::Collection(Collection::new(Bytes::copy_from_slice(key), meta)),
-            None if value.kind == Kind::String => Owner::None,
-            None if value.kind == Kind::Stream => {
-                let key = Bytes::copy_from_slice(key);
-                Stream::parse(&key, &value).map_or(Owner::Unknown(key), Owner::Stream)
-            }
-            None if value.kind == Kind::LongString => match Long::parse(&value) {
-                Some(long) => Owner::Pieces(keys::version_prefix(key, long.version)),
-                None => Owner::Unknown(Bytes::copy_from_slice(key)),
-            },
-            None => Owner::Unknown(Bytes::copy_from_slice(key)),
-        }
+/// What a key's own record says about the records under the key.
+fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
+    match types::of(value.kind) {
+        None => Owner::Unknown(Bytes::copy_from_slice(key)),
+        Some(_) if value.is_expired(now_ms) => Owner::None,
+        Some(data_type) => data_type.sweep(key, value),
     }
 }
 
@@ -144,14 +117,14 @@ impl Sweeper {
         if prefix.len() == key.len() {
             self.visit_metadata(key, record)
         } else {
-            self.visit_element(prefix, key, record)
+            self.visit_element(key, record)
         }
     }
 
     fn visit_metadata(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
         self.live = 0;
-        self.owner = Owner::of(Some((key, record)), self.now_ms);
         let value = Value::parse(record);
+        self.owner = owner(key, &value, self.now_ms);
         if value.kind == Kind::Unknown {
             return Some(keys::after_user_key(key));
         }
@@ -169,42 +142,36 @@ impl Sweeper {
         None
     }
 
-    /// `prefix` is the part of `key` that all records of its user key share.
-    fn visit_element(&mut self, prefix: &[u8], key: &[u8], record: &[u8]) -> Option<Bytes> {
-        let version = keys::element_version(key)?;
-        let collection = match &self.owner {
-            // The elements of a key without metadata are its first records, so the owner may belong to an
-            // earlier key.
-            Owner::Collection(collection) if key.starts_with(&collection.key) => Some(collection),
+    fn visit_element(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
+        // Only a later version writes sub-keys without a version.
+        keys::element_version(key)?;
+        // The elements of a key without metadata are its first records, so the owner may belong to an earlier key.
+        let judged = match &self.owner {
             Owner::Unknown(owner) if key.starts_with(owner) => return None,
-            Owner::Stream(stream) if key.starts_with(&stream.prefix()) => {
-                if let Judged::LivesUntil(next) = stream.judge(key) {
-                    return Some(next);
+            Owner::SubRecords { prefix, judge } if key.starts_with(prefix) => judge(key),
+            _ => Judged::Garbage,
+        };
+        match judged {
+            Judged::LivesUntil(next) => Some(next),
+            Judged::FewLiveUntil(next) => {
+                self.live += 1;
+                if self.live <= ELEMENTS_READ_MAX {
+                    return None;
                 }
+                self.live = 0;
+                Some(next)
+            }
+            Judged::Garbage => {
+                let kept_until_ms =
+                    upload::kept_until_ms(key, record).filter(|at| *at > self.now_ms);
+                if kept_until_ms.is_some() {
+                    self.note_expiry(kept_until_ms);
+                    return keys::after_version(key);
+                }
+                self.doomed.push(Bytes::copy_from_slice(key));
                 None
             }
-            // All pieces of this version are live, and need not be read.
-            Owner::Pieces(pieces) if key.starts_with(pieces) => {
-                return Some(keys::version_prefix(prefix, version + 1).into());
-            }
-            _ => None,
-        };
-        let kept_until_ms = upload::kept_until_ms(key, record).filter(|at| *at > self.now_ms);
-        if kept_until_ms.is_some() {
-            self.note_expiry(kept_until_ms);
-            return keys::after_version(key);
         }
-        let is_live = |owner: &&Collection| owner.meta.version == version && owner.is_live(key);
-        let Some(collection) = collection.filter(is_live) else {
-            self.doomed.push(Bytes::copy_from_slice(key));
-            return None;
-        };
-        self.live += 1;
-        if self.live <= ELEMENTS_READ_MAX {
-            return None;
-        }
-        self.live = 0;
-        Some(collection.live_end())
     }
 
     fn note_expiry(&mut self, at_ms: Option<u64>) {
@@ -219,7 +186,9 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let (mut cursor, end) = paging::bounds(call.context, &call.args[1]);
     let owner = keys::user_key_prefix(&cursor).map_or(Owner::None, |prefix| {
         let record = call.txn.get(prefix);
-        Owner::of(record.as_deref().map(|record| (prefix, record)), now_ms)
+        record.map_or(Owner::None, |record| {
+            owner(prefix, &Value::parse(&record[..]), now_ms)
+        })
     });
     let mut page = Sweeper {
         now_ms,

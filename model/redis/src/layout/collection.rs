@@ -25,6 +25,7 @@ use super::value::{Kind, Value};
 use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::number::parse_int;
 use crate::types::hash::hash_expiry;
 use crate::types::zset;
@@ -104,6 +105,42 @@ impl Call<'_, '_> {
             self.put(key.clone(), meta.packed_record(elements));
         } else if stored.as_ref() != Some(meta) || self.txn.has_written(key) {
             self.put(collection.key.clone(), collection.meta.record());
+        }
+    }
+
+    /// [Saves](Self::save) a collection that the command has changed, and emits its event.
+    pub fn save_and_notify(&mut self, collection: &Collection, event: &str) {
+        self.save(collection);
+        self.notify_changed(collection, event);
+    }
+
+    /// Deletes a collection whose elements the command has all removed, and emits its event. The elements become garbage.
+    pub fn clear_and_notify(&mut self, mut collection: Collection, event: &str) {
+        collection.meta.size = 0;
+        self.save_and_notify(&collection, event);
+    }
+
+    /// Replaces whatever is at a key by a command's result, and emits its event. An empty result deletes the key instead.
+    pub fn store_and_notify(&mut self, result: &Collection, event: &str) {
+        if result.meta.size == 0 {
+            self.delete_and_notify(result.key.clone());
+        } else {
+            self.save_and_notify(result, event);
+        }
+    }
+
+    /// Emits an event in the class of a collection's type, and then `del` if no elements are left.
+    pub fn notify_changed(&mut self, collection: &Collection, event: &str) {
+        let class = match collection.meta.kind {
+            Kind::Hash => Classes::HASH,
+            Kind::List => Classes::LIST,
+            Kind::Set => Classes::SET,
+            Kind::SortedSet => Classes::SORTED_SET,
+            other => unreachable!("{other:?} is no collection"),
+        };
+        self.notify_key(class, event, &collection.key);
+        if collection.meta.size == 0 {
+            self.notify_key(Classes::GENERIC, "del", &collection.key);
         }
     }
 }

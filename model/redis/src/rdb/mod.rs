@@ -25,10 +25,10 @@ mod read;
 use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
-use crate::types::stream::dump::{self as stream, Saved};
+use crate::types::stream::dump as stream;
 use bytes::Bytes;
 pub(crate) use compact::Listpack;
-pub(crate) use read::{Reader, BAD};
+pub(crate) use read::{Content, Reader, BAD};
 
 /// Valkey counts its versions from here on, since Valkey 9. Above 21, its types are not those of Redis.
 const VALKEY_VERSION: u16 = 80;
@@ -42,17 +42,6 @@ pub(crate) mod kind {
     /// With scores as texts.
     pub const SORTED_SET: u8 = 3;
     pub const HASH: u8 = 4;
-}
-
-/// A value that was read.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Content {
-    String(Bytes),
-    List(Vec<Bytes>),
-    Set(Vec<Bytes>),
-    Hash(Vec<Field>),
-    SortedSet(Vec<(Bytes, f64)>),
-    Stream(Saved),
 }
 
 /// A field of a hash.

@@ -1,10 +1,49 @@
 //! Reads values in all forms that Redis has written since its first version.
 
-use super::{compact, deadlines, lzf, Content, Field};
+use super::{compact, deadlines, lzf, Field};
 use crate::error::CommandError;
 use crate::float;
+use crate::layout::value::Kind;
 use crate::types::stream::dump as stream;
 use bytes::Bytes;
+
+/// A value that was read.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Content {
+    String(Bytes),
+    List(Vec<Bytes>),
+    Set(Vec<Bytes>),
+    Hash(Vec<Field>),
+    SortedSet(Vec<(Bytes, f64)>),
+    Stream(stream::Saved),
+}
+
+impl Content {
+    /// The kind of value that holds it.
+    pub fn kind(&self) -> Kind {
+        match self {
+            Content::String(_) => Kind::String,
+            Content::List(_) => Kind::List,
+            Content::Set(_) => Kind::Set,
+            Content::Hash(_) => Kind::Hash,
+            Content::SortedSet(_) => Kind::SortedSet,
+            Content::Stream(_) => Kind::Stream,
+        }
+    }
+
+    /// Sorts what has no order, and drops what has expired at `now_ms`. Equal values then have equal contents.
+    pub fn normalize(&mut self, now_ms: u64) {
+        match self {
+            Content::String(_) | Content::List(_) | Content::Stream(_) => {}
+            Content::Set(members) => members.sort_unstable(),
+            Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
+            Content::Hash(fields) => {
+                fields.retain(|field| field.is_live(now_ms));
+                fields.sort_unstable();
+            }
+        }
+    }
+}
 
 type Read<T> = Result<T, CommandError>;
 

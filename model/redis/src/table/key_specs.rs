@@ -3,7 +3,7 @@
 //! `RO`, `RW`, `OW` and `RM` say that a command reads, changes, overwrites or removes a key. `access`, `update`, `insert`
 //! and `delete` say what it does to the value.
 
-use super::spec::{Flags, Spec};
+use super::spec::{self, Flags, Spec};
 use bytes::Bytes;
 
 /// How a command uses a key, as words. The rights that a user needs follow from them.
@@ -195,6 +195,21 @@ pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
         Uses::All(first) | Uses::FirstThen(first, _) => first,
         Uses::ByOptions(of) => of(args),
     }
+}
+
+/// The record keys that a command names to read them, sorted. Each gets a `keymiss` event if it is missing. As in Redis,
+/// `WATCH` and commands with subcommands report none.
+pub(crate) fn read_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    if spec.flags.contains(Flags::CONTAINER) || spec.flags.contains(Flags::ONLY_READS) {
+        return Vec::new();
+    }
+    let is_read = |n: usize| matches!(use_of(spec, args, n), READS | LOOKS | CACHES);
+    let keys = spec::record_keys(spec, db, args).into_iter().enumerate();
+    let mut keys: Vec<Bytes> = keys
+        .filter_map(|(n, key)| is_read(n).then_some(key))
+        .collect();
+    keys.sort_unstable();
+    keys
 }
 
 /// How a `SET` uses its key.

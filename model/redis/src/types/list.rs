@@ -4,31 +4,28 @@
 //! Access to both ends costs the same in a list of any length. So does access by index, as long as no element was
 //! removed from or inserted into the middle.
 
+use super::collection_type::CollectionType;
+use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
 use super::zset::zset_pop::parse_mpop;
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::collection::Collection;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::{Encoding, Meta};
 use crate::layout::position::{self, End};
 use crate::layout::value::Kind;
 use crate::number::{integer, integer_within, parse_int, positive, range_within};
+use crate::rdb::{kind, Content, Writer};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
+use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
 /// Up to these bounds, Redis certainly keeps a list in one `listpack`. It allows 8 KiB of elements,
 /// which are not counted here.
 const SMALL_ENTRIES_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 60;
-
-/// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(encoding: Encoding) -> &'static str {
-    match encoding {
-        Encoding::Small => "listpack",
-        _ => "quicklist",
-    }
-}
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
     let key = call.key(1);
@@ -40,6 +37,22 @@ pub(crate) fn add(call: &mut Call<'_, '_>, list: &mut Collection, end: End, valu
     position::push(call, list, end, Bytes::copy_from_slice(value));
     let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
     list.grow_if(large);
+}
+
+/// The event of a push to an end.
+fn push_event(end: End) -> &'static str {
+    match end {
+        End::Left => "lpush",
+        End::Right => "rpush",
+    }
+}
+
+/// The event of a pop from an end.
+pub(crate) fn pop_event(end: End) -> &'static str {
+    match end {
+        End::Left => "lpop",
+        End::Right => "rpop",
+    }
 }
 
 fn reply_values(call: &Call<'_, '_>, values: &[Bytes]) -> Bytes {
@@ -70,7 +83,7 @@ fn push_all(call: &mut Call<'_, '_>, mut list: Collection, end: End) -> Outcome 
     for value in &call.args[2..] {
         add(call, &mut list, end, value);
     }
-    call.save(&list);
+    call.save_and_notify(&list, push_event(end));
     Ok(reply::int(list.len() as i64))
 }
 
@@ -90,7 +103,7 @@ pub(crate) fn pop(call: &mut Call<'_, '_>, end: End) -> Outcome {
     let number = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
     let popped = position::pop(call, &mut list, end, number);
     if !popped.is_empty() {
-        call.save(&list);
+        call.save_and_notify(&list, pop_event(end));
     }
     Ok(match count {
         Some(_) => reply_values(call, &popped),
@@ -113,7 +126,7 @@ pub(crate) fn pop_first(call: &mut Call<'_, '_>, before: usize) -> Outcome {
             continue;
         };
         let popped = position::pop(call, &mut list, end, count);
-        call.save(&list);
+        call.save_and_notify(&list, pop_event(end));
         let mut reply = Reply::new(call.protocol);
         reply.array(2).bulk(&call.args[index]);
         reply.raw(&reply_values(call, &popped));
@@ -183,6 +196,7 @@ pub(crate) fn lset(call: &mut Call<'_, '_>) -> Outcome {
         call.save(&list);
     }
     position::set(call, &list, &position, value);
+    call.notify(Classes::LIST, "lset", 1);
     Ok(reply::ok())
 }
 
@@ -236,7 +250,7 @@ pub(crate) fn linsert(call: &mut Call<'_, '_>) -> Outcome {
     }
     let large = list.len() > SMALL_ENTRIES_MAX || value.len() > SMALL_BYTES_MAX;
     list.grow_if(large);
-    call.save(&list);
+    call.save_and_notify(&list, "linsert");
     Ok(reply::int(list.len() as i64))
 }
 
@@ -260,7 +274,7 @@ pub(crate) fn lrem(call: &mut Call<'_, '_>) -> Outcome {
     });
     if !doomed.is_empty() {
         position::remove(call, &mut list, doomed.iter().map(|position| &position[..]));
-        call.save(&list);
+        call.save_and_notify(&list, "lrem");
     }
     Ok(reply::int(doomed.len() as i64))
 }
@@ -272,12 +286,14 @@ pub(crate) fn ltrim(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::ok());
     };
     match range_within(start, stop, list.meta.size) {
-        Some((start, stop)) if stop - start + 1 == list.meta.size => {}
+        Some((start, stop)) if stop - start + 1 == list.meta.size => {
+            call.notify(Classes::LIST, "ltrim", 1)
+        }
         Some((start, stop)) => {
             position::trim(call, &mut list, start, stop);
-            call.save(&list);
+            call.save_and_notify(&list, "ltrim");
         }
-        None => call.delete(list.key),
+        None => call.clear_and_notify(list, "ltrim"),
     }
     Ok(reply::ok())
 }
@@ -377,13 +393,48 @@ pub(crate) fn move_element(call: &mut Call<'_, '_>, (from_end, to_end): (End, En
     if from == to {
         let popped = position::pop(call, &mut source, from_end, 1);
         add(call, &mut source, to_end, &popped[0]);
-        call.save(&source);
+        call.save_and_notify(&source, push_event(to_end));
+        call.notify_changed(&source, pop_event(from_end));
         return Ok(reply::bulk(&popped[0]));
     }
     let mut destination = call.open_or_create(&to, Kind::List)?;
     let popped = position::pop(call, &mut source, from_end, 1);
-    call.save(&source);
     add(call, &mut destination, to_end, &popped[0]);
-    call.save(&destination);
+    // As in Redis, the element arrives before it leaves.
+    call.save_and_notify(&destination, push_event(to_end));
+    call.save_and_notify(&source, pop_event(from_end));
     Ok(reply::bulk(&popped[0]))
+}
+
+pub(super) struct Lists;
+
+impl CollectionType for Lists {
+    const RECORDS_PER_ELEMENT: u64 = 1;
+
+    fn encoding(meta: &Meta) -> &'static str {
+        match meta.encoding {
+            Encoding::Small => "listpack",
+            _ => "quicklist",
+        }
+    }
+
+    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
+        let mut payload = Writer::new(kind::LIST);
+        payload.length(from.len());
+        position::visit(from, view, false, &mut |_, element| {
+            payload.text(element);
+            continue_if(payload.len() <= DUMP_BYTES_MAX)
+        });
+        Ok(payload)
+    }
+
+    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
+        let Content::List(elements) = content else {
+            return Err(BAD_CONTENT);
+        };
+        for element in &elements {
+            add(call, to, End::Right, element);
+        }
+        Ok(())
+    }
 }

@@ -26,6 +26,11 @@ pub fn run_fields(server: &mut Server, seed: u64) -> Option<String> {
     compare(server, seed, sequence_of_fields(seed))
 }
 
+/// Commands whose keys, fields, members and values are the words of options.
+pub fn run_option_words(server: &mut Server, seed: u64) -> Option<String> {
+    compare(server, seed, super::option_words::sequence(seed))
+}
+
 fn words(line: &[&[u8]]) -> Command {
     line.iter()
         .map(|word| Bytes::copy_from_slice(word))

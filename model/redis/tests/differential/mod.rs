@@ -56,6 +56,7 @@ mod fields;
 mod floats;
 mod grammar;
 mod long;
+mod option_words;
 mod reply;
 #[allow(dead_code, reason = "the router's test uses more of it")]
 mod server;
@@ -350,6 +351,11 @@ fn fields_have_the_events_of_redis() {
 #[test]
 fn keys_have_the_events_of_redis() {
     run_all(SEQUENCES, events::run);
+}
+
+#[test]
+fn words_of_options_are_ordinary_keys_fields_and_members_for_events() {
+    run_all_if_current(SEQUENCES, events::run_option_words);
 }
 
 #[test]

@@ -5,23 +5,13 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
-use crate::layout::collection::Collection;
-use crate::layout::position;
-use crate::layout::position::End;
-use crate::layout::text::Text;
-use crate::layout::value::{Kind, Value};
+use crate::events::Classes;
+use crate::layout::value::Value;
 use crate::number::integer;
-use crate::rdb::{self, deadlines, kind, Content, Field, Writer};
-use crate::types::hash::{self, hash_expiry};
-use crate::types::stream::{dump as stream, Stream};
-use crate::types::{list, set, zset};
-use crate::{continue_if, reply};
+use crate::rdb::{self, deadlines, Content, Writer};
+use crate::types::data_type::{BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
+use crate::{reply, types};
 use bytes::Bytes;
-
-/// The most bytes of a dumped value. `RESTORE` could not take a larger one.
-const BYTES_MAX: usize = 64 << 20;
-
-const TOO_LARGE: CommandError = CommandError::Of("ERR a value of more than 64 MiB can't be dumped");
 
 /// For so many bytes, the checksum takes as long as a step.
 const BYTES_PER_STEP: usize = 256;
@@ -48,91 +38,12 @@ pub(crate) fn serialized_length(
 
 /// A value with its type, in the format of snapshots.
 fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writer, CommandError> {
-    if let Some(collection) = Collection::parse(key, &value) {
-        let payload = match earliest_deadline(call, &collection) {
-            Some(earliest_ms) => deadlines::write(&fields(call, &collection)?, earliest_ms),
-            None => elements(call, &collection),
-        };
-        return bounded(payload);
-    }
-    if value.kind == Kind::Stream {
-        let stream = Stream::parse(key, &value).ok_or(CommandError::WrongType)?;
-        return bounded(stream::dump(&stream, &*call.txn, BYTES_MAX));
-    }
-    let text = Text::new(key, value).ok_or(CommandError::WrongType)?;
-    if text.len() > BYTES_MAX as u64 {
-        return Err(TOO_LARGE);
-    }
-    let mut payload = Writer::new(kind::STRING);
-    payload.text(&text.all(&*call.txn));
-    Ok(payload)
-}
-
-fn bounded(payload: Writer) -> Result<Writer, CommandError> {
-    if payload.len() > BYTES_MAX {
-        return Err(TOO_LARGE);
+    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
+    let payload = data_type.dump(call, key, &value)?;
+    if payload.len() > DUMP_BYTES_MAX {
+        return Err(DUMP_TOO_LARGE);
     }
     Ok(payload)
-}
-
-/// When the first field of a hash expires. The metadata may name an earlier time, even if no deadline is left.
-fn earliest_deadline(call: &Call<'_, '_>, from: &Collection) -> Option<u64> {
-    from.meta.next_deadline_ms?;
-    hash_expiry::next_deadline(from, &*call.txn)
-}
-
-/// The fields of a hash, with their deadlines.
-fn fields(call: &Call<'_, '_>, hash: &Collection) -> Result<Vec<Field>, CommandError> {
-    let (mut fields, mut bytes) = (Vec::new(), 0);
-    hash.members(&*call.txn, 0, &mut |_, name, value| {
-        bytes += name.len() + value.len();
-        fields.push(Field {
-            name: Bytes::copy_from_slice(name),
-            value: Bytes::copy_from_slice(value),
-            deadline_ms: None,
-        });
-        continue_if(bytes <= BYTES_MAX)
-    });
-    if bytes > BYTES_MAX {
-        return Err(TOO_LARGE);
-    }
-    for field in &mut fields {
-        field.deadline_ms = hash_expiry::deadline(hash, &*call.txn, &field.name);
-    }
-    Ok(fields)
-}
-
-/// Writes a collection without deadlines. The payload ends early if it has more than [`BYTES_MAX`].
-fn elements(call: &Call<'_, '_>, from: &Collection) -> Writer {
-    let view = &*call.txn;
-    let mut payload = Writer::new(match from.meta.kind {
-        Kind::List => kind::LIST,
-        Kind::Set => kind::SET,
-        Kind::Hash => kind::HASH,
-        _ => kind::SORTED_SET,
-    });
-    payload.length(from.len());
-    match from.meta.kind {
-        Kind::List => position::visit(from, view, false, &mut |_, element| {
-            payload.text(element);
-            continue_if(payload.len() <= BYTES_MAX)
-        }),
-        Kind::SortedSet => {
-            let all = (&[][..], zset::EVERYTHING);
-            zset::visit(from, view, all, false, &mut |member, score| {
-                payload.text(member).score(score);
-                continue_if(payload.len() <= BYTES_MAX)
-            });
-        }
-        kind => from.members(view, 0, &mut |_, member, value| {
-            payload.text(member);
-            if kind == Kind::Hash {
-                payload.text(value);
-            }
-            continue_if(payload.len() <= BYTES_MAX)
-        }),
-    }
-    payload
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`.
@@ -162,16 +73,21 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
     }
     if has_expired {
         if exists {
-            call.delete(key);
+            call.delete_and_notify(key);
         }
         return Ok(reply::ok());
     }
-    let put = put(call, &key, expires_at_ms, content);
+    let data_type = types::of(content.kind()).ok_or(BAD_CONTENT)?;
+    let put = call.replace(&key, |call| {
+        data_type.restore(call, &key, expires_at_ms, content)
+    });
     if put.is_err() {
         // Some elements may be written already.
         call.txn.clear();
     }
-    put.map(|()| reply::ok())
+    put?;
+    call.notify(Classes::GENERIC, "restore", 1);
+    Ok(reply::ok())
 }
 
 struct RestoreOptions {
@@ -214,75 +130,11 @@ impl RestoreOptions {
     }
 }
 
-/// Replaces whatever is at a key. Refuses members and fields that come twice.
-fn put(
-    call: &mut Call<'_, '_>,
-    key: &Bytes,
-    expires_at_ms: Option<u64>,
-    content: Content,
-) -> Result<(), CommandError> {
-    const TWICE: CommandError = CommandError::Of("ERR Bad data format");
-    let kind = match content {
-        Content::String(text) => return call.put_string(key.clone(), expires_at_ms, &text),
-        Content::Stream(stream) => return stream.store(call, key, expires_at_ms),
-        Content::List(_) => Kind::List,
-        Content::Set(_) => Kind::Set,
-        Content::Hash(_) => Kind::Hash,
-        Content::SortedSet(_) => Kind::SortedSet,
-    };
-    let mut to = call.create(key, kind);
-    to.meta.expires_at_ms = expires_at_ms;
-    let mut is_new = true;
-    match content {
-        Content::String(_) | Content::Stream(_) => {}
-        Content::List(elements) => {
-            for element in &elements {
-                list::add(call, &mut to, End::Right, element);
-            }
-        }
-        Content::Set(members) => {
-            let mut members = members.iter();
-            is_new = members.all(|member| set::add(call, &mut to, member));
-        }
-        Content::Hash(fields) => {
-            is_new = fields.iter().all(|field| {
-                let is_new = hash::put(call, &mut to, &field.name, &field.value);
-                if field.deadline_ms.is_some() {
-                    hash_expiry::set_deadline(call, &mut to, &field.name, field.deadline_ms);
-                }
-                is_new
-            });
-        }
-        Content::SortedSet(members) => {
-            for (member, score) in &members {
-                is_new &= zset::score(&to, &*call.txn, member).is_none();
-                if !is_new {
-                    break;
-                }
-                zset::put(call, &mut to, member, None, *score);
-            }
-        }
-    }
-    if !is_new {
-        return Err(TWICE);
-    }
-    call.save(&to);
-    Ok(())
-}
-
 /// Whether two payloads hold the same value at `now_ms`, whichever servers wrote them. `false` if one can't be read.
 pub fn is_same_value(one: &Bytes, other: &Bytes, now_ms: u64) -> bool {
     let ordered = |payload| {
         let mut content = rdb::value(payload, &|_| {}).ok()?;
-        match &mut content {
-            Content::String(_) | Content::List(_) | Content::Stream(_) => {}
-            Content::Set(members) => members.sort_unstable(),
-            Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
-            Content::Hash(fields) => {
-                fields.retain(|field| field.is_live(now_ms));
-                fields.sort_unstable();
-            }
-        }
+        content.normalize(now_ms);
         Some(content)
     };
     ordered(one).is_some_and(|one| Some(one) == ordered(other))

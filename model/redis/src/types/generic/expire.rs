@@ -6,6 +6,7 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
+use crate::events::Classes;
 use crate::layout::value::Value;
 use crate::number::parse_int;
 use crate::reply;
@@ -59,9 +60,10 @@ pub(crate) fn moment_ms(
 /// Gives an existing key another expiry, or deletes the key if that expiry has passed.
 pub(crate) fn set_expiry(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>, at_ms: u64) {
     if at_ms <= call.context.now_ms {
-        call.delete(key);
+        call.delete_and_notify(key);
     } else {
-        call.put(key, value.with_expiry(Some(at_ms)));
+        call.put(key.clone(), value.with_expiry(Some(at_ms)));
+        call.notify_key(Classes::GENERIC, "expire", &key);
     }
 }
 
@@ -157,6 +159,7 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
     match call.read(&key) {
         Some(value) if value.expires_at_ms.is_some() => {
             call.put(key, value.with_expiry(None));
+            call.notify(Classes::GENERIC, "persist", 1);
             Ok(reply::int(1))
         }
         _ => Ok(reply::int(0)),

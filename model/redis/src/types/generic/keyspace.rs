@@ -2,13 +2,12 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
-use crate::layout::collection::Collection;
+use crate::events::Classes;
 use crate::layout::keys;
-use crate::layout::text::Text;
 use crate::layout::value::Value;
 use crate::number;
 use crate::reply;
-use crate::types::stream::Stream;
+use crate::types;
 use bytes::Bytes;
 
 /// `DEL key …`, `UNLINK key …`: returns how many keys existed. Both leave the elements of
@@ -19,6 +18,7 @@ pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
         let key = call.key(index);
         if call.read(&key).is_some() {
             call.delete(key);
+            call.notify(Classes::GENERIC, "del", index);
             deleted += 1;
         }
     }
@@ -65,8 +65,10 @@ pub(crate) fn renamenx(call: &mut Call<'_, '_>) -> Outcome {
 fn relocate(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>) -> Result<(), CommandError> {
     let destination = call.key(2);
     if destination != key {
-        write_copy(call, &key, destination, value)?;
+        write_copy(call, &key, &destination, value)?;
         call.delete(key);
+        call.notify(Classes::GENERIC, "rename_from", 1);
+        call.notify(Classes::GENERIC, "rename_to", 2);
     }
     Ok(())
 }
@@ -76,19 +78,11 @@ fn relocate(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>) -> Result
 fn write_copy(
     call: &mut Call<'_, '_>,
     from: &Bytes,
-    to: Bytes,
+    to: &Bytes,
     value: &Value<Bytes>,
 ) -> Result<(), CommandError> {
-    if let Some(collection) = Collection::parse(from, value) {
-        collection.copy_to(call, &to);
-        return Ok(());
-    }
-    if let Some(stream) = Stream::parse(from, value) {
-        stream.copy_to(call, &to);
-        return Ok(());
-    }
-    let text = Text::new(from, value.clone()).ok_or(CommandError::WrongType)?;
-    text.copy_to(call, to)
+    let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
+    call.replace(to, |call| data_type.copy(call, from, value, to))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`: 1 if it was copied.
@@ -115,7 +109,8 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
     if !replace && call.read(&destination).is_some() {
         return Ok(reply::int(0));
     }
-    write_copy(call, &key, destination, &value)?;
+    write_copy(call, &key, &destination, &value)?;
+    call.notify_key(Classes::GENERIC, "copy_to", &destination);
     Ok(reply::int(1))
 }
 
@@ -132,8 +127,10 @@ pub(crate) fn move_key(call: &mut Call<'_, '_>) -> Outcome {
     if call.read(&destination).is_some() {
         return Ok(reply::int(0));
     }
-    write_copy(call, &key, destination, &value)?;
+    write_copy(call, &key, &destination, &value)?;
     call.delete(key);
+    call.notify(Classes::GENERIC, "move_from", 1);
+    call.notify_key(Classes::GENERIC, "move_to", &destination);
     Ok(reply::int(1))
 }
 

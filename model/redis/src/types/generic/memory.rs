@@ -6,15 +6,8 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
-use crate::layout::keys;
-use crate::layout::meta::Meta;
-use crate::layout::text::{Text, SUB_KEY_BYTES};
-use crate::layout::value::Kind;
 use crate::number::parse_int;
-use crate::reply;
-use crate::types::stream::Stream;
-use rangekv_model::eval::View;
-use std::ops::ControlFlow;
+use crate::{reply, types};
 
 /// Records that are read if `SAMPLES` is not given.
 const SAMPLES_DEFAULT: u64 = 1_000;
@@ -73,66 +66,12 @@ fn usage(call: &mut Call<'_, '_>) -> Outcome {
     let Some(value) = call.read(&key) else {
         return Ok(reply::nil(call.protocol));
     };
-    let meta = Meta::parse(&value);
     let own = (key.len() + value.record_len()) as u64;
-    let stream = Stream::parse(&key, &value);
-    let elements = match (meta, stream) {
-        (Some(meta), _) => {
-            // A member of a sorted set has a record by name and one by score, of about the same size.
-            let records = match meta.kind {
-                Kind::SortedSet => meta.size.saturating_mul(2),
-                _ => meta.size,
-            };
-            elements(call, &key, meta.version, records, samples)
-        }
-        (_, Some(stream)) => {
-            let records = stream.count_records(&*call.txn);
-            elements(call, &key, stream.version, records, samples)
-        }
-        _ => Text::new(&key, value).map_or(0, |text| pieces(call, &key, &text, samples)),
-    };
+    let elements = types::of(value.kind).map_or(0, |data_type| {
+        data_type.size(&*call.txn, &key, &value, samples)
+    });
     let bytes = own.saturating_add(elements);
     Ok(reply::int(i64::try_from(bytes).unwrap_or(i64::MAX)))
-}
-
-/// Bytes of the `records` of a collection's elements.
-fn elements(call: &Call<'_, '_>, key: &[u8], version: u64, records: u64, samples: u64) -> u64 {
-    let start = keys::version_prefix(key, version);
-    let end = keys::version_prefix(key, version + 1);
-    let (mut read, mut bytes, mut more) = (0u64, 0u64, false);
-    call.txn.scan(&start, &end, &mut |key, record| {
-        if read == samples {
-            more = true;
-            return ControlFlow::Break(());
-        }
-        read += 1;
-        bytes += (key.len() + record.len()) as u64;
-        ControlFlow::Continue(())
-    });
-    if !more {
-        return bytes;
-    }
-    let estimate = u128::from(bytes) * u128::from(records) / u128::from(read.max(1));
-    u64::try_from(estimate).unwrap_or(u64::MAX).max(bytes)
-}
-
-/// Bytes of the records of a string's pieces.
-fn pieces(call: &Call<'_, '_>, key: &[u8], text: &Text<'_>, samples: u64) -> u64 {
-    if text.whole().is_some() {
-        return 0;
-    }
-    let (mut read, mut bytes, mut seen) = (0, 0, text.len());
-    text.visit(&*call.txn, 0, text.len(), &mut |at, piece| {
-        if read == samples {
-            seen = at;
-            return ControlFlow::Break(());
-        }
-        read += 1;
-        bytes += (key.len() + SUB_KEY_BYTES + piece.len()) as u64;
-        ControlFlow::Continue(())
-    });
-    let estimate = u128::from(bytes) * u128::from(text.len()) / u128::from(seen.max(1));
-    u64::try_from(estimate).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -6,15 +6,12 @@
 use super::dump;
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
-use crate::layout::meta::Meta;
-use crate::layout::value::{Kind, Value, RAW, TEXT};
+use crate::layout::value::{Kind, Value};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
-use crate::types::{hash, list, set, zset};
+use crate::types::{self, hash, set, zset};
 use bytes::Bytes;
 
-/// Redis stores longer strings apart from their header (`OBJ_ENCODING_EMBSTR_SIZE_LIMIT`).
-const EMBEDDED_BYTES_MAX: usize = 44;
 /// Redis shares the integers from 0 up to here, and answers this reference count for them.
 const SHARED_INTEGERS: i64 = 10_000;
 const SHARED_REFERENCES: i64 = 2_147_483_647;
@@ -99,24 +96,8 @@ pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 fn encoding(value: &Value<Bytes>) -> &'static str {
-    let payload = value.payload();
-    if let Some(meta) = Meta::parse(value) {
-        return match meta.kind {
-            Kind::Hash => hash::encoding(&meta),
-            Kind::Set => set::encoding(meta.encoding),
-            Kind::SortedSet => zset::encoding(meta.encoding),
-            _ => list::encoding(meta.encoding),
-        };
-    }
-    match value.kind {
-        Kind::LongString => "raw",
-        Kind::Stream => "stream",
-        _ if value.kind != Kind::String => "unknown",
-        Kind::String if value.flags & RAW != 0 => "raw",
-        Kind::String if value.flags & TEXT == 0 && parse_int(payload).is_some() => "int",
-        Kind::String if payload.len() <= EMBEDDED_BYTES_MAX => "embstr",
-        _ => "raw",
-    }
+    let encoding = types::of(value.kind).and_then(|data_type| data_type.encoding(value));
+    encoding.unwrap_or("unknown")
 }
 
 fn references(value: &Value<Bytes>) -> i64 {
@@ -131,6 +112,7 @@ fn references(value: &Value<Bytes>) -> i64 {
 mod tests {
     use super::*;
     use crate::layout::value;
+    use crate::layout::value::{RAW, TEXT};
 
     #[test]
     fn encodings_follow_from_the_value() {

@@ -200,7 +200,7 @@ fn store(call: &mut Call<'_, '_>, destination: &Bytes, output: Vec<Option<Bytes>
             value.as_deref().unwrap_or_default(),
         );
     }
-    call.save(&result);
+    call.store_and_notify(&result, "sortstore");
     reply::int(output.len() as i64)
 }
 

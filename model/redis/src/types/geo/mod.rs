@@ -488,7 +488,12 @@ pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
         .map(|one| (one.member.clone(), score(one)))
         .collect();
     let destination = call.key(at);
-    Ok(zset_range::store(call, &destination, &members))
+    let event = if form == Search::Stored {
+        "geosearchstore"
+    } else {
+        "georadiusstore"
+    };
+    Ok(zset_range::store(call, &destination, &members, event))
 }
 
 #[cfg(test)]

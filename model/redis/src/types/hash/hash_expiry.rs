@@ -15,7 +15,7 @@
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::events::{self, Classes};
+use crate::events::Classes;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::keys::{DEADLINES, DUE};
@@ -136,10 +136,7 @@ pub(crate) fn remove_due(
             expired_fields: due.len() as u32,
             ..Lookups::default()
         });
-        events::note(call.txn, Classes::HASH, "hexpired", key);
-        if hash.meta.size == 0 {
-            events::note(call.txn, Classes::GENERIC, "del", key);
-        }
+        call.notify_changed(&hash, "hexpired");
     }
     due.len()
 }
@@ -240,7 +237,13 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
         });
     }
     if done.iter().any(|done| *done > 0) {
-        call.save(&hash);
+        // All fields get the same time, so they all stay or all go.
+        let event = if at <= call.context.now_ms {
+            "hdel"
+        } else {
+            "hexpire"
+        };
+        call.save_and_notify(&hash, event);
     }
     Ok(integers(call, &done))
 }
@@ -292,7 +295,7 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
         });
     }
     if done.contains(&1) {
-        call.save(&hash);
+        call.save_and_notify(&hash, "hpersist");
     }
     Ok(integers(call, &done))
 }
@@ -326,7 +329,7 @@ pub(crate) fn hgetdel(call: &mut Call<'_, '_>) -> Outcome {
         found.push(value);
     }
     if found.iter().any(Option::is_some) {
-        call.save(&hash);
+        call.save_and_notify(&hash, "hdel");
     }
     Ok(values(call, &found))
 }
@@ -367,8 +370,7 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
         found.push(value);
     }
     if let Some(event) = event {
-        call.save(&hash);
-        events::note(call.txn, Classes::HASH, event, &hash.key);
+        call.save_and_notify(&hash, event);
     }
     Ok(values(call, &found))
 }
@@ -441,12 +443,6 @@ impl SetOptions {
     }
 }
 
-/// The event that follows the `hset` of an `HSETEX`, if it has given its fields a time.
-pub(crate) fn event_of_hsetex(call: &Call<'_, '_>) -> Option<&'static str> {
-    let is_over = SetOptions::parse(call).ok()?.expiry? <= call.context.now_ms;
-    Some(if is_over { "hdel" } else { "hexpire" })
-}
-
 /// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
 pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     let options = SetOptions::parse(call)?;
@@ -458,9 +454,14 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     if wanted.is_some_and(|wanted| !fields.all(|field| exists(field) == wanted)) {
         return Ok(reply::int(0));
     }
+    let is_over = options.expiry.is_some_and(|at| at <= call.context.now_ms);
+    if is_over && hash.len() == 0 {
+        // Redis creates the hash, sets the fields, and removes them again.
+        call.notify(Classes::NEW, "new", 1);
+    }
     for pair in options.pairs.chunks_exact(2) {
         let (field, value) = (&pair[0], &pair[1]);
-        if options.expiry.is_some_and(|at| at <= call.context.now_ms) {
+        if is_over {
             hash.remove_member(call, field);
             continue;
         }
@@ -473,6 +474,10 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     call.save(&hash);
+    call.notify(Classes::HASH, "hset", 1);
+    if options.expiry.is_some() {
+        call.notify_changed(&hash, if is_over { "hdel" } else { "hexpire" });
+    }
     Ok(reply::int(1))
 }
 

@@ -5,7 +5,10 @@
 
 pub(crate) mod hash_expiry;
 
+use super::collection_type::CollectionType;
+use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use crate::call::{Call, Outcome};
+use crate::continue_if;
 use crate::error::CommandError;
 use crate::extended::Extended;
 use crate::layout::collection::Collection;
@@ -13,8 +16,10 @@ use crate::layout::meta::{Encoding, Meta};
 use crate::layout::value::Kind;
 use crate::number::{integer, integer_within, parse_int};
 use crate::random::{self, Random};
+use crate::rdb::{deadlines, kind, Content, Field, Writer};
 use crate::reply::{self, push_int, Reply};
 use bytes::Bytes;
+use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
 /// Redis's `hash-max-listpack-entries` and `hash-max-listpack-value`.
@@ -72,7 +77,7 @@ fn set_fields(call: &mut Call<'_, '_>) -> Result<i64, CommandError> {
         new += i64::from(put(call, &mut hash, &pair[0], &pair[1]));
         hash_expiry::forget(call, &mut hash, &pair[0]);
     }
-    call.save(&hash);
+    call.save_and_notify(&hash, "hset");
     Ok(new)
 }
 
@@ -83,7 +88,7 @@ pub(crate) fn hsetnx(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::int(0));
     }
     put(call, &mut hash, &call.args[2], &call.args[3]);
-    call.save(&hash);
+    call.save_and_notify(&hash, "hset");
     Ok(reply::int(1))
 }
 
@@ -182,7 +187,7 @@ pub(crate) fn hdel(call: &mut Call<'_, '_>) -> Outcome {
         removed += i64::from(hash.remove_member(call, field));
     }
     if removed > 0 {
-        call.save(&hash);
+        call.save_and_notify(&hash, "hdel");
     }
     Ok(reply::int(removed))
 }
@@ -201,7 +206,7 @@ pub(crate) fn hincrby(call: &mut Call<'_, '_>) -> Outcome {
     let mut digits = Vec::with_capacity(20);
     push_int(&mut digits, after);
     put(call, &mut hash, &call.args[2], &digits);
-    call.save(&hash);
+    call.save_and_notify(&hash, "hincrby");
     Ok(reply::int(after))
 }
 
@@ -220,7 +225,7 @@ pub(crate) fn hincrbyfloat(call: &mut Call<'_, '_>) -> Outcome {
     };
     let after = before.add(by).to_decimal().ok_or(CommandError::NotFinite)?;
     put(call, &mut hash, &call.args[2], after.as_bytes());
-    call.save(&hash);
+    call.save_and_notify(&hash, "hincrbyfloat");
     Ok(reply::bulk(after.as_bytes()))
 }
 
@@ -258,11 +263,69 @@ pub(crate) fn hrandfield(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply.finish())
 }
 
-/// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(meta: &Meta) -> &'static str {
-    match meta.encoding {
-        Encoding::Small if meta.next_deadline_ms.is_some() => "listpackex",
-        Encoding::Small => "listpack",
-        _ => "hashtable",
+pub(super) struct Hashes;
+
+impl CollectionType for Hashes {
+    const RECORDS_PER_ELEMENT: u64 = 1;
+
+    fn encoding(meta: &Meta) -> &'static str {
+        match meta.encoding {
+            Encoding::Small if meta.next_deadline_ms.is_some() => "listpackex",
+            Encoding::Small => "listpack",
+            _ => "hashtable",
+        }
     }
+
+    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
+        // The metadata may name a time even if no deadline is left.
+        let has_deadlines = from.meta.next_deadline_ms;
+        if let Some(earliest_ms) =
+            has_deadlines.and_then(|_| hash_expiry::next_deadline(from, view))
+        {
+            return Ok(deadlines::write(&fields(view, from)?, earliest_ms));
+        }
+        let mut payload = Writer::new(kind::HASH);
+        payload.length(from.len());
+        from.members(view, 0, &mut |_, field, value| {
+            payload.text(field).text(value);
+            continue_if(payload.len() <= DUMP_BYTES_MAX)
+        });
+        Ok(payload)
+    }
+
+    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
+        let Content::Hash(fields) = content else {
+            return Err(BAD_CONTENT);
+        };
+        for field in &fields {
+            if !put(call, to, &field.name, &field.value) {
+                return Err(BAD_CONTENT);
+            }
+            if field.deadline_ms.is_some() {
+                hash_expiry::set_deadline(call, to, &field.name, field.deadline_ms);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The fields of a hash, with their deadlines.
+fn fields(view: &dyn View, hash: &Collection) -> Result<Vec<Field>, CommandError> {
+    let (mut fields, mut bytes) = (Vec::new(), 0);
+    hash.members(view, 0, &mut |_, name, value| {
+        bytes += name.len() + value.len();
+        fields.push(Field {
+            name: Bytes::copy_from_slice(name),
+            value: Bytes::copy_from_slice(value),
+            deadline_ms: None,
+        });
+        continue_if(bytes <= DUMP_BYTES_MAX)
+    });
+    if bytes > DUMP_BYTES_MAX {
+        return Err(DUMP_TOO_LARGE);
+    }
+    for field in &mut fields {
+        field.deadline_ms = hash_expiry::deadline(hash, view, &field.name);
+    }
+    Ok(fields)
 }

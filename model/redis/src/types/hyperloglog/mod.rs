@@ -8,6 +8,7 @@ pub(crate) mod registers;
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::value::{self, RAW};
 use crate::reply;
 use bytes::Bytes;
@@ -46,6 +47,7 @@ pub(crate) fn pfadd(call: &mut Call<'_, '_>) -> Outcome {
     if changed {
         sketch.forget_count();
         save(call, key, &sketch, expires_at_ms);
+        call.notify(Classes::STRING, "pfadd", 1);
     }
     Ok(reply::int(i64::from(changed)))
 }
@@ -106,5 +108,6 @@ pub(crate) fn pfmerge(call: &mut Call<'_, '_>) -> Outcome {
     }
     sketch.forget_count();
     save(call, key, &sketch, expires_at_ms);
+    call.notify(Classes::STRING, "pfadd", 1);
     Ok(reply::ok())
 }

@@ -5,14 +5,19 @@
 
 pub(crate) mod set_algebra;
 
+use super::collection_type::CollectionType;
+use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
 use crate::call::{Call, Outcome};
+use crate::continue_if;
 use crate::error::CommandError;
 use crate::layout::collection::Collection;
-use crate::layout::meta::Encoding;
+use crate::layout::meta::{Encoding, Meta};
 use crate::layout::value::Kind;
 use crate::number::{integer_within, parse_int, positive};
 use crate::random::{self, Random};
+use crate::rdb::{kind, Content, Writer};
 use crate::reply::{self, Reply};
+use rangekv_model::eval::View;
 use std::ops::ControlFlow;
 
 /// Redis's `set-max-intset-entries`, `set-max-listpack-entries`, `set-max-listpack-value`.
@@ -45,15 +50,6 @@ pub(crate) fn add(call: &mut Call<'_, '_>, set: &mut Collection, member: &[u8]) 
     new
 }
 
-/// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(encoding: Encoding) -> &'static str {
-    match encoding {
-        Encoding::Integers => "intset",
-        Encoding::Small => "listpack",
-        Encoding::Large => "hashtable",
-    }
-}
-
 /// `SADD key member …`: returns how many members are new.
 pub(crate) fn sadd(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
@@ -63,7 +59,7 @@ pub(crate) fn sadd(call: &mut Call<'_, '_>) -> Outcome {
         new += i64::from(add(call, &mut set, member));
     }
     if new > 0 {
-        call.save(&set);
+        call.save_and_notify(&set, "sadd");
     }
     Ok(reply::int(new))
 }
@@ -78,7 +74,7 @@ pub(crate) fn srem(call: &mut Call<'_, '_>) -> Outcome {
         removed += i64::from(set.remove_member(call, member));
     }
     if removed > 0 {
-        call.save(&set);
+        call.save_and_notify(&set, "srem");
     }
     Ok(reply::int(removed))
 }
@@ -146,9 +142,9 @@ pub(crate) fn smove(call: &mut Call<'_, '_>) -> Outcome {
     if !source.remove_member(call, member) {
         return Ok(reply::int(0));
     }
-    call.save(&source);
+    call.save_and_notify(&source, "srem");
     if add(call, &mut destination, member) {
-        call.save(&destination);
+        call.save_and_notify(&destination, "sadd");
     }
     Ok(reply::int(1))
 }
@@ -168,7 +164,7 @@ pub(crate) fn spop(call: &mut Call<'_, '_>) -> Outcome {
         };
         let (member, _) = random::one(call, &set, &mut random);
         set.remove_member(call, &member);
-        call.save(&set);
+        call.save_and_notify(&set, "spop");
         return Ok(reply::bulk(&member));
     };
     let mut reply = Reply::new(call.protocol);
@@ -187,9 +183,9 @@ pub(crate) fn spop(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     if all {
-        call.delete(set.key)
+        call.clear_and_notify(set, "spop")
     } else {
-        call.save(&set)
+        call.save_and_notify(&set, "spop")
     }
     Ok(reply.finish())
 }
@@ -216,5 +212,41 @@ pub(crate) fn srandmember(call: &mut Call<'_, '_>) -> Outcome {
             });
             Ok(reply.finish())
         }
+    }
+}
+
+pub(super) struct Sets;
+
+impl CollectionType for Sets {
+    const RECORDS_PER_ELEMENT: u64 = 1;
+
+    fn encoding(meta: &Meta) -> &'static str {
+        match meta.encoding {
+            Encoding::Integers => "intset",
+            Encoding::Small => "listpack",
+            Encoding::Large => "hashtable",
+        }
+    }
+
+    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
+        let mut payload = Writer::new(kind::SET);
+        payload.length(from.len());
+        from.members(view, 0, &mut |_, member, _| {
+            payload.text(member);
+            continue_if(payload.len() <= DUMP_BYTES_MAX)
+        });
+        Ok(payload)
+    }
+
+    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
+        let Content::Set(members) = content else {
+            return Err(BAD_CONTENT);
+        };
+        for member in &members {
+            if !add(call, to, member) {
+                return Err(BAD_CONTENT);
+            }
+        }
+        Ok(())
     }
 }

@@ -46,7 +46,8 @@ pub(crate) fn store(call: &mut Call<'_, '_>, operation: SetOperation) -> Outcome
     for member in &found {
         set::add(call, &mut result, member);
     }
-    call.save(&result);
+    // The event has the name of the command.
+    call.store_and_notify(&result, call.name);
     Ok(reply::int(found.len() as i64))
 }
 

@@ -9,7 +9,7 @@ use super::{Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::{printable, CommandError};
-use crate::events::{self, Classes};
+use crate::events::Classes;
 use crate::reply;
 use bytes::Bytes;
 
@@ -119,7 +119,7 @@ pub(super) fn see(
     let now_ms = call.context.now_ms;
     if group.add_consumer(&*call.txn, stream, name, now_ms) {
         let event = "xgroup-createconsumer";
-        events::note(call.txn, Classes::STREAM, event, &stream.key);
+        call.notify_key(Classes::STREAM, event, &stream.key);
         return true;
     }
     let Some(consumer) = group.consumer(&*call.txn, stream, name) else {

@@ -23,7 +23,7 @@ use super::id::{Id, ID_BYTES};
 use super::Stream;
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
-use crate::events::{self, Classes};
+use crate::events::Classes;
 use crate::layout::keys;
 use crate::number::integer;
 use crate::reply;
@@ -404,7 +404,7 @@ impl Group {
             self.opened.remove(name);
             self.consumers -= 1;
             let event = "xgroup-delconsumer";
-            events::note(call.txn, Classes::STREAM, event, &stream.key);
+            call.notify_key(Classes::STREAM, event, &stream.key);
         }
         ids.len() as u64
     }
@@ -598,6 +598,7 @@ fn create(call: &mut Call<'_, '_>, mut stream: Stream, exists: bool, read: Optio
     group.save(call, &stream);
     stream.groups += 1;
     call.save_stream(&stream);
+    call.notify(Classes::STREAM, "xgroup-create", 2);
     Ok(reply::ok())
 }
 
@@ -620,6 +621,7 @@ fn change(
                 .delete(stream.sub_key(keys::GROUP, &[&group.number.to_be_bytes()]));
             stream.groups -= 1;
             call.save_stream(&stream);
+            call.notify(Classes::STREAM, "xgroup-destroy", 2);
             return Ok(reply::int(1));
         }
         Action::CreateConsumer => {
@@ -628,6 +630,7 @@ fn change(
             if !new {
                 return Ok(reply::int(0));
             }
+            call.notify(Classes::STREAM, "xgroup-createconsumer", 2);
             reply::int(1)
         }
         Action::DeleteConsumer => {
@@ -639,6 +642,7 @@ fn change(
     if action == Action::SetId {
         // Whoever waits for entries may get some now.
         call.save_stream(&stream);
+        call.notify(Classes::STREAM, "xgroup-setid", 2);
     }
     Ok(answer)
 }

@@ -38,10 +38,12 @@ pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod read;
 pub(crate) mod refs;
+mod stream_type;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;
 
+use super::data_type::Judged;
 use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
@@ -54,6 +56,7 @@ use rangekv_model::eval::{View, Visitor};
 use rangekv_proto::varint;
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
+pub(super) use stream_type::Streams;
 
 /// Called with the id of an entry and its record, until it breaks.
 type EntryVisitor<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
@@ -280,34 +283,6 @@ impl Stream {
             _ => Judged::LivesUntil(self.after()),
         }
     }
-
-    /// Writes all its records again under another key, with a version that is new there.
-    pub fn copy_to(&self, call: &mut Call<'_, '_>, key: &Bytes) {
-        let copy = Stream {
-            key: key.clone(),
-            version: call.fresh_version(),
-            ..self.clone()
-        };
-        let prefix = copy.prefix();
-        let mut records = Vec::with_capacity(self.length.min(1 << 16) as usize);
-        self.records(&*call.txn, &mut |sub_key, record| {
-            records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
-            ControlFlow::Continue(())
-        });
-        call.txn.begin_prefix(prefix);
-        for (key, record) in records {
-            call.txn.put(key, record);
-        }
-        call.save_stream(&copy);
-    }
-}
-
-/// What a sweep does about a record.
-#[derive(Debug)]
-pub(crate) enum Judged {
-    Garbage,
-    /// No garbage lies between this record and that key.
-    LivesUntil(Bytes),
 }
 
 /// The record of an entry with these fields and values.

@@ -9,6 +9,7 @@ use super::write::delete;
 use super::Stream;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::number::parse_int;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -199,6 +200,7 @@ fn remove(
             stream.settle_first(&*call.txn);
         }
         call.save_stream(&stream);
+        call.notify(Classes::STREAM, "xdel", 1);
     }
     Ok(reply.finish())
 }

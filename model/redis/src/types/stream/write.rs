@@ -12,6 +12,7 @@ use super::{entry_record, Stream};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::keys;
 use crate::number::integer;
 use crate::reply;
@@ -155,10 +156,14 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
     }
     (stream.last, stream.length) = (id, stream.length + 1);
     stream.added = stream.added.saturating_add(1);
-    if let Some(trim) = options.trim {
-        remove_old(call, &mut stream, trim);
-    }
+    let trimmed = options
+        .trim
+        .map_or(0, |trim| remove_old(call, &mut stream, trim));
     call.save_stream(&stream);
+    call.notify(Classes::STREAM, "xadd", 1);
+    if trimmed > 0 {
+        call.notify(Classes::STREAM, "xtrim", 1);
+    }
     Ok(reply::bulk(id.to_string().as_bytes()))
 }
 
@@ -196,6 +201,7 @@ pub(crate) fn xtrim(call: &mut Call<'_, '_>) -> Outcome {
     let removed = remove_old(call, &mut stream, trim);
     if removed > 0 {
         call.save_stream(&stream);
+        call.notify(Classes::STREAM, "xtrim", 1);
     }
     Ok(reply::int(removed as i64))
 }
@@ -346,6 +352,7 @@ pub(crate) fn xdel(call: &mut Call<'_, '_>) -> Outcome {
             stream.settle_first(&*call.txn);
         }
         call.save_stream(&stream);
+        call.notify(Classes::STREAM, "xdel", 1);
     }
     Ok(reply::int(deleted as i64))
 }
@@ -412,6 +419,7 @@ pub(crate) fn xsetid(call: &mut Call<'_, '_>) -> Outcome {
         .filter(|id| *id > Id::ZERO)
         .unwrap_or(stream.max_deleted);
     call.save_stream(&stream);
+    call.notify(Classes::STREAM, "xsetid", 1);
     Ok(reply::ok())
 }
 

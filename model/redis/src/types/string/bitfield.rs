@@ -5,6 +5,7 @@
 use super::bitmap::parse_offset;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::text::Edit;
 use crate::number::{integer, parse_int};
 use crate::reply::Reply;
@@ -191,6 +192,8 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
     let last = written.map(last_bit).max();
     let key = call.key(1);
     let text = call.read_string(&key)?;
+    let grows = last.is_some_and(|last| text.as_ref().is_none_or(|text| text.len() <= last >> 3));
+    let mut is_changed = false;
     let mut edit = Edit::new(&key, text, last.map_or(0, |last| (last >> 3) + 1));
     let mut reply = Reply::new(call.protocol);
     reply.array(subcommands.len());
@@ -220,6 +223,7 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
             reply.nil();
             continue;
         };
+        is_changed |= grows || new != old;
         set_bits(bytes, offset, width.bits, new as u64);
         edit.write(&*call.txn, at, bytes);
         reply.int(match action {
@@ -229,6 +233,9 @@ fn carry_out(call: &mut Call<'_, '_>, subcommands: Vec<Subcommand>) -> Outcome {
     }
     if last.is_some() {
         edit.save(call)?;
+    }
+    if is_changed {
+        call.notify(Classes::STRING, "setbit", 1);
     }
     Ok(reply.finish())
 }

@@ -7,6 +7,7 @@
 use super::STRING_BYTES_MAX;
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::text::{Edit, Text, PIECE_BYTES};
 use crate::number::{integer, parse_int};
 use crate::reply;
@@ -38,6 +39,7 @@ pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let text = call.read_string(&key)?;
     let at = offset >> 3;
+    let grows = text.as_ref().is_none_or(|text| text.len() <= at);
     let mut edit = Edit::new(&key, text, at + 1);
     let mut byte = [0];
     edit.read(&*call.txn, at, &mut byte);
@@ -46,6 +48,9 @@ pub(crate) fn setbit(call: &mut Call<'_, '_>) -> Outcome {
     byte[0] = byte[0] & !(1 << shift) | (on as u8) << shift;
     edit.write(&*call.txn, at, &byte);
     edit.save(call)?;
+    if grows || i64::from(old) != on {
+        call.notify(Classes::STRING, "setbit", 1);
+    }
     Ok(reply::int(i64::from(old)))
 }
 
@@ -214,7 +219,7 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
     if length == 0 {
         // The old value is removed, if there was one.
         call.read(&destination);
-        call.delete(destination);
+        call.delete_and_notify(destination);
         return Ok(reply::int(0));
     }
     let (mut edit, mut written) = (Edit::new(&destination, None, length), 0);
@@ -243,6 +248,7 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     edit.save(call)?;
+    call.notify(Classes::STRING, "set", 2);
     Ok(reply::int(length as i64))
 }
 

@@ -4,6 +4,7 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::extended::Extended;
 use crate::layout::value::{self, TEXT};
 use crate::number::parse_int;
@@ -22,6 +23,7 @@ pub(crate) fn incr(call: &mut Call<'_, '_>, by: i64) -> Outcome {
     let mut digits = Vec::with_capacity(20);
     push_int(&mut digits, after);
     call.put(key, value::string(0, expires_at_ms, &[&digits]));
+    call.notify(Classes::STRING, "incrby", 1);
     Ok(reply::int(after))
 }
 
@@ -52,5 +54,6 @@ pub(crate) fn incrbyfloat(call: &mut Call<'_, '_>) -> Outcome {
     let after = before.add(by).to_decimal().ok_or(CommandError::NotFinite)?;
     let after = after.as_bytes();
     call.put(key, value::string(TEXT, expires_at_ms, &[after]));
+    call.notify(Classes::STRING, "incrbyfloat", 1);
     Ok(reply::bulk(after))
 }

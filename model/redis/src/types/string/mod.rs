@@ -8,15 +8,18 @@ pub(crate) mod counter;
 pub mod lcs;
 pub(crate) mod set_options;
 pub(crate) mod string_edit;
+mod string_type;
 
 use super::generic::expire::{self, Origin, Unit};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::text::Text;
 use crate::layout::value::Kind;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use set_options::{Condition, Of, SetOptions};
+pub(super) use string_type::Strings;
 
 /// The longest string, in bytes, as Redis's default for `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
@@ -56,10 +59,16 @@ fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     Ok(text.reply(call))
 }
 
+/// The reply of a write command that answers its key's string, and has found none.
+fn missed(call: &mut Call<'_, '_>) -> Bytes {
+    call.notify(Classes::MISS, "keymiss", 1);
+    reply::nil(call.protocol)
+}
+
 /// The string at a key that is about to be replaced.
 fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     let Some(text) = call.read_string(key)? else {
-        return Ok(reply::nil(call.protocol));
+        return Ok(missed(call));
     };
     check_answer(text.len())?;
     Ok(text.reply(call))
@@ -68,7 +77,7 @@ fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
 /// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
     if call.args.len() == 3 {
-        put_string(call, call.key(1), 2, None)?;
+        put_string(call, call.key(1), (1, 2), None)?;
         return Ok(reply::ok());
     }
     let options = set_options::parse(Of::Set, &call.args[3..])?;
@@ -103,25 +112,31 @@ fn set_with_options(
             expires_at_ms = before.and_then(|value| value.expires_at_ms);
         }
     }
-    put_string(call, key, 2, expires_at_ms)?;
+    put_string(call, key, (1, 2), expires_at_ms)?;
+    if options.expiry.is_some() && expires_at_ms > Some(call.context.now_ms) {
+        call.notify(Classes::GENERIC, "expire", 1);
+    }
     Ok(answer.unwrap_or_else(reply::ok))
 }
 
-/// Sets `key` to the argument at `index`. If the expiry has already passed, this deletes the key.
+/// Sets `key`, which the argument at `key_at` names, to the argument at `index`. If the expiry has already passed, this deletes the key.
 fn put_string(
     call: &mut Call<'_, '_>,
     key: Bytes,
-    index: usize,
+    (key_at, index): (usize, usize),
     expires_at_ms: Option<u64>,
 ) -> Result<(), CommandError> {
     if expires_at_ms.is_some_and(|at| at <= call.context.now_ms) {
-        call.delete(key);
+        call.delete_and_notify(key);
         return Ok(());
     }
     if call.uploaded.contains(&index) {
-        return call.adopt(key, expires_at_ms, &call.args[index]);
+        call.adopt(key, expires_at_ms, &call.args[index])?;
+    } else {
+        call.put_string(key, expires_at_ms, &call.args[index])?;
     }
-    call.put_string(key, expires_at_ms, &call.args[index])
+    call.notify(Classes::STRING, "set", key_at);
+    Ok(())
 }
 
 /// `SETNX key value`.
@@ -130,7 +145,7 @@ pub(crate) fn setnx(call: &mut Call<'_, '_>) -> Outcome {
     if call.read(&key).is_some() {
         return Ok(reply::int(0));
     }
-    put_string(call, key, 2, None)?;
+    put_string(call, key, (1, 2), None)?;
     Ok(reply::int(1))
 }
 
@@ -142,7 +157,8 @@ pub(crate) fn setex(call: &mut Call<'_, '_>, unit: Unit) -> Outcome {
         number: &call.args[2],
     };
     let expires_at_ms = expire::deadline_ms(call, &expiry)?;
-    put_string(call, call.key(1), 3, Some(expires_at_ms))?;
+    put_string(call, call.key(1), (1, 3), Some(expires_at_ms))?;
+    call.notify(Classes::GENERIC, "expire", 1);
     Ok(reply::ok())
 }
 
@@ -150,7 +166,7 @@ pub(crate) fn setex(call: &mut Call<'_, '_>, unit: Unit) -> Outcome {
 pub(crate) fn getset(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let before = get_replaced(call, &key)?;
-    put_string(call, key, 2, None)?;
+    put_string(call, key, (1, 2), None)?;
     Ok(before)
 }
 
@@ -158,11 +174,11 @@ pub(crate) fn getset(call: &mut Call<'_, '_>) -> Outcome {
 pub(crate) fn getdel(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
-        return Ok(reply::nil(call.protocol));
+        return Ok(missed(call));
     };
     check_answer(text.len())?;
     let answer = text.reply(call);
-    call.delete(key);
+    call.delete_and_notify(key);
     Ok(answer)
 }
 
@@ -172,7 +188,7 @@ pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
     let options = set_options::parse(Of::GetEx, &call.args[2..])?;
     let key = call.key(1);
     let Some(text) = call.read_string(&key)? else {
-        return Ok(reply::nil(call.protocol));
+        return Ok(missed(call));
     };
     check_answer(text.len())?;
     let answer = text.reply(call);
@@ -182,6 +198,7 @@ pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
         expire::set_expiry(call, key, &value, at);
     } else if options.persist && value.expires_at_ms.is_some() {
         call.put(key, value.with_expiry(None));
+        call.notify(Classes::GENERIC, "persist", 1);
     }
     Ok(answer)
 }
@@ -209,7 +226,7 @@ pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
 pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
     check_pairs(call)?;
     for index in (1..call.args.len()).step_by(2) {
-        put_string(call, call.key(index), index + 1, None)?;
+        put_string(call, call.key(index), (index, index + 1), None)?;
     }
     Ok(reply::ok())
 }

@@ -5,6 +5,7 @@
 use super::{check_answer, STRING_BYTES_MAX};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::layout::text::Edit;
 use crate::number::parse_int;
 use crate::reply;
@@ -15,6 +16,7 @@ pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
     let addition = &call.args[2];
     let Some(text) = call.read_string(&key)? else {
         call.put_string(key, None, addition)?;
+        call.notify(Classes::STRING, "append", 1);
         return Ok(reply::int(addition.len() as i64));
     };
     let before = text.len();
@@ -22,6 +24,7 @@ pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
     let mut edit = Edit::new(&key, Some(text), length);
     edit.write(&*call.txn, before, addition);
     edit.save(call)?;
+    call.notify(Classes::STRING, "append", 1);
     Ok(reply::int(length as i64))
 }
 
@@ -80,6 +83,7 @@ pub(crate) fn setrange(call: &mut Call<'_, '_>) -> Outcome {
     let length = edit.len();
     edit.write(&*call.txn, offset, patch);
     edit.save(call)?;
+    call.notify(Classes::STRING, "setrange", 1);
     Ok(reply::int(length as i64))
 }
 

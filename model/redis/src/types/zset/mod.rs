@@ -14,14 +14,18 @@ pub(crate) mod zset_algebra;
 pub(crate) mod zset_pop;
 pub(crate) mod zset_range;
 
+use super::collection_type::CollectionType;
+use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
 use crate::call::{Call, Outcome};
+use crate::continue_if;
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys::{self, SCORES};
-use crate::layout::meta::Encoding;
+use crate::layout::meta::{Encoding, Meta};
 use crate::layout::rank;
 use crate::layout::value::Kind;
+use crate::rdb::{kind, Content, Writer};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -157,14 +161,6 @@ pub(crate) fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, Comman
     call.open(&key, Kind::SortedSet)
 }
 
-/// What `OBJECT ENCODING` answers.
-pub(crate) fn encoding(encoding: Encoding) -> &'static str {
-    match encoding {
-        Encoding::Small => "listpack",
-        _ => "skiplist",
-    }
-}
-
 #[derive(Clone, Copy, Default)]
 pub(crate) struct AddOptions {
     /// `NX`: only add. `XX`: only update.
@@ -282,7 +278,7 @@ pub(crate) fn add(
         }
     }
     if added + updated > 0 {
-        call.save(&set);
+        call.save_and_notify(&set, if options.increment { "zincr" } else { "zadd" });
     }
     Ok(match (options.increment, answer) {
         (true, Some(score)) => reply::double(call.protocol, score),
@@ -305,7 +301,7 @@ pub(crate) fn zrem(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     if removed > 0 {
-        call.save(&set);
+        call.save_and_notify(&set, "zrem");
     }
     Ok(reply::int(removed))
 }
@@ -379,6 +375,49 @@ fn rank(call: &mut Call<'_, '_>, reverse: bool) -> Outcome {
     })
 }
 
+pub(super) struct SortedSets;
+
+impl CollectionType for SortedSets {
+    /// A member has a record by name and one by score.
+    const RECORDS_PER_ELEMENT: u64 = 2;
+
+    fn encoding(meta: &Meta) -> &'static str {
+        match meta.encoding {
+            Encoding::Small => "listpack",
+            _ => "skiplist",
+        }
+    }
+
+    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
+        let mut payload = Writer::new(kind::SORTED_SET);
+        payload.length(from.len());
+        visit(
+            from,
+            view,
+            (&[], EVERYTHING),
+            false,
+            &mut |member, score| {
+                payload.text(member).score(score);
+                continue_if(payload.len() <= DUMP_BYTES_MAX)
+            },
+        );
+        Ok(payload)
+    }
+
+    fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
+        let Content::SortedSet(members) = content else {
+            return Err(BAD_CONTENT);
+        };
+        for (member, given) in &members {
+            if score(to, &*call.txn, member).is_some() {
+                return Err(BAD_CONTENT);
+            }
+            put(call, to, member, None, *given);
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -411,6 +450,7 @@ mod tests {
             txn: &mut txn,
             writes: false,
             outside: false,
+            reported_if_missing: Vec::new(),
         };
         let key = keys::record_key(0, b"z");
         if let Some(set) = call.open(&key, Kind::SortedSet).unwrap() {

@@ -174,7 +174,8 @@ pub(crate) fn evaluate(
     members.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("no score is NaN"));
     if output == Output::Stored {
         let destination = call.key(1);
-        return Ok(store(call, &destination, &members));
+        // The event has the name of the command.
+        return Ok(store(call, &destination, &members, call.name));
     }
     Ok(reply_members(call, &members, combination.with_scores))
 }

@@ -21,6 +21,7 @@ pub(crate) fn pop(
     highest: bool,
     count: usize,
 ) -> Vec<(Bytes, f64)> {
+    let event = if highest { "zpopmax" } else { "zpopmin" };
     let mut popped = Vec::new();
     let everything: (&[u8], &[u8]) = (&[], EVERYTHING);
     zset::visit(
@@ -34,13 +35,13 @@ pub(crate) fn pop(
         },
     );
     if popped.len() == set.len() {
-        call.delete(set.key);
+        call.clear_and_notify(set, event);
         return popped;
     }
     for (member, score) in &popped {
         zset::remove(call, &mut set, member, *score);
     }
-    call.save(&set);
+    call.save_and_notify(&set, event);
     popped
 }
 

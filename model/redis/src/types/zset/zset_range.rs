@@ -11,6 +11,7 @@ use super::EVERYTHING;
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
+use crate::events::Classes;
 use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
@@ -356,7 +357,12 @@ pub(crate) fn reply_members(
 }
 
 /// Replaces whatever is at a key by these members, or by nothing if there are none.
-pub(crate) fn store(call: &mut Call<'_, '_>, key: &Bytes, members: &[(Bytes, f64)]) -> Bytes {
+pub(crate) fn store(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+    members: &[(Bytes, f64)],
+    event: &str,
+) -> Bytes {
     let mut set = call.create(key, Kind::SortedSet);
     set.grow_if(zset::is_large(
         members.len(),
@@ -365,7 +371,7 @@ pub(crate) fn store(call: &mut Call<'_, '_>, key: &Bytes, members: &[(Bytes, f64
     for (member, score) in members {
         zset::put(call, &mut set, member, None, *score);
     }
-    call.save(&set);
+    call.store_and_notify(&set, event);
     reply::int(members.len() as i64)
 }
 
@@ -418,7 +424,7 @@ pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> Outcome {
         None => Vec::new(),
     };
     let destination = call.key(1);
-    Ok(store(call, &destination, &found))
+    Ok(store(call, &destination, &found, "zrangestore"))
 }
 
 /// `ZCOUNT key min max`, `ZLEXCOUNT key min max`.
@@ -444,6 +450,11 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
     let Some((from, to)) = range.stretch(&set, view, false) else {
         return Ok(reply::int(0));
     };
+    let event = match by {
+        By::Rank => "zremrangebyrank",
+        By::Score => "zremrangebyscore",
+        By::Member => "zremrangebylex",
+    };
     let mut doomed = Vec::new();
     let mut find = |most: usize| {
         doomed.clear();
@@ -460,6 +471,7 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
         let kept = set.len() - count;
         if kept > 0 && kept < count / 4 {
             keep_others(call, &set, &from, &to);
+            call.notify(Classes::SORTED_SET, event, 1);
             return Ok(reply::int(count as i64));
         }
         if kept > 0 {
@@ -468,14 +480,14 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
     }
     if count == set.len() {
         // Nothing is left: the elements are garbage.
-        call.delete(set.key);
+        call.clear_and_notify(set, event);
         return Ok(reply::int(count as i64));
     }
     for (member, score) in &doomed {
         zset::remove(call, &mut set, member, *score);
     }
     if count > 0 {
-        call.save(&set);
+        call.save_and_notify(&set, event);
     }
     Ok(reply::int(count as i64))
 }

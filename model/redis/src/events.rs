@@ -1,21 +1,29 @@
 //! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 8.8.
 //!
-//! A command that is evaluated with [wishes](rangekv_model::eval::Txn::with_wishes) notes its events ([`commands`]). The leader
-//! passes them on when the command has taken effect. Expiry is noted where an expired key is removed: by the command that
-//! meets it, or by the sweep. So there is one event for it.
+//! A handler emits its own events, from what it has parsed and done, with `Call::notify`. They become notes of the
+//! evaluation if its [subscription mask](Txn::with_wishes) has their class. The leader passes them on when the command has
+//! taken effect. Three events come from the access to a key instead, so no handler emits them:
+//!
+//! | event | comes from |
+//! |---|---|
+//! | `new` | `Call::put`, if the key did not exist |
+//! | `expired` | whoever removes or overwrites the expired key: a command, or the sweep. So there is one event for it |
+//! | `keymiss` | `Call::read`, if the command's row says that it reads this key |
+//!
+//! Invariant: a handler emits an event after the write that it reports, and after its last check. So a command that answers
+//! an error has no event, except for keys that it has found expired or missing.
 //!
 //! ```text
 //! class, 1 byte | length of the name, 1 byte | name | length of the key, varint | record key      an event
 //! ```
 //!
-//! Without wishes, the only cost is to look at them.
+//! Without subscribers, the only cost is to look at the mask.
 
-mod commands;
-
+use crate::call::Call;
 use crate::layout::keys;
+use crate::layout::value::Value;
 use bytes::{Buf, Bytes};
-pub(super) use commands::{after, arrived};
-use rangekv_model::eval::Txn;
+use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
 
 /// The [wish](Txn::with_wishes) to know which commands scripts call, for `MONITOR`. It is no event: the commands travel with
@@ -129,6 +137,75 @@ pub struct Event {
     pub db: u8,
     /// The user key.
     pub key: Bytes,
+}
+
+impl Call<'_, '_> {
+    /// Emits an event for the key at `index` of the arguments.
+    pub fn notify(&mut self, class: Classes, event: &str, index: usize) {
+        if self.is_subscribed(class) {
+            let key = self.key(index);
+            note(self.txn, class, event, &key);
+        }
+    }
+
+    /// Emits an event for a record key.
+    pub fn notify_key(&mut self, class: Classes, event: &str, key: &[u8]) {
+        note(self.txn, class, event, key);
+    }
+
+    /// Deletes a key, and emits `del` if it existed. It reads the key only for subscribers.
+    pub fn delete_and_notify(&mut self, key: Bytes) {
+        let classes = Classes(Classes::GENERIC.0 | Classes::EXPIRED.0);
+        if self.is_subscribed(classes) && self.contains(&key) && self.overwrites(&key) {
+            self.notify_key(Classes::GENERIC, "del", &key);
+        }
+        self.delete(key);
+    }
+
+    /// Runs `write`, which gives a key a value that has come from elsewhere. As in Redis, the key counts as `new` even if it
+    /// had a value.
+    pub fn replace<E>(
+        &mut self,
+        key: &Bytes,
+        write: impl FnOnce(&mut Self) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let now_ms = self.context.now_ms;
+        let is_live = |record| !Value::parse(record).is_expired(now_ms);
+        let existed = self.is_subscribed(Classes::NEW)
+            && self.contains(key)
+            && self.txn.get(key).is_some_and(is_live);
+        write(self)?;
+        if existed {
+            self.notify_key(Classes::NEW, "new", key);
+        }
+        Ok(())
+    }
+
+    /// Emits the events of a key whose own record is about to be set.
+    #[inline]
+    pub(crate) fn before_put(&mut self, key: &[u8]) {
+        if self.is_subscribed(Classes(Classes::NEW.0 | Classes::EXPIRED.0)) && !self.overwrites(key)
+        {
+            self.notify_key(Classes::NEW, "new", key);
+        }
+    }
+
+    /// Whether somebody wants events of one of these classes.
+    pub(crate) fn is_subscribed(&self, classes: Classes) -> bool {
+        self.txn.wishes() & classes.0 != 0
+    }
+
+    /// Whether a key exists that is about to be written. A blind write may meet an expired key: then this emits `expired`.
+    fn overwrites(&mut self, key: &[u8]) -> bool {
+        let Some(value) = self.txn.get(key).map(Value::parse) else {
+            return false;
+        };
+        let is_expired = value.is_expired(self.context.now_ms);
+        if is_expired {
+            self.notify_key(Classes::EXPIRED, "expired", key);
+        }
+        !is_expired
+    }
 }
 
 /// Notes an event if somebody wants events of its class. `key` is the record key.
@@ -245,6 +322,27 @@ mod tests {
             keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
             keyspace.now_ms += 10;
             assert_eq!(run(&mut keyspace, line), expected, "{fields}: {line}");
+        }
+    }
+
+    #[test]
+    fn only_keys_that_a_command_reads_are_missed() {
+        for (line, expected) in [
+            ("GET a", "keymiss a"),
+            ("MGET b set a b", "keymiss b, keymiss a, keymiss b"),
+            ("GETSET a 1", "keymiss a, set a"),
+            ("GETDEL a", "keymiss a"),
+            ("GETEX a PERSIST", "keymiss a"),
+            ("PFCOUNT a", "keymiss a"),
+            ("ZUNIONSTORE to 2 a set", "keymiss a, zunionstore to"),
+            ("COPY set to", "copy_to to"),
+            ("LPOP a", ""),
+            ("OBJECT ENCODING a", ""),
+        ] {
+            let mut keyspace = Keyspace::new();
+            keyspace.run("SADD set x");
+            keyspace.wishes = Classes::parse(b"KAm").map_or(0, Classes::wishes);
+            assert_eq!(run(&mut keyspace, line), expected, "{line}");
         }
     }
 

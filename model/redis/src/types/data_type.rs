@@ -1,0 +1,144 @@
+//! What commands on keys of any type need from a type. Each type implements [`DataType`], and [`of`](super::of) finds it.
+//!
+//! A value has its key's own record, and may have *sub-records*. Their keys begin with the record key and a version that
+//! the own record names ([`keys`]). Records of any other version are garbage.
+//!
+//! Invariant: a value that this version can't read is never copied in part, and none of its records is garbage.
+
+use crate::call::Call;
+use crate::error::CommandError;
+use crate::layout::keys;
+use crate::layout::value::Value;
+use crate::rdb::{Content, Writer};
+use bytes::Bytes;
+use rangekv_model::eval::{View, Visitor};
+use std::ops::ControlFlow;
+
+/// The most bytes of a dumped value. `RESTORE` could not take a larger one.
+pub(crate) const DUMP_BYTES_MAX: usize = 64 << 20;
+
+pub(crate) const DUMP_TOO_LARGE: CommandError =
+    CommandError::Of("ERR a value of more than 64 MiB can't be dumped");
+
+/// The error of a `RESTORE` whose content can't be a value, for example because a member comes twice.
+pub(crate) const BAD_CONTENT: CommandError = CommandError::Of("ERR Bad data format");
+
+/// The result of a method that fails with `WRONGTYPE` if it can't read the value.
+pub(crate) type Checked<T = ()> = Result<T, CommandError>;
+
+/// See the module's documentation. In each method, `key` is a record key and `value` is its own record.
+pub(crate) trait DataType {
+    /// What `OBJECT ENCODING` answers; `None` if the value can't be read.
+    fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str>;
+
+    /// The bytes of the sub-records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
+    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64;
+
+    /// The payload of `DUMP`. It may stop once it has more than [`DUMP_BYTES_MAX`]: the caller then refuses it.
+    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer>;
+
+    /// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
+    fn restore(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        expires_at_ms: Option<u64>,
+        content: Content,
+    ) -> Checked;
+
+    /// The version of the sub-records; `None` if the value is one record, or can't be read.
+    fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64>;
+
+    /// Visits the sub-records without garbage. `visit` gets the part of each key behind the version.
+    fn sub_records(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        visit: Visitor<'_>,
+    ) -> Checked;
+
+    /// Sets `key` to `value`, whose sub-records the caller has written there under another `version`.
+    fn put_with_version(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        version: u64,
+    ) -> Checked;
+
+    /// Writes the whole value, with its expiry, under the key `to` of the same range. After an error, nothing is written.
+    fn copy(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        to: &Bytes,
+    ) -> Checked {
+        let version = call.fresh_version();
+        let prefix = keys::version_prefix(to, version);
+        let mut records = Vec::new();
+        self.sub_records(&*call.txn, key, value, &mut |sub_key, record| {
+            records.push(([&prefix, sub_key].concat(), Bytes::copy_from_slice(record)));
+            ControlFlow::Continue(())
+        })?;
+        call.txn.begin_prefix(prefix);
+        for (key, record) in records {
+            call.txn.put(key, record);
+        }
+        self.put_with_version(call, to, value, version)
+    }
+
+    /// Tells the [sweep](crate::internal::sweep) which records under `key` are live.
+    fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner;
+}
+
+/// What a key's own record says about the records under the key.
+pub(crate) enum Owner {
+    /// There is no such key, or it has no sub-records. All records under it are garbage.
+    None,
+    /// The value can't be read. No record under this key may be touched.
+    Unknown(Bytes),
+    /// The function judges the records whose keys begin with `prefix`. All others are garbage.
+    SubRecords { prefix: Vec<u8>, judge: Judge },
+}
+
+/// Judges a sub-record by its key.
+pub(crate) type Judge = Box<dyn Fn(&[u8]) -> Judged>;
+
+/// What a sweep does about a record.
+#[derive(Debug)]
+pub(crate) enum Judged {
+    Garbage,
+    /// No garbage lies between this record and that key. The sweep jumps there.
+    LivesUntil(Bytes),
+    /// The same, but the records may be so few that reading them is faster than a jump.
+    FewLiveUntil(Bytes),
+}
+
+/// For [`DataType::size`]: the bytes of `records` sub-records of a version, if they all have about the same size.
+pub(crate) fn sampled_size(
+    view: &dyn View,
+    key: &[u8],
+    version: u64,
+    records: u64,
+    samples: u64,
+) -> u64 {
+    let start = keys::version_prefix(key, version);
+    let end = keys::version_prefix(key, version + 1);
+    let (mut read, mut bytes, mut more) = (0u64, 0u64, false);
+    view.scan(&start, &end, &mut |key, record| {
+        if read == samples {
+            more = true;
+            return ControlFlow::Break(());
+        }
+        read += 1;
+        bytes += (key.len() + record.len()) as u64;
+        ControlFlow::Continue(())
+    });
+    if !more {
+        return bytes;
+    }
+    let estimate = u128::from(bytes) * u128::from(records) / u128::from(read.max(1));
+    u64::try_from(estimate).unwrap_or(u64::MAX).max(bytes)
+}

@@ -1,0 +1,90 @@
+//! Streams as a [`DataType`]. The sub-records of a stream are its entries and the records of its groups.
+
+use super::{dump, Stream};
+use crate::call::Call;
+use crate::error::CommandError::WrongType;
+use crate::layout::value::Value;
+use crate::rdb::{Content, Writer};
+use crate::types::data_type::{
+    sampled_size, Checked, DataType, Owner, BAD_CONTENT, DUMP_BYTES_MAX,
+};
+use bytes::Bytes;
+use rangekv_model::eval::{View, Visitor};
+
+pub(crate) struct Streams;
+
+impl DataType for Streams {
+    fn encoding(&self, _: &Value<Bytes>) -> Option<&'static str> {
+        Some("stream")
+    }
+
+    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64 {
+        Stream::parse(key, value).map_or(0, |stream| {
+            sampled_size(
+                view,
+                key,
+                stream.version,
+                stream.count_records(view),
+                samples,
+            )
+        })
+    }
+
+    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
+        let stream = Stream::parse(key, value).ok_or(WrongType)?;
+        Ok(dump::dump(&stream, &*call.txn, DUMP_BYTES_MAX))
+    }
+
+    fn restore(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        expires_at_ms: Option<u64>,
+        content: Content,
+    ) -> Checked {
+        let Content::Stream(saved) = content else {
+            return Err(BAD_CONTENT);
+        };
+        saved.store(call, key, expires_at_ms)
+    }
+
+    fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64> {
+        Stream::parse(key, value).map(|stream| stream.version)
+    }
+
+    fn sub_records(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        visit: Visitor<'_>,
+    ) -> Checked {
+        Stream::parse(key, value)
+            .ok_or(WrongType)?
+            .records(view, visit);
+        Ok(())
+    }
+
+    fn put_with_version(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        version: u64,
+    ) -> Checked {
+        let stream = Stream::parse(key, value).ok_or(WrongType)?;
+        call.save_stream(&Stream { version, ..stream });
+        Ok(())
+    }
+
+    fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+        let key = Bytes::copy_from_slice(key);
+        let Some(stream) = Stream::parse(&key, value) else {
+            return Owner::Unknown(key);
+        };
+        Owner::SubRecords {
+            prefix: stream.prefix(),
+            judge: Box::new(move |record| stream.judge(record)),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Strings as a [`DataType`]. The sub-records of a large string are its [pieces](crate::layout::text).
+
+use crate::call::Call;
+use crate::error::CommandError::WrongType;
+use crate::layout::keys;
+use crate::layout::text::{self, Long, Text, SUB_KEY_BYTES};
+use crate::layout::value::{Kind, Value, RAW, TEXT};
+use crate::number::parse_int;
+use crate::rdb::kind;
+use crate::rdb::{Content, Writer};
+use crate::types::data_type::{
+    Checked, DataType, Judged, Owner, BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE,
+};
+use bytes::Bytes;
+use rangekv_model::eval::{View, Visitor};
+use std::ops::ControlFlow;
+
+/// Redis stores longer strings apart from their header (`OBJ_ENCODING_EMBSTR_SIZE_LIMIT`).
+const EMBEDDED_BYTES_MAX: usize = 44;
+
+pub(crate) struct Strings;
+
+impl DataType for Strings {
+    fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str> {
+        let payload = value.payload();
+        Some(
+            if value.kind == Kind::LongString || value.flags & RAW != 0 {
+                "raw"
+            } else if value.flags & TEXT == 0 && parse_int(payload).is_some() {
+                "int"
+            } else if payload.len() <= EMBEDDED_BYTES_MAX {
+                "embstr"
+            } else {
+                "raw"
+            },
+        )
+    }
+
+    fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64 {
+        Text::new(key, value.clone()).map_or(0, |text| pieces(view, key, &text, samples))
+    }
+
+    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
+        let text = Text::new(key, value.clone()).ok_or(WrongType)?;
+        if text.len() > DUMP_BYTES_MAX as u64 {
+            return Err(DUMP_TOO_LARGE);
+        }
+        let mut payload = Writer::new(kind::STRING);
+        payload.text(&text.all(&*call.txn));
+        Ok(payload)
+    }
+
+    fn restore(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        expires_at_ms: Option<u64>,
+        content: Content,
+    ) -> Checked {
+        let Content::String(text) = content else {
+            return Err(BAD_CONTENT);
+        };
+        call.put_string(key.clone(), expires_at_ms, &text)
+    }
+
+    fn version(&self, _: &Bytes, value: &Value<Bytes>) -> Option<u64> {
+        Long::parse(value).map(|long| long.version)
+    }
+
+    fn sub_records(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        visit: Visitor<'_>,
+    ) -> Checked {
+        if value.kind == Kind::String {
+            return Ok(());
+        }
+        let Long { version, .. } = Long::parse(value).ok_or(WrongType)?;
+        let (start, end) = (
+            keys::version_prefix(key, version),
+            keys::version_prefix(key, version + 1),
+        );
+        view.scan(&start, &end, &mut |piece, record| {
+            visit(&piece[start.len()..], record)
+        });
+        Ok(())
+    }
+
+    fn put_with_version(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        version: u64,
+    ) -> Checked {
+        let long = Long::parse(value).ok_or(WrongType)?;
+        text::put_pieces(
+            call,
+            key.clone(),
+            value.expires_at_ms,
+            Long { version, ..long },
+        )
+    }
+
+    fn copy(
+        &self,
+        call: &mut Call<'_, '_>,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        to: &Bytes,
+    ) -> Checked {
+        let text = Text::new(key, value.clone()).ok_or(WrongType)?;
+        text.copy_to(call, to.clone())
+    }
+
+    fn sweep(&self, key: &[u8], value: &Value<&[u8]>) -> Owner {
+        if value.kind == Kind::String {
+            return Owner::None;
+        }
+        let Some(Long { version, .. }) = Long::parse(value) else {
+            return Owner::Unknown(Bytes::copy_from_slice(key));
+        };
+        // All pieces of this version are live, and need not be read.
+        let end = Bytes::from(keys::version_prefix(key, version + 1));
+        Owner::SubRecords {
+            prefix: keys::version_prefix(key, version),
+            judge: Box::new(move |_| Judged::LivesUntil(end.clone())),
+        }
+    }
+}
+
+/// Bytes of the records of a string's pieces.
+fn pieces(view: &dyn View, key: &[u8], text: &Text<'_>, samples: u64) -> u64 {
+    if text.whole().is_some() {
+        return 0;
+    }
+    let (mut read, mut bytes, mut seen) = (0, 0, text.len());
+    text.visit(view, 0, text.len(), &mut |at, piece| {
+        if read == samples {
+            seen = at;
+            return ControlFlow::Break(());
+        }
+        read += 1;
+        bytes += (key.len() + SUB_KEY_BYTES + piece.len()) as u64;
+        ControlFlow::Continue(())
+    });
+    let estimate = u128::from(bytes) * u128::from(text.len()) / u128::from(seen.max(1));
+    u64::try_from(estimate).unwrap_or(u64::MAX)
+}

@@ -139,10 +139,19 @@ enum PartState {
     /// `Prepare` was sent.
     Asked,
     Yes,
-    /// It will never be prepared.
-    Refused,
+    /// The leader has refused the `Prepare`, and has dropped the reservations of the steps.
+    No,
+    /// The `Prepare` came back with an error. It will never be prepared, but its leader may still have the reservations.
+    Undelivered,
     /// There will be no answer.
     Lost,
+}
+
+impl PartState {
+    /// Whether the part will never be prepared, so that the attempt can't commit.
+    fn has_failed(self) -> bool {
+        matches!(self, PartState::No | PartState::Undelivered)
+    }
 }
 
 struct Call {
@@ -554,7 +563,7 @@ impl Run {
                     self.count_votes(io)
                 }
                 Ok(Answer::No(answer)) => {
-                    self.parts[part].state = PartState::Refused;
+                    self.parts[part].state = PartState::No;
                     self.note(&of, answer.replies, Vote::No);
                     self.count_votes(io)
                 }
@@ -563,13 +572,10 @@ impl Run {
                     self.count_votes(io)
                 }
                 answer => {
-                    self.parts[part].state = PartState::Refused;
-                    if answer.is_err() && self.parts[part].steps > 0 {
-                        // The leader may never have seen the request, and then still has the reservations of the steps.
-                        let (id, place) = (self.id(), self.parts[part].place);
-                        let finisher = &self.shared.finisher;
-                        finisher.release(id, vec![place], io.now_ms, io.stores);
-                    }
+                    self.parts[part].state = match answer {
+                        Ok(_) => PartState::No,
+                        Err(_) => PartState::Undelivered,
+                    };
                     self.not_taken(asked, answer, io)
                 }
             },
@@ -618,7 +624,7 @@ impl Run {
 
     fn count_votes(&mut self, io: Io<'_>) -> Flow {
         let has = |state| self.parts.iter().any(|part| part.state == state);
-        let is_refused = has(PartState::Refused);
+        let is_refused = self.parts.iter().any(|part| part.state.has_failed());
         if self.open > 0 && (!is_refused || self.work.wants_all_votes()) {
             return Flow::Wait;
         }
@@ -713,7 +719,9 @@ impl Run {
 
     /// The leaders that may have reservations, and nothing else, of the attempt.
     fn stepped(&self) -> Vec<Place> {
-        let has = |part: &&Part| part.state == PartState::Begun && part.steps > 0;
+        let has = |part: &&Part| {
+            matches!(part.state, PartState::Begun | PartState::Undelivered) && part.steps > 0
+        };
         self.parts
             .iter()
             .filter(has)
@@ -776,11 +784,8 @@ impl Drop for Run {
         let Some(id) = self.id else { return };
         match self.stage {
             Stage::Voting => {
-                let refused = self
-                    .parts
-                    .iter()
-                    .any(|part| part.state == PartState::Refused);
-                let parts = self.addresses(|state| state != PartState::Refused);
+                let refused = self.parts.iter().any(|part| part.state.has_failed());
+                let parts = self.addresses(|state| !state.has_failed());
                 self.shared.finisher.adopt(id, parts, refused);
             }
             Stage::Settling => self.shared.finisher.lose_interest(id),

@@ -16,18 +16,21 @@ pub enum Bug {
     ScriptGoesOn,
     /// A write is sent again if its answer is lost, and nobody is asked what became of it.
     WritesRepeated,
+    /// A [`SingleCall`](crate::dispatch::SingleCall) takes a lost answer for a refusal, and so sends its write again.
+    SingleWriteRepeated,
     /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
     FalseAssertion,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 6] = [
+    pub const ALL: [Bug; 7] = [
         Bug::RangeCacheNeverInvalidated,
         Bug::PopsRepeated,
         Bug::DeliveriesRepeated,
         Bug::ScriptGoesOn,
         Bug::WritesRepeated,
+        Bug::SingleWriteRepeated,
         Bug::FalseAssertion,
     ];
 
@@ -45,6 +48,7 @@ impl Bug {
             Bug::DeliveriesRepeated => "deliveries_repeated",
             Bug::ScriptGoesOn => "script_goes_on",
             Bug::WritesRepeated => "writes_repeated",
+            Bug::SingleWriteRepeated => "single_write_repeated",
             Bug::FalseAssertion => "false_assertion",
         }
     }

@@ -46,6 +46,18 @@ impl Routes {
         route.range.contains(key).then_some(route)
     }
 
+    /// The route of the range that holds the keys just before `key`.
+    pub fn lookup_before(&self, key: &[u8]) -> Option<&Arc<Route>> {
+        let after = self.routes.partition_point(|r| r.range.start[..] < *key);
+        let route = &self.routes[after.checked_sub(1)?];
+        (route.range.end.is_empty() || *key <= route.range.end[..]).then_some(route)
+    }
+
+    /// The route of the range with this id. Takes linear time.
+    pub fn by_id(&self, range: RangeId) -> Option<&Arc<Route>> {
+        Some(&self.routes[self.index_of(range)?])
+    }
+
     /// The routes that overlap `[start, end)` (`end` empty = unbounded), in key order.
     pub fn span(&self, start: &[u8], end: &[u8]) -> &[Arc<Route>] {
         let from = self

@@ -1,5 +1,6 @@
 //! Sends calls to the leaders of their ranges, retries them where that is safe, and keeps the order
-//! of one caller's calls. All dialects share this part of a front door.
+//! of one caller's calls. All doors share it: a Redis connection has a [`Dispatcher`], and each request of
+//! DynamoDB or over HTTP has one inside a [`SingleCall`].
 //!
 //! A *call* is one request to one range. Calls of one caller travel in *lanes*. A lane belongs to a
 //! range while calls to it are unanswered, and fixes their route: version, store and term.
@@ -23,10 +24,12 @@
 mod call;
 mod doubts;
 mod lane;
+mod single;
 
 pub use call::{Call, CallId, Outcome};
 pub use lane::IdHasher;
 pub(crate) use lane::PROBE_TERM;
+pub use single::{Destination, RangeCommand, SingleCall};
 
 use crate::cache::{Routes, SentTo, SharedCache, Snapshot};
 use crate::doubt::Names;
@@ -260,10 +263,10 @@ impl Dispatcher {
             term,
         });
         attempts.token = token;
-        attempts.try_until_ms = if call.read_only {
-            call.deadline_ms.min(now_ms + self.policy.read_try_ms)
-        } else {
-            call.deadline_ms
+        attempts.try_until_ms = match self.policy.write_try_ms {
+            _ if call.read_only => call.deadline_ms.min(now_ms + self.policy.read_try_ms),
+            Some(try_ms) => call.deadline_ms.min(now_ms + try_ms),
+            None => call.deadline_ms,
         };
         self.expiry_ms = self.expiry_ms.min(attempts.try_until_ms);
         attempts.named = None;
@@ -365,7 +368,7 @@ impl Dispatcher {
         }
     }
 
-    /// Ends the calls whose deadline has passed, and gives up waiting for reads that are unanswered
+    /// Ends the calls whose deadline has passed, and gives up waiting for tries that are unanswered
     /// for too long.
     pub fn on_timer(&mut self, now_ms: u64, stores: &dyn Stores, outcomes: &mut Vec<Outcome>) {
         if self.expiry_ms <= now_ms {
@@ -513,7 +516,7 @@ impl Dispatcher {
         self.shared.refresh(&mut self.routes);
         let (mut call, error) = self.begin_doubt(call, error, now_ms)?;
         // Another connection may have learned the new bounds first.
-        let moved_on = match (&error, self.routes.cache.lookup(&call.key)) {
+        let moved_on = match (&error, call.route(&self.routes.cache)) {
             (RequestError::EpochNotMatch { .. }, Some(route)) => {
                 let descriptor = &route.range;
                 descriptor.id != asked.range || descriptor.epoch.version != asked.version
@@ -600,7 +603,7 @@ impl Dispatcher {
         call.attempts.tries += 1;
         if self.unrouted.is_empty() {
             self.shared.apply_routes(stores.local_routes());
-            let known = self.shared.snapshot().cache.lookup(&call.key).is_some();
+            let known = call.route(&self.shared.snapshot().cache).is_some();
             let wait = if known {
                 0
             } else {

@@ -23,7 +23,7 @@ impl Stores for Silent {
     }
 }
 
-fn route(id: u64, start: &'static str, end: &'static str, version: u64) -> Route {
+pub(super) fn route(id: u64, start: &'static str, end: &'static str, version: u64) -> Route {
     let store = StoreId(1);
     let range = RangeDescriptor {
         id: RangeId(id),

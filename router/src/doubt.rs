@@ -22,8 +22,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-/// Names that a connection takes at once.
-const NAMES: u64 = 1 << 10;
+/// Most names that a connection takes at once.
+const NAMES_MAX: u64 = 1 << 10;
 
 /// An unanswered question counts as lost after this time.
 const QUESTION_MS: u64 = 500;
@@ -81,17 +81,24 @@ impl WriteNames {
 pub(crate) struct Names {
     all: Arc<WriteNames>,
     left: Range<u64>,
+    /// How many it takes next. The count doubles, so that a single call wastes none: small numbers are shorter in the log.
+    count: u64,
 }
 
 impl Names {
     pub fn of(all: Arc<WriteNames>) -> Self {
-        Names { all, left: 0..0 }
+        Names {
+            all,
+            left: 0..0,
+            count: 1,
+        }
     }
 
     pub fn next(&mut self) -> WriteId {
         if self.left.is_empty() {
-            let first = self.all.taken.fetch_add(NAMES, Ordering::Relaxed);
-            self.left = first..first + NAMES;
+            let first = self.all.taken.fetch_add(self.count, Ordering::Relaxed);
+            self.left = first..first + self.count;
+            self.count = NAMES_MAX.min(2 * self.count);
         }
         let number = self.left.start;
         self.left.start += 1;
@@ -166,10 +173,7 @@ impl Doubt {
     /// before the returned time.
     pub fn ask(&mut self, routes: &Routes, now_ms: u64) -> (StoreId, Request, u64) {
         // The range may have other members by now. Its log goes with it, whatever its bounds are.
-        let route = routes
-            .routes()
-            .iter()
-            .find(|r| r.range.id == self.sent.range);
+        let route = routes.by_id(self.sent.range);
         if let Some(route) = route {
             self.members.clear();
             self.members

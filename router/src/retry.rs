@@ -29,6 +29,8 @@ pub struct Policy {
     pub busy_wait_max_ms: u64,
     /// Time after which an unanswered read-only request counts as lost.
     pub read_try_ms: u64,
+    /// Time after which the outcome of an unanswered write counts as unknown; `None` = at its deadline.
+    pub write_try_ms: Option<u64>,
     /// How long a call may take after its leader has last said that it is working on it, in
     /// milliseconds.
     pub at_work_ms: u64,
@@ -46,6 +48,7 @@ impl Default for Policy {
             busy_tries_max: 4,
             busy_wait_max_ms: 500,
             read_try_ms: 2000,
+            write_try_ms: None,
             at_work_ms: 5000,
             losses_max: 2,
         }
@@ -134,6 +137,17 @@ impl fmt::Display for DoorError {
 impl std::error::Error for DoorError {}
 
 impl Policy {
+    /// For a call that holds up no other calls. It waits for a busy range until its deadline. It stops waiting for a silent
+    /// leader early enough to find out what became of a write.
+    pub fn without_pipeline() -> Self {
+        let usual = Policy::default();
+        Policy {
+            busy_tries_max: u32::MAX,
+            write_try_ms: Some(usual.read_try_ms),
+            ..usual
+        }
+    }
+
     /// Decides what to do with a request that came back with `error`.
     pub fn next(&self, error: &RequestError, attempt: &Attempt) -> Action {
         let now = attempt.now_ms;

@@ -1,32 +1,36 @@
-//! Calls that the process makes itself: registration, ids, heartbeats, admin commands.
+//! Calls to ranges for async code: the commands of DynamoDB and of the HTTP doors, and the node's own calls.
 //!
-//! They go the way of every request, with the router's retry policy. So a call may be carried out twice, and
-//! must bear that. [`Calls::admin`] says where it can't.
+//! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
+//! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
 
 use super::identity::book::AddressBook;
 use super::once::once;
-use super::placement::PLACEMENT_VERSION;
 use crate::clock::now_ms;
 use crate::trace::current::{self, Current};
 use crate::trace::Tracer;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use rangekv_net::dial::Dialer;
 use rangekv_pd::state::encode;
 use rangekv_proto::internal as pb;
 use rangekv_proto::internal::{admin_command, placement_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, EvaluatorId, LeaderHint, Mark, PeerCall, RangeDescriptor, RangeId, Request, RequestError,
-    Response, Route, StoreId, PLACEMENT_RANGE,
+    Body, EvaluatorId, Mark, PeerCall, RangeId, ReplySink, Request, RequestError, Response, Route,
+    StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
-use rangekv_router::doubt::{Doubt, Finding, WriteNames};
-use rangekv_router::retry::{Action, Attempt, DoorError, Policy};
+use rangekv_router::control::ControlCall;
+use rangekv_router::dispatch::{Destination, RangeCommand, SingleCall};
+use rangekv_router::doubt::WriteNames;
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
-/// One store has this long to answer one request.
+/// One store has this long to answer one of the node's own calls.
 const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// See the module's documentation.
@@ -39,7 +43,7 @@ pub struct Calls {
     names: Arc<WriteNames>,
 }
 
-/// Which range a call is for.
+/// A range whose route is looked up.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
     /// Range 1.
@@ -47,19 +51,20 @@ pub enum Target<'a> {
     Range(RangeId),
     /// The range that holds a key.
     Key(&'a [u8]),
-    /// The range that holds the keys just before this one.
-    Before(&'a [u8]),
 }
 
-/// Where to send a call, as far as is known.
-struct Where {
-    range: RangeId,
-    version: u64,
-    leader: Option<LeaderHint>,
-    /// Stores to ask in turn if the leader is unknown.
-    others: Vec<StoreId>,
-    /// Other stores to ask now and then: the known members may all have been replaced.
-    strangers: Vec<StoreId>,
+/// The responses to the requests of one [`SingleCall`], by token. A channel would allocate several times for each call.
+#[derive(Default)]
+struct Responses {
+    arrived: Mutex<VecDeque<(u64, Response)>>,
+    wake: Notify,
+}
+
+impl ReplySink for Responses {
+    fn complete(&self, token: u64, response: Response) {
+        self.arrived.lock().push_back((token, response));
+        self.wake.notify_one();
+    }
 }
 
 impl Calls {
@@ -80,7 +85,7 @@ impl Calls {
         }
     }
 
-    /// A placement command. A refusal is in the reply's `error`.
+    /// A placement command, which may be carried out twice. A refusal is in the reply's `error`.
     pub async fn placement(
         &self,
         kind: placement_command::Kind,
@@ -91,7 +96,7 @@ impl Calls {
             read_only: matches!(kind, placement_command::Kind::ReadState(_)),
             command: encode(kind),
         };
-        let reply = self.call(Target::Placement, body, true, within).await?;
+        let reply = self.call(PLACEMENT_RANGE, body, true, within).await?;
         PlacementReply::decode(reply)
             .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
     }
@@ -108,72 +113,106 @@ impl Calls {
             read_only: false,
             command: encode(kind),
         };
-        let reply = self.call(Target::Placement, body, false, within).await?;
+        let reply = self.call(PLACEMENT_RANGE, body, false, within).await?;
         PlacementReply::decode(reply)
             .map_err(|e| DoorError::Invalid(format!("not a placement reply: {e}")))
+    }
+
+    /// A placement command that only reads. It is answered here if this store leads range 1 under a lease.
+    pub async fn read_placement(
+        &self,
+        command: Bytes,
+        within: Duration,
+    ) -> Result<Bytes, DoorError> {
+        let (range, evaluator) = (PLACEMENT_RANGE, EvaluatorId::PLACEMENT);
+        let local = self.route(Target::Placement).and_then(|route| {
+            let version = route.range.epoch.version;
+            self.stores.read_local(range, version, evaluator, &command)
+        });
+        if let Some(reply) = local {
+            current::note(range, self.stores.local());
+            return Ok(reply);
+        }
+        let body = Body::Command {
+            evaluator,
+            read_only: true,
+            command,
+        };
+        self.call(range, body, true, within).await
     }
 
     /// A command of a data model to a range's leader; a read is answered here if this store
     /// leads the range under a lease.
     pub async fn evaluate(
         &self,
-        target: Target<'_>,
+        to: Destination,
         evaluator: EvaluatorId,
         read_only: bool,
         command: Bytes,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
-        if read_only {
-            let route = self.route(target);
-            let local = route.and_then(|route| {
-                let RangeDescriptor { id, epoch, .. } = &route.range;
-                let read = self
-                    .stores
-                    .read_local(*id, epoch.version, evaluator, &command)?;
-                current::note(*id, self.stores.local());
-                Some(read)
-            });
-            if let Some(reply) = local {
-                return Ok(reply);
-            }
-        }
-        let body = Body::Command {
+        let command = RangeCommand {
+            to,
             evaluator,
             read_only,
-            command: command.clone(),
+            command,
         };
-        if read_only {
-            return Box::pin(self.call(target, body, read_only, within)).await;
+        let responses = Arc::new(Responses::default());
+        let call = SingleCall::new(self.cache.clone(), self.names.clone(), responses.clone());
+        // Callers copy this future several times, also for local reads. So its large parts are boxed.
+        let mut call = Box::new(call);
+        let mark = current::mark();
+        if mark != Mark::NONE {
+            call.trace(mark);
         }
-        let write = |asked: SentTo, mark| {
-            // Only a write that was sent to one certain leader can be asked for.
-            if asked.term == 0 {
-                return request(asked, &body, mark).into();
-            }
-            let body = Body::Write {
-                id: self.names.next(),
-                evaluator,
-                command: command.clone(),
-            };
-            let request = request(asked, &body, mark);
-            let term = asked.term;
-            PeerCall::Range(Request { term, ..request })
+        let began_ms = now_ms();
+        let deadline_ms = began_ms + within.as_millis() as u64;
+        let ended = match call.begin(command, deadline_ms, began_ms, &*self.stores) {
+            Some(ended) => ended,
+            None => Box::pin(self.finish(&mut call, &responses)).await,
         };
-        // Callers copy this future several times, also for local reads.
-        Box::pin(self.repeat(target, write, false, within)).await
+        if let Some(asked) = call.end_trace() {
+            current::note_all(&asked);
+        }
+        ended
+    }
+
+    /// Passes responses and timers to a call until it ends.
+    async fn finish(
+        &self,
+        call: &mut SingleCall,
+        responses: &Responses,
+    ) -> Result<Bytes, DoorError> {
+        loop {
+            let arrived = responses.arrived.lock().pop_front();
+            let (now_ms, due_ms) = (now_ms(), call.next_timer());
+            let ended = match arrived {
+                Some((token, response)) => call.on_response(token, response, now_ms, &*self.stores),
+                None if due_ms <= now_ms => call.on_timer(now_ms, &*self.stores),
+                None => {
+                    let wait = Duration::from_millis(due_ms - now_ms);
+                    // The next turn sees whether a response or the timer has ended the wait.
+                    let _ = tokio::time::timeout(wait, responses.wake.notified()).await;
+                    None
+                }
+            };
+            if let Some(ended) = ended {
+                return ended;
+            }
+        }
     }
 
     /// A heartbeat to the placement driver's leader.
     pub async fn heartbeat(&self, heartbeat: Bytes, within: Duration) -> Result<Bytes, DoorError> {
         let call = |_, _| PeerCall::Heartbeat(heartbeat.clone());
-        self.repeat(Target::Placement, call, true, within).await
+        self.repeat(PLACEMENT_RANGE, call, true, within).await
     }
 
     /// An admin command to a range's leader. Sent again only if nothing can have been proposed:
     /// after an unknown outcome the caller looks at what the range has become.
     pub async fn admin(
         &self,
-        target: Target<'_>,
+        range: RangeId,
         kind: admin_command::Kind,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
@@ -187,32 +226,24 @@ impl Calls {
         let command = AdminCommand { kind: Some(kind) };
         let body = Body::Admin(command.encode_to_vec().into());
         let Some(work) = self.tracer.as_ref().map(|tracer| tracer.begin(name)) else {
-            return self.call(target, body, false, within).await;
+            return self.call(range, body, false, within).await;
         };
         let current = Current::new(work.mark());
-        let done = current.run(self.call(target, body, false, within)).await;
-        let ranges = current.asked().ranges;
-        let range = ranges.first().map_or(0, |range| range.0);
+        let done = current.run(self.call(range, body, false, within)).await;
         let error = done.as_ref().err().map(DoorError::to_string);
-        work.with("rangekv.range", range as i64).end(error);
+        work.with("rangekv.range", range.0 as i64).end(error);
         done
     }
 
     /// The route to `target`, if it is known.
     pub fn route(&self, target: Target<'_>) -> Option<Arc<Route>> {
         let cache = self.cache.snapshot().cache;
-        match target {
-            Target::Placement => by_id(cache.routes(), PLACEMENT_RANGE),
-            Target::Range(range) => by_id(cache.routes(), range),
-            Target::Key(key) => cache.lookup(key).cloned(),
-            Target::Before(key) => {
-                let holds = |r: &&Arc<Route>| {
-                    let d = &r.range;
-                    &d.start[..] < key && (d.end.is_empty() || key <= &d.end[..])
-                };
-                cache.routes().iter().find(holds).cloned()
-            }
-        }
+        let route = match target {
+            Target::Placement => cache.by_id(PLACEMENT_RANGE),
+            Target::Range(range) => cache.by_id(range),
+            Target::Key(key) => cache.lookup(key),
+        };
+        route.cloned()
     }
 
     /// All known routes, in key order.
@@ -239,197 +270,42 @@ impl Calls {
 
     async fn call(
         &self,
-        target: Target<'_>,
+        range: RangeId,
         body: Body,
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
         let call = |asked, mark| request(asked, &body, mark).into();
-        self.repeat(target, call, repeatable, within).await
+        self.repeat(range, call, repeatable, within).await
     }
 
-    /// Makes a call for each attempt, until one is answered or the time is up.
+    /// Sends a call for each try of a [`ControlCall`], until one is answered or the time is up.
     async fn repeat(
         &self,
-        target: Target<'_>,
+        range: RangeId,
         call: impl Fn(SentTo, Mark) -> PeerCall,
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
-        let policy = Policy {
-            busy_tries_max: u32::MAX,
-            ..Policy::default()
-        };
-        let deadline_ms = now_ms() + within.as_millis() as u64;
-        let mut told = None;
-        let mut at_once = 0;
-        for tries in 1.. {
-            let asked = self.choose(target, tries, told);
-            let response = match asked {
-                Some(asked) => {
+        let mut tries = ControlCall::new(range, repeatable, now_ms() + within.as_millis() as u64);
+        loop {
+            let known = || self.book.all().into_keys().collect();
+            let chosen = tries.choose(&self.cache.snapshot().cache, known);
+            let response = match chosen {
+                Ok(asked) => {
                     let mark = current::note(asked.range, asked.store);
-                    self.carry_out(asked, call(asked, mark), deadline_ms)
-                        .await?
+                    self.ask(asked.store, call(asked, mark)).await
                 }
-                None => Err(RequestError::Unavailable(format!(
-                    "no route to {target:?} is known"
-                ))),
+                Err(error) => Err(error),
             };
-            let error = match response {
+            let when_ms = match response {
                 Ok(reply) => return Ok(reply),
-                Err(error) => error,
+                Err(error) => tries.on_error(&error, &self.cache, now_ms())?,
             };
-            told = match &error {
-                RequestError::NotLeader { leader, .. } => *leader,
-                _ => None,
-            };
-            let attempt = Attempt {
-                now_ms: now_ms(),
-                deadline_ms,
-                tries,
-                at_once,
-                read_only: repeatable,
-                asked: asked.unwrap_or(NOBODY),
-                news: asked.is_some_and(|asked| self.cache.on_error(&asked, &error)),
-            };
-            match policy.next(&error, &attempt) {
-                Action::GiveUp(error) => return Err(error),
-                Action::RetryAt { when_ms, .. } => {
-                    let wait = when_ms.saturating_sub(now_ms());
-                    at_once = if wait == 0 { at_once + 1 } else { 0 };
-                    tokio::time::sleep(Duration::from_millis(wait)).await;
-                }
-            }
+            tokio::time::sleep(Duration::from_millis(when_ms.saturating_sub(now_ms()))).await;
         }
-        unreachable!("the policy gives up at the deadline")
-    }
-
-    /// One call to one store. If the outcome of a named write is unknown, finds out what became of it. The outer error is final.
-    async fn carry_out(
-        &self,
-        asked: SentTo,
-        call: PeerCall,
-        deadline_ms: u64,
-    ) -> Result<Response, DoorError> {
-        let named = match &call {
-            PeerCall::Range(Request {
-                body: Body::Write { id, .. },
-                ..
-            }) => Some(*id),
-            _ => None,
-        };
-        let sent_ms = now_ms();
-        let response = self.ask(asked.store, call).await;
-        let (Some(id), Err(RequestError::OutcomeUnknown(why))) = (named, &response) else {
-            return Ok(response);
-        };
-        let Some(route) = self.route(Target::Range(asked.range)) else {
-            return Ok(response);
-        };
-        let doubt = Doubt::new(&self.names, id, asked, sent_ms, &route, why);
-        Box::pin(self.find_out(doubt, deadline_ms)).await
-    }
-
-    /// The reply to a write, or an error that says whether it can be sent again.
-    async fn find_out(&self, mut doubt: Doubt, deadline_ms: u64) -> Result<Response, DoorError> {
-        let policy = Policy::default();
-        while now_ms() < deadline_ms {
-            let routes = self.cache.snapshot().cache;
-            let (store, question, until_ms) = doubt.ask(&routes, now_ms());
-            let within = Duration::from_millis(until_ms.saturating_sub(now_ms()));
-            let answer = tokio::time::timeout(within, self.ask(store, question.into())).await;
-            let answer = answer.unwrap_or_else(|_| {
-                let why = format!("no answer from store {store} within {within:?}");
-                Err(RequestError::Unavailable(why))
-            });
-            let news = match (&answer, doubt.asked()) {
-                (Err(error), Some(asked)) => self.cache.on_error(&asked, error),
-                _ => false,
-            };
-            match doubt.hear(&answer, news, &policy, now_ms()) {
-                Finding::Done(reply) => return Ok(Ok(reply)),
-                Finding::ReplyLost(why) => return Err(DoorError::ReplyLost(why)),
-                Finding::Absent => {
-                    return Ok(Err(RequestError::Unavailable("the write was lost".into())));
-                }
-                Finding::Unknown(why) => return Err(DoorError::OutcomeUnknown(why)),
-                Finding::AskAt(at_ms) => {
-                    let wait = at_ms.min(deadline_ms).saturating_sub(now_ms());
-                    tokio::time::sleep(Duration::from_millis(wait)).await;
-                }
-            }
-        }
-        Err(DoorError::OutcomeUnknown(doubt.end()))
-    }
-
-    /// The store to ask: the leader by the cache, or the one just named, or everyone in turn. The
-    /// cache forgets a leader that does not answer as one.
-    fn choose(&self, target: Target<'_>, tries: u32, told: Option<LeaderHint>) -> Option<SentTo> {
-        let place = self.locate(target)?;
-        let (store, term) = match place.leader.or(told) {
-            Some(hint) => (hint.store, hint.term),
-            None => (place.turn(tries as usize)?, 0),
-        };
-        Some(SentTo {
-            range: place.range,
-            version: place.version,
-            store,
-            term,
-        })
-    }
-
-    fn locate(&self, target: Target<'_>) -> Option<Where> {
-        if let Some(route) = self.route(target) {
-            let RangeDescriptor {
-                id,
-                epoch,
-                replicas,
-                ..
-            } = &route.range;
-            let others: Vec<StoreId> = replicas.iter().map(|r| r.store).collect();
-            let mut strangers = Vec::new();
-            if *id == PLACEMENT_RANGE {
-                let all = self.book.all().into_keys();
-                strangers.extend(all.filter(|store| !others.contains(store)));
-            }
-            return Some(Where {
-                range: *id,
-                version: epoch.version,
-                leader: route.leader,
-                others,
-                strangers,
-            });
-        }
-        // A store that has just joined knows some stores, but no ranges.
-        matches!(target, Target::Placement).then(|| Where {
-            range: PLACEMENT_RANGE,
-            version: PLACEMENT_VERSION,
-            leader: None,
-            others: self.book.all().into_keys().collect(),
-            strangers: Vec::new(),
-        })
     }
 }
-
-impl Where {
-    /// The store to ask at the `tries`th attempt: every fourth time a stranger, if there are any.
-    fn turn(&self, tries: usize) -> Option<StoreId> {
-        match self.strangers.len() {
-            0 => self.others.get(tries % self.others.len().max(1)),
-            count if tries % 4 == 3 => self.strangers.get(tries / 4 % count),
-            _ => self.others.get(tries % self.others.len().max(1)),
-        }
-        .copied()
-    }
-}
-
-/// Stands for "no one was asked" in an [`Attempt`].
-const NOBODY: SentTo = SentTo {
-    range: RangeId(0),
-    version: 0,
-    store: StoreId(0),
-    term: 0,
-};
 
 /// In any term: nothing here depends on the order of calls.
 fn request(asked: SentTo, body: &Body, mark: Mark) -> Request {
@@ -442,10 +318,6 @@ fn request(asked: SentTo, body: &Body, mark: Mark) -> Request {
     }
 }
 
-fn by_id(routes: &[Arc<Route>], range: RangeId) -> Option<Arc<Route>> {
-    routes.iter().find(|r| r.range.id == range).cloned()
-}
-
 /// Asks the store at `address` for its identity. `caller` tells it the identity of this store.
 pub async fn identify(
     dialer: &Dialer,
@@ -456,31 +328,4 @@ pub async fn identify(
     request.set_timeout(TRY_TIME_MAX);
     let mut client = dialer.dial(address).await?;
     Ok(client.identify(request).await?.into_inner())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn members_are_asked_in_turn_and_strangers_now_and_then() {
-        let store = |ids: &[u64]| ids.iter().map(|id| StoreId(*id)).collect::<Vec<_>>();
-        let mut place = Where {
-            range: PLACEMENT_RANGE,
-            version: 1,
-            leader: None,
-            others: store(&[1, 2, 3]),
-            strangers: store(&[8, 9]),
-        };
-        let asked = |place: &Where| -> Vec<u64> {
-            (1..=12)
-                .filter_map(|tries| Some(place.turn(tries)?.0))
-                .collect()
-        };
-        assert_eq!(asked(&place), [2, 3, 8, 2, 3, 1, 9, 3, 1, 2, 8, 1]);
-        place.strangers.clear();
-        assert_eq!(asked(&place), [2, 3, 1, 2, 3, 1, 2, 3, 1, 2, 3, 1]);
-        place.others.clear();
-        assert!(asked(&place).is_empty());
-    }
 }

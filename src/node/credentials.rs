@@ -11,7 +11,6 @@
 //!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
 //!   it on disk.
 
-use super::calls::Target;
 use super::identity::durable::{self, DurableError};
 use super::running::Running;
 use crate::hex::{hex, unhex};
@@ -21,7 +20,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rangekv_proto::internal::placement_command::{Kind, ReadCredentials, WriteCredentials};
 use rangekv_proto::internal::{CredentialSet, CredentialsCopy, PlacementReply};
-use rangekv_proto::{EvaluatorId, PeerCall, RequestError, Response};
+use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::path::{Path, PathBuf};
@@ -130,8 +129,7 @@ impl Credentials {
         let mine = self.known().set;
         let known = mine.revision;
         let command = rangekv_pd::state::encode(Kind::ReadCredentials(ReadCredentials { known }));
-        let (range, evaluator) = (Target::Placement, EvaluatorId::PLACEMENT);
-        let reply = node.calls.evaluate(range, evaluator, true, command, within);
+        let reply = node.calls.read_placement(command, within);
         let reply = PlacementReply::decode(reply.await?);
         let reply = reply.map_err(|error| DoorError::Invalid(error.to_string()))?;
         let Some(stored) = reply.credentials else {

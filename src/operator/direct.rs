@@ -37,8 +37,7 @@ pub(super) async fn merge(
         source_conf_version: right.epoch.conf_version,
         source_version: right.epoch.version,
     });
-    let target = Target::Range(left.id);
-    let merged = node.calls.admin(target, merge, CALL_TIME_MAX).await;
+    let merged = node.calls.admin(left.id, merge, CALL_TIME_MAX).await;
     let unknown = match merged {
         Ok(_) => None,
         Err(DoorError::OutcomeUnknown(why)) => Some(why),
@@ -65,8 +64,10 @@ pub(super) async fn transfer_leader(
     range: RangeId,
     store: StoreId,
 ) -> Result<u64, Failure> {
-    let target = Target::Range(range);
-    let route = node.calls.route(target).ok_or_else(|| no_range(range))?;
+    let route = node
+        .calls
+        .route(Target::Range(range))
+        .ok_or_else(|| no_range(range))?;
     let name = store_name(node, store);
     if route.range.replica_on(store).is_none() {
         return Err(Failure::Refused(format!(
@@ -74,7 +75,7 @@ pub(super) async fn transfer_leader(
         )));
     }
     let transfer = admin_command::Kind::TransferLeader(TransferLeader { store: store.0 });
-    match node.calls.admin(target, transfer, CALL_TIME_MAX).await {
+    match node.calls.admin(range, transfer, CALL_TIME_MAX).await {
         // A transfer may be asked for again: the look below says what came of it.
         Ok(_) | Err(DoorError::OutcomeUnknown(_)) => {}
         Err(error) => return Err(error.into()),

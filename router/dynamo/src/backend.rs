@@ -12,14 +12,7 @@ use rangekv_router::txn::Failure;
 use std::future::Future;
 use std::sync::Arc;
 
-/// Which range a command goes to.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Destination {
-    /// The range that holds this key.
-    At(Bytes),
-    /// The range that holds the keys just before this one.
-    Before(Bytes),
-}
+pub use rangekv_router::dispatch::Destination;
 
 /// See the module's documentation.
 pub trait Backend: Send + Sync + 'static {

@@ -1,10 +1,11 @@
 //! A call, its history, and how it ended.
 
-use crate::cache::SentTo;
+use crate::cache::{Routes, SentTo};
 use crate::doubt::Doubt;
 use crate::retry::DoorError;
 use bytes::Bytes;
-use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, WriteId};
+use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
+use std::sync::Arc;
 
 /// The caller's name for a call: a command, and one of its parts. Ids have the order of the
 /// commands.
@@ -33,6 +34,8 @@ pub struct Call {
     pub deadline_ms: u64,
     /// Whether the call waits for a busy range until the deadline.
     pub patient: bool,
+    /// Whether the call goes to the range that holds the keys just before `key` instead.
+    pub(super) is_before_key: bool,
     pub(super) attempts: Attempts,
 }
 
@@ -45,7 +48,7 @@ pub(super) struct Attempts {
     pub another: bool,
     /// Token of the last send. Tokens give the order within the lane.
     pub token: u64,
-    /// When an unanswered try counts as lost; for a write, the deadline.
+    /// When an unanswered try counts as lost.
     pub try_until_ms: u64,
     pub why: Option<RequestError>,
     /// Whether the store of the last send has said that it works on the call.
@@ -77,6 +80,7 @@ impl Call {
             command,
             deadline_ms,
             patient: false,
+            is_before_key: false,
             attempts,
         }
     }
@@ -85,6 +89,15 @@ impl Call {
     pub fn has_moved_to(&self, range: &RangeDescriptor) -> bool {
         let last = self.attempts.last;
         last.is_some_and(|last| (last.range, last.version) != (range.id, range.epoch.version))
+    }
+
+    /// The route to its range, if that is known.
+    pub(super) fn route<'a>(&self, routes: &'a Routes) -> Option<&'a Arc<Route>> {
+        if self.is_before_key {
+            routes.lookup_before(&self.key)
+        } else {
+            routes.lookup(&self.key)
+        }
     }
 
     /// Why the call has no result at its deadline.

@@ -53,15 +53,11 @@ impl Backend for Ranges {
         read_only: bool,
         command: Bytes,
     ) -> Result<Bytes, DynamoError> {
-        let target = match &place {
-            Destination::At(key) => Target::Key(key),
-            Destination::Before(key) => Target::Before(key),
-        };
         let evaluator = EvaluatorId::DYNAMO;
-        let call =
-            self.node
-                .calls
-                .evaluate(target, evaluator, read_only, command, REQUEST_TIME_MAX);
+        let call = self
+            .node
+            .calls
+            .evaluate(place, evaluator, read_only, command, REQUEST_TIME_MAX);
         Ok(call.await?)
     }
 

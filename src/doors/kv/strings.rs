@@ -9,6 +9,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::paging;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, Route};
+use rangekv_router::dispatch::Destination;
 use rangekv_router::retry::DoorError;
 use rangekv_router_redis::reply;
 use serde_json::{json, Value};
@@ -140,14 +141,14 @@ async fn evaluate(
     words: &[Bytes],
     began: Instant,
 ) -> Result<Bytes, Failure> {
-    let target = Target::Key(record);
+    let to = Destination::At(record.clone());
     // Who does not answer is forgotten as leader; whom it was asked of is worth telling.
-    let leader = leader(node, target);
+    let leader = leader(node, Target::Key(record));
     let command = encode_command(Protocol::Resp2, 0, words);
     let within = REQUEST_TIME_MAX.saturating_sub(began.elapsed());
     let asked = node
         .calls
-        .evaluate(target, EvaluatorId::REDIS, read_only, command, within);
+        .evaluate(to, EvaluatorId::REDIS, read_only, command, within);
     let reply = asked.await.map_err(|error| match error {
         DoorError::Invalid(why) => Failure::BadRequest(why),
         DoorError::OutcomeUnknown(why) => Failure::Unavailable {

@@ -17,12 +17,10 @@ use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
 use rangekv_proto::{
     Body, EvaluatorId, Mark, ReplySink, Request, RequestError, Response, StoreId, PLACEMENT_RANGE,
 };
+use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
 use tokio::runtime::Handle;
-
-/// Range 1 is never split: its bounds are those of the cluster's beginning.
-pub const PLACEMENT_VERSION: u64 = 1;
 
 /// See the module's documentation.
 pub struct Placement {

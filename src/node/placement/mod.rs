@@ -6,4 +6,4 @@ pub mod orders;
 
 pub mod leader;
 
-pub use leader::{Placement, PLACEMENT_VERSION};
+pub use leader::Placement;

@@ -11,7 +11,11 @@ thread_local! {
 
 /// Bugs that only runs with items ([`crate::workloads::items`]) can find.
 #[cfg(feature = "planted-bugs")]
-pub const OF_ITEMS: [&str; 2] = ["condition_below_overlay", "token_forgotten"];
+pub const OF_ITEMS: [&str; 3] = [
+    "condition_below_overlay",
+    "token_forgotten",
+    "single_write_repeated",
+];
 
 /// Bugs that only runs with a table can find.
 #[cfg(feature = "planted-bugs")]
@@ -40,7 +44,9 @@ pub fn names() -> Vec<&'static str> {
             .filter(|bug| !Bug::OF_TRANSACTIONS.contains(bug));
         let store = store.map(|bug| bug.name());
         let is_special = |bug: &&Router| {
-            Router::OF_QUEUES.contains(bug) || Router::OF_TRANSACTIONS.contains(bug)
+            OF_ITEMS.contains(&bug.name())
+                || Router::OF_QUEUES.contains(bug)
+                || Router::OF_TRANSACTIONS.contains(bug)
         };
         let router = Router::ALL.iter().filter(|bug| !is_special(bug));
         let router = router.map(|bug| bug.name());

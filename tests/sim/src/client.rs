@@ -5,9 +5,12 @@
 //! If a write gets no reply, the client finds out what became of it, as doors do. If it sent the write in no certain term, it
 //! gives up, and the outcome is unknown. Reads are retried, and so are operations that take effect only once however often
 //! they are sent. An operation counts as not executed only if every attempt was refused.
+//!
+//! Some clients leave their operations on items to a door instead ([`crate::workloads::once`]).
 
 use crate::history::{Op, OpId, Reply};
 use crate::workloads::items::{ItemOp, Once};
+use crate::workloads::once::DoorRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -15,12 +18,12 @@ use rand::seq::IndexedRandom;
 use rand::Rng;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_proto::{
-    Body, EvaluatorId, Mark, Request, RequestError, Response, StoreId, WriteId, INITIAL_TERM,
+    Body, EvaluatorId, Mark, Request, RequestError, Response, Route, StoreId, WriteId, INITIAL_TERM,
 };
 use rangekv_router::cache::{Routes, SentTo};
+use rangekv_router::dispatch::{Destination, RangeCommand};
 use rangekv_router::doubt::{Doubt, Finding, WriteNames};
 use rangekv_router::retry::{Action, Ask, Attempt, DoorError, Policy};
-use rangekv_router::txn::work::Work;
 use std::sync::Arc;
 
 /// An operation in progress.
@@ -58,6 +61,31 @@ pub struct InFlight {
     doubt: Option<Doubt>,
 }
 
+impl InFlight {
+    /// Begins an attempt through a door. If the operation is repeatable, the attempt counts as lost at `try_until`.
+    fn leave(&mut self, request: DoorRequest, route: &Route, token: u64, try_until: Time) -> Step {
+        self.tries += 1;
+        self.open |= !self.read_only;
+        let asked = SentTo {
+            range: route.range.id,
+            version: route.range.epoch.version,
+            store: StoreId(0),
+            term: 0,
+        };
+        let timer = if self.repeatable {
+            self.deadline.min(try_until)
+        } else {
+            self.deadline
+        };
+        self.attempt = Some((token, asked, timer));
+        Step::Leave {
+            request,
+            token,
+            timer,
+        }
+    }
+}
+
 /// What the client wants the simulation to do.
 pub enum Step {
     /// Send this request, and call the client again at `timer`.
@@ -71,10 +99,10 @@ pub enum Step {
         /// When to call [`Client::on_timer`].
         timer: Time,
     },
-    /// Leave a transaction to any door, and call the client again at `timer`.
+    /// Leave the operation to any door, and call the client again at `timer`.
     Leave {
-        /// What the transaction does.
-        work: Box<dyn Work>,
+        /// What the door is to do.
+        request: DoorRequest,
         /// Identifies the response.
         token: u64,
         /// When to call [`Client::on_timer`].
@@ -206,24 +234,27 @@ impl Client {
         let members = &route.range.replicas;
         assert!(op.attempt.is_none(), "client {} sends twice", self.number);
         let mut command = op.command.clone();
-        if let Some(once) = &op.once {
-            let is_older = once.is_older();
-            if is_older && op.tries == 0 {
+        let for_door = match &op.once {
+            Some(once) if once.is_older() && op.tries == 0 => {
                 command = once.older_command();
-            } else if is_older || !route.range.contains(&once.claimed()) {
-                op.tries += 1;
-                op.open = true;
-                let asked = SentTo {
-                    range: route.range.id,
-                    version: route.range.epoch.version,
-                    store: StoreId(0),
-                    term: 0,
-                };
-                let timer = op.deadline.min(now + self.policy.read_try_ms * MS);
-                op.attempt = Some((token, asked, timer));
-                let work = once.work();
-                return Step::Leave { work, token, timer };
+                None
             }
+            Some(once) if once.is_older() || !route.range.contains(&once.claimed()) => {
+                Some(DoorRequest::Transaction(once.work()))
+            }
+            _ if op.item.is_some() && !self.number.is_multiple_of(3) => {
+                Some(DoorRequest::Command(RangeCommand {
+                    to: Destination::At(op.record.clone()),
+                    evaluator: op.evaluator,
+                    read_only: op.read_only,
+                    command: command.clone(),
+                }))
+            }
+            _ => None,
+        };
+        if let Some(request) = for_door {
+            let try_until = now + self.policy.read_try_ms * MS;
+            return op.leave(request, &route, token, try_until);
         }
         let astray = op.read_only && self.rng.random_bool(self.astray);
         let (store, term) = match route.leader {

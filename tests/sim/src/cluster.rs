@@ -148,6 +148,8 @@ pub(crate) enum Event {
 pub struct Counts {
     /// Events of the schedule.
     pub events: u64,
+    /// DynamoDB commands of one range that a door has carried out.
+    pub single_calls: u64,
     /// Rounds of workers.
     pub rounds: u64,
     /// Rounds of their helpers.

@@ -149,7 +149,7 @@ pub struct Front {
     pub transactions: Arc<Transactions>,
     /// The routes that this process knows.
     pub cache: Arc<SharedCache>,
-    /// Transactions that clients have left to this process.
+    /// Requests that clients have left to this process.
     pub(crate) doing: Vec<Doing>,
     gateway: Arc<Gateway>,
     routes_generation: Option<u64>,
@@ -204,7 +204,7 @@ impl Front {
 }
 
 impl Front {
-    /// Passes an input to the transactions that clients have left to this process. Returns the requests that they send.
+    /// Passes an input to the requests that clients have left to this process. Returns the requests that they send.
     pub(crate) fn transact(
         &mut self,
         now: Now,

@@ -36,6 +36,7 @@ use rangekv_proto::{
     Route, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::SentTo;
+use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::meter::Meter;
 use rangekv_store::shared::StoreShared;
@@ -43,8 +44,6 @@ use rangekv_store::size::split_key;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
 
-/// Range 1 is never split.
-const PLACEMENT_VERSION: u64 = 1;
 /// Time limit for a call, including retries.
 const CALL_TIME_MAX: Time = 5 * SEC;
 /// Stands in place of a connection's number for calls of the store itself.

@@ -317,9 +317,13 @@ impl Cluster {
                 self.schedule.at(timer, Event::Timer { client });
                 self.send_request(store, Caller::Client(client), token, request);
             }
-            Step::Leave { work, token, timer } => {
+            Step::Leave {
+                request,
+                token,
+                timer,
+            } => {
                 self.schedule.at(timer, Event::Timer { client });
-                self.ask_door(Caller::Client(client), token, work);
+                self.ask_door(Caller::Client(client), token, request);
             }
             Step::Wait(until) => self.wake(client, until),
             Step::End(id, ended) => {

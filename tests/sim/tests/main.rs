@@ -175,6 +175,11 @@ fn a_hundred_seeds_of_items() {
             50,
         ),
         ("elections", sum(|r| r.elections.0), 500),
+        (
+            "commands through a door",
+            sum(|r| r.counts.single_calls),
+            10_000,
+        ),
         ("splits", sum(|r| r.counts.splits), 30),
         ("merges", sum(|r| r.counts.merges), 30),
         (

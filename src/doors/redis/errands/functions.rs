@@ -3,12 +3,12 @@
 //! After a change, all nodes forget their copies before the client is answered. A node that does not confirm this uses its
 //! copy for [`FRESH_MS`] at most, so the client waits that long instead.
 
-use crate::node::calls::Target;
 use crate::node::running::Running;
 use crate::operator::failure::Failure;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, PeerCall};
+use rangekv_router::dispatch::Destination;
 use rangekv_router::stores::Stores;
 use rangekv_router_redis::functions::FRESH_MS;
 use rangekv_router_redis::pubsub::Ask;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 pub async fn run(node: &Running, command: Bytes, changes: bool) -> Result<Bytes, Failure> {
-    let target = Target::Key(keys::FUNCTIONS);
+    let target = Destination::At(Bytes::from_static(keys::FUNCTIONS));
     let redis = EvaluatorId::REDIS;
     let reply = node
         .calls

@@ -1,9 +1,10 @@
 //! The backend of DynamoDB's door in the simulation.
 //!
-//! Commands and transactions go to the simulated stores. The catalog is the product's, over a map in memory. A door
-//! may stand still for seconds before any call, and a stale door never reads the catalog again.
+//! Commands and transactions go to the router of a simulated node. The catalog is the product's, over a map in memory.
+//! A door may stand still for seconds before any call, and a stale door never reads the catalog again.
 
 use crate::admin::Led;
+use crate::workloads::once::DoorRequest;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
@@ -17,7 +18,8 @@ use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{AllocateIds, Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
-use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
+use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
+use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
@@ -31,8 +33,7 @@ use std::sync::Arc;
 /// What a task waits for.
 pub(super) enum Call {
     Sleep(Time),
-    Command(Destination, Body),
-    Transact(Box<dyn Work>),
+    Ask(DoorRequest),
 }
 
 /// What all doors share with the cluster.
@@ -163,13 +164,14 @@ impl Backend for Door {
         command: Bytes,
     ) -> Result<Bytes, DynamoError> {
         self.stumble().await;
-        let body = Body::Command {
+        let request = RangeCommand {
+            to: place,
             evaluator: EvaluatorId::DYNAMO,
             read_only,
             command: command.clone(),
         };
         let reply = self
-            .call(Call::Command(place, body))
+            .call(Call::Ask(DoorRequest::Command(request)))
             .await
             .map_err(door_error)?;
         match Reply::decode(&reply).expect("a reply of this version") {
@@ -180,7 +182,7 @@ impl Backend for Door {
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         self.stumble().await;
-        let reply = self.call(Call::Transact(work)).await;
+        let reply = self.call(Call::Ask(DoorRequest::Transaction(work))).await;
         reply.map_err(|error| Failure::Door(door_error(error)))
     }
 

@@ -17,14 +17,13 @@ use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
 use rangekv_model::eval::{Evaluator, View};
 use rangekv_model_dynamo::{keys, DynamoModel};
-use rangekv_proto::{Body, Mark, RangeDescriptor, Request, RequestError, Response};
-use rangekv_router_dynamo::backend::Destination;
+use rangekv_proto::{RequestError, Response};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-/// A command without an answer counts as lost after this time, a transaction after three times as long.
-const PATIENCE: Time = SEC;
+/// A call without an answer counts as lost after this time.
+const ANSWER_TIME_MAX: Time = 3 * SEC;
 
 /// The tasks of a run with a table.
 pub(crate) struct Tables {
@@ -110,15 +109,10 @@ impl Cluster {
             let lost = Err(RequestError::OutcomeUnknown("no answer".into()));
             let (wait, response) = match call {
                 Call::Sleep(time) => (time, Ok(Bytes::new())),
-                Call::Transact(work) => {
-                    self.ask_door(Caller::Tables, token, work);
-                    (3 * PATIENCE, lost)
-                }
-                Call::Command(place, body) => {
-                    match self.send_command(&tables.door, token, &place, body) {
-                        Some(()) => (PATIENCE, lost),
-                        None => (MS, Err(RequestError::Unavailable("no leader".into()))),
-                    }
+                Call::Ask(request) => {
+                    tables.door.world().led = self.led();
+                    self.ask_door(Caller::Tables, token, request);
+                    (ANSWER_TIME_MAX, lost)
                 }
             };
             let caller = Caller::Tables;
@@ -132,39 +126,5 @@ impl Cluster {
             );
         }
         self.tables = Some(tables);
-    }
-
-    /// `None` if nobody believes that it leads there.
-    fn send_command(
-        &mut self,
-        door: &Door,
-        token: u64,
-        place: &Destination,
-        body: Body,
-    ) -> Option<()> {
-        let holds = |range: &RangeDescriptor| match place {
-            Destination::At(key) => range.contains(key),
-            Destination::Before(key) => {
-                range.start < key && (range.end.is_empty() || range.end >= key)
-            }
-        };
-        let mut world = door.world();
-        world.led = self.led();
-        let all = world.led.iter().filter(|(range, _)| holds(range));
-        let (range, leader) = all.max_by_key(|(range, _)| range.epoch.version)?;
-        trace!(
-            self,
-            "the table's clients ask ({token}) range {}: {body:?}",
-            range.id
-        );
-        let request = Request {
-            range: range.id,
-            version: range.epoch.version,
-            term: 0,
-            mark: Mark::NONE,
-            body,
-        };
-        self.send_request(leader.store, Caller::Tables, token, request);
-        Some(())
     }
 }

@@ -1,65 +1,157 @@
-//! Transactions with a client token whose items and token lie in several ranges. A client leaves them to the door of any
-//! node, as `src/node/transactions.rs` carries them out. If it hears nothing, it asks another door, while the first one
-//! may still be at work.
+//! DynamoDB requests that a client leaves to the door of any node: a command of one range, as `src/node/calls.rs` carries it
+//! out, or a transaction across ranges, as `src/node/transactions.rs` does. If the client hears nothing, it may ask another
+//! door, while the first one is still at work.
 
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::door::DoorCall;
 use crate::finisher::{answered, asked};
 use crate::placement::NO_CONNECTION;
 use crate::world::schedule::MS;
+use bytes::Bytes;
+use rand::seq::IndexedRandom;
 use rand::Rng;
-use rangekv_proto::{Request, RequestError, Response, StoreId};
+use rangekv_proto::{
+    EvaluatorId, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
+};
+use rangekv_router::dispatch::{RangeCommand, SingleCall};
 use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
 use rangekv_router::txn::is_finishers;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{Failure, Run};
+use std::sync::Arc;
 
-/// Stands for a connection in the requests of these transactions.
+/// Stands for a connection in the requests that a door sends for them.
 pub(crate) const NO_SESSION: usize = NO_CONNECTION - 1;
 
 /// For so long a door tries, in milliseconds.
 const PATIENCE_MS: u64 = 2_500;
 
-/// A transaction that a door carries out.
+/// A call's own tokens have so many bits. The client's token stands above them.
+const CALL_BITS: u32 = 24;
+
+/// What a client asks of a door.
+pub enum DoorRequest {
+    /// A command of one range.
+    Command(RangeCommand),
+    /// A transaction across ranges.
+    Transaction(Box<dyn Work>),
+}
+
+/// A request that a door carries out.
 pub(crate) struct Doing {
     caller: Caller,
     /// The client's token for its attempt.
     token: u64,
-    run: Run,
+    job: Job,
     ended: Option<Ended>,
 }
 
+enum Job {
+    Command(Box<SingleCall>),
+    Transaction(Box<Run>),
+}
+
 impl Doing {
-    fn hear(&mut self, input: impl FnOnce(&mut Run) -> Option<Ended>) {
-        if self.ended.is_none() {
-            self.ended = input(&mut self.run);
+    /// Passes on a response with its token, or with `None` the time.
+    fn hear(&mut self, heard: Option<(u64, &Response)>, io: Io<'_>) {
+        if self.ended.is_some() {
+            return;
         }
+        let stores = Tagged(io.stores, self.token);
+        self.ended = match (&mut self.job, heard) {
+            (Job::Transaction(run), None) => run.on_timer(io),
+            // It ignores responses to others.
+            (Job::Transaction(run), Some((token, response))) => {
+                run.on_response(token, response.clone(), io)
+            }
+            (Job::Command(call), None) => ended(call.on_timer(io.now_ms, &stores)),
+            (Job::Command(call), Some((token, response))) if token >> CALL_BITS == self.token => {
+                let own = token % (1 << CALL_BITS);
+                ended(call.on_response(own, response.clone(), io.now_ms, &stores))
+            }
+            (Job::Command(_), Some(_)) => None,
+        };
+    }
+}
+
+fn ended(result: Option<Result<Bytes, DoorError>>) -> Option<Ended> {
+    Some(result?.map_err(Failure::Door))
+}
+
+/// Adds the client's token to the tokens of one call. In a real process each call has a sink of its own instead.
+struct Tagged<'a>(&'a dyn Stores, u64);
+
+impl Stores for Tagged<'_> {
+    fn local(&self) -> StoreId {
+        self.0.local()
+    }
+
+    fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.0
+            .send(store, request, sink, (self.1 << CALL_BITS) | token);
+    }
+
+    fn read_local(
+        &self,
+        range: RangeId,
+        version: u64,
+        evaluator: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        self.0.read_local(range, version, evaluator, command)
+    }
+
+    fn local_routes(&self) -> Vec<Route> {
+        self.0.local_routes()
+    }
+
+    fn want_route(&self, key: &[u8]) {
+        self.0.want_route(key);
     }
 }
 
 impl Cluster {
-    /// A client asks a door.
-    pub(crate) fn ask_door(&mut self, caller: Caller, token: u64, work: Box<dyn Work>) {
-        let node = self.rng.random_range(0..self.nodes.len());
+    /// A client asks the door of a node that runs, as through a load balancer.
+    pub(crate) fn ask_door(&mut self, caller: Caller, token: u64, request: DoorRequest) {
         let now = self.schedule.now();
-        let is_heard = self.nodes[node]
-            .process
-            .as_ref()
-            .is_some_and(|process| process.paused_until <= now);
-        if !is_heard || self.rng.random_bool(self.client_loss()) {
+        let runs = |node: &usize| {
+            let process = self.nodes[*node].process.as_ref();
+            process.is_some_and(|process| process.paused_until <= now)
+        };
+        let running: Vec<usize> = (0..self.nodes.len()).filter(runs).collect();
+        let Some(&node) = running.choose(&mut self.rng) else {
+            return;
+        };
+        if self.rng.random_bool(self.client_loss()) {
             return;
         }
         trace!(self, "{caller:?} asks the door of n{node} ({token})");
-        self.counts.apart += 1;
-        let shared = self.nodes[node].process().front.transactions.clone();
+        match request {
+            DoorRequest::Command(_) => self.counts.single_calls += 1,
+            DoorRequest::Transaction(_) => self.counts.apart += 1,
+        }
+        let front = &self.nodes[node].process().front;
+        let (shared, cache) = (front.transactions.clone(), front.cache.clone());
         self.at_door(node, |all, io| {
-            let mut run = Run::new(shared, work, io.now_ms + PATIENCE_MS);
-            let ended = run.begin(io);
+            let deadline_ms = io.now_ms + PATIENCE_MS;
+            let (ended, job) = match request {
+                DoorRequest::Command(command) => {
+                    let mut call = SingleCall::new(cache, shared.names.clone(), io.sink.clone());
+                    let stores = Tagged(io.stores, token);
+                    let result = call.begin(command, deadline_ms, io.now_ms, &stores);
+                    (ended(result), Job::Command(Box::new(call)))
+                }
+                DoorRequest::Transaction(work) => {
+                    let mut run = Run::new(shared, work, deadline_ms);
+                    (run.begin(io), Job::Transaction(Box::new(run)))
+                }
+            };
             all.push(Doing {
                 caller,
                 token,
-                run,
+                job,
                 ended,
             });
         });
@@ -79,8 +171,7 @@ impl Cluster {
         );
         self.at_door(call.node, |all, io| {
             for doing in all {
-                // It ignores responses to others.
-                doing.hear(|run| run.on_response(call.token, response.clone(), io));
+                doing.hear(Some((call.token, &response)), io);
             }
         });
     }
@@ -89,7 +180,7 @@ impl Cluster {
     pub(crate) fn look_at_transactions(&mut self, node: usize) {
         self.at_door(node, |all, io| {
             for doing in all {
-                doing.hear(|run| run.on_timer(io));
+                doing.hear(None, io);
             }
         });
     }

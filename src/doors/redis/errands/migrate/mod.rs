@@ -17,7 +17,6 @@ mod server;
 
 use super::error;
 use crate::clock;
-use crate::node::calls::Target;
 use crate::node::running::Running;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -26,6 +25,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::types::generic::dump;
 use rangekv_model_redis::{exec, reply};
 use rangekv_proto::EvaluatorId;
+use rangekv_router::dispatch::Destination;
 use rangekv_router::retry::DoorError;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::Migration;
@@ -248,7 +248,7 @@ impl Moving<'_> {
     /// Evaluates a command in the range of `key`.
     async fn evaluate(&self, key: &[u8], reads: bool, args: &[Bytes]) -> Result<Bytes, Refusal> {
         let record_key = keys::record_key(self.job.from_db, key);
-        let (target, redis) = (Target::Key(&record_key), EvaluatorId::REDIS);
+        let (target, redis) = (Destination::At(record_key), EvaluatorId::REDIS);
         let calls = &self.node.calls;
         let answer = calls.evaluate(target, redis, reads, self.encode(args), TIME_MAX);
         Err(Refusal::Key(match answer.await {

@@ -242,7 +242,8 @@ impl Client {
             Some(once) if once.is_older() || !route.range.contains(&once.claimed()) => {
                 Some(DoorRequest::Transaction(once.work()))
             }
-            _ if op.item.is_some() && !self.number.is_multiple_of(3) => {
+            // A command with a token stays with the client, which must see a split between its item and its token.
+            None if op.item.is_some() && !self.number.is_multiple_of(3) => {
                 Some(DoorRequest::Command(RangeCommand {
                     to: Destination::At(op.record.clone()),
                     evaluator: op.evaluator,

@@ -178,7 +178,7 @@ fn a_hundred_seeds_of_items() {
         (
             "commands through a door",
             sum(|r| r.counts.single_calls),
-            10_000,
+            3_000,
         ),
         ("splits", sum(|r| r.counts.splits), 30),
         ("merges", sum(|r| r.counts.merges), 30),

@@ -98,6 +98,14 @@ to = relay(after=[("RESTORE", lambda: migrate("second", options=REPLACE, source=
 assert migrate("second", to=to) == "OK"
 assert both("second") == (None, "v")
 
+# The key is then made again. The moved value is the second MIGRATE's, so only REPLACE may overwrite it.
+for n, (options, reply, left) in enumerate([((), "another MIGRATE", ("new", "v")), (REPLACE, "OK", (None, "new"))]):
+    key = f"again{n}"
+    here.set(key, "v")
+    to = relay(after=[("RESTORE", lambda: migrate(key, options=REPLACE, source=other) and other.set(key, "new"))])
+    assert reply in migrate(key, options=options, to=to)
+    assert both(key) == left
+
 # A second MIGRATE moves a newer value while the older one is on its way.
 for n, name in enumerate(["RESTORE", "EXEC"]):
     key = f"overtaken{n}"

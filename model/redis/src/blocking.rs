@@ -1,7 +1,7 @@
 //! `BLPOP BRPOP BLMOVE BRPOPLPUSH BLMPOP BZPOPMIN BZPOPMAX BZMPOP`: as their namesakes without the B, in one evaluation.
 //!
 //! In `MULTI` and in scripts that is all, as in Redis: if there is nothing, the reply is a null. For a command that was sent
-//! alone, the router then waits, and tries again. It waits by [`AWAIT`]: the leader answers when one of these record keys
+//! alone, the router then waits, and tries again. It waits by [`Internal::Await`]: the leader answers when one of these record keys
 //! has been written (`store/src/replica/parked.rs`). That decides nothing, so a lost answer loses no element.
 
 use super::call::{Call, Outcome};
@@ -10,6 +10,7 @@ use super::error::CommandError;
 use super::float;
 use super::number::parse_int;
 use super::reply::{self, Reply};
+use crate::internal::Internal;
 use crate::layout::position::End;
 use crate::layout::value::Kind;
 use crate::table::key_specs::Movable;
@@ -20,10 +21,6 @@ use crate::types::zset::zset_pop;
 use bytes::Bytes;
 use rangekv_model::eval::{Line, Parking, WOKEN};
 
-/// `\0AWAIT name waited-ms record-key …` waits for a write, see [`Parking::Wait`], unless a key has the type that the
-/// [name](wait_name) asks for. Without keys, it ends the wait of this name.
-pub const AWAIT: &[u8] = b"\0AWAIT";
-
 /// The name of a wait for a value of this type. No other wait has this `id`.
 ///
 /// The type is a part of the name, so that leaders of version 0.1 can read the command. They wait for any type.
@@ -31,10 +28,10 @@ pub fn wait_name(kind: Kind, id: &[u8]) -> Bytes {
     [kind.name().as_bytes(), id].concat().into()
 }
 
-/// The command that [waits](AWAIT) for a write to one of these record keys.
+/// The command that [waits](Internal::Await) for a write to one of these record keys.
 pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
     let head = [
-        Bytes::from_static(AWAIT),
+        Internal::Await.arg(),
         name.clone(),
         waited_ms.to_string().into(),
     ];
@@ -133,7 +130,8 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
     Ok(reply::nil_array(call.protocol))
 }
 
-/// [`AWAIT`]: 1 if one of the keys has a value of the wanted type. Otherwise the leader answers later.
+/// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for. Otherwise the
+/// leader answers later, see [`Parking::Wait`]. Without keys, it ends the wait of this name.
 pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);

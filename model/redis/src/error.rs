@@ -161,16 +161,9 @@ pub enum CommandError {
     /// A command which the router answers was sent to a range: a defect of the sender.
     #[error("ERR '{0}' is not evaluated within a range")]
     NotEvaluated(&'static str),
-    /// A key lies outside the range that was asked: a defect of the sender.
+    /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::answer::Answer).
     #[error("ERR a key of this command lies outside the range it was sent to")]
     OutsideRange,
-    /// A key that a pattern of `SORT` names lies in another range. The router then runs the command as
-    /// a transaction across ranges. It recognises this error by its text.
-    #[error(
-        "CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, nor be part \
-         of a transaction; use a {{hash tag}} in key and pattern"
-    )]
-    PatternOutsideRange,
     /// The bytes of a command could not be decoded: a defect of the sender.
     #[error("ERR malformed command: {0}")]
     Malformed(#[from] super::codec::CodecError),
@@ -199,11 +192,6 @@ impl CommandError {
             command,
             subcommand: printable(subcommand),
         }
-    }
-
-    /// Whether a reply is [`OutsideRange`](Self::OutsideRange).
-    pub fn is_outside_range(reply: &[u8]) -> bool {
-        reply.starts_with(b"-ERR a key of this command lies outside the range")
     }
 
     /// Whether a reply is [`WrongType`](Self::WrongType).

@@ -241,7 +241,8 @@ pub fn take(notes: &mut Bytes) -> Option<Event> {
 mod tests {
     use super::super::harness::Keyspace;
     use super::*;
-    use crate::internal::{paging, sweep};
+    use crate::internal::sweep;
+    use crate::internal::Internal;
 
     #[test]
     fn the_setting_is_read_and_shown_as_in_redis() {
@@ -297,7 +298,7 @@ mod tests {
         assert_eq!(run(&mut keyspace, "PEXPIRE k 10"), "expire k");
         assert_eq!(run(&mut keyspace, "SADD s a b"), "new s, sadd s");
         keyspace.now_ms += 10;
-        let page = [paging::SWEEP, b"", b"100"].map(Bytes::from_static);
+        let page = [Internal::Sweep.name(), b"", b"100"].map(Bytes::from_static);
         let swept = sweep::Page::parse(&keyspace.run_args(&page)).expect("a page");
         assert_eq!(
             (swept.removed, told(&mut keyspace)),

@@ -49,7 +49,8 @@ use super::codec::{self, Command};
 use super::error::CommandError;
 use super::number::parse_int;
 use super::reply::{self, Reply};
-use super::WRITTEN_BYTES_MAX;
+use super::{Ran, WRITTEN_BYTES_MAX};
+use crate::internal::Internal;
 use crate::layout::value::Value;
 use crate::table::key_specs::{Movable, Uses, CHANGES};
 use crate::table::plan::Plan;
@@ -58,15 +59,6 @@ use crate::table::spec::{self, Flags, Group, Scope, Spec};
 use crate::table::subcommands;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View, SEED_STEP};
-
-/// The name of the command that carries a transaction.
-pub const EXEC: &[u8] = b"\0EXEC";
-
-/// The name of the command that reads keys which other ranges have a part of.
-pub const LOOK: &[u8] = b"\0LOOK";
-
-/// The name of the command that refuses a transaction if a key exists.
-pub const ABSENT: &[u8] = b"\0ABSENT";
 
 /// The most commands of one transaction. Their seeds must differ in their lowest 20 bits.
 pub const COMMANDS_MAX: usize = 1 << 17;
@@ -98,7 +90,7 @@ const fn sent_as(flags: Flags) -> Spec {
 /// Whether the router answers a queued command, rather than the range. The command has its place in
 /// the transaction nevertheless.
 pub fn is_answered_by_router(args: &[Bytes]) -> bool {
-    if args.first().is_some_and(|name| name.first() == Some(&0)) {
+    if args.first().is_some_and(|name| Internal::is_reserved(name)) {
         return false;
     }
     let spec = args.first().and_then(|name| spec::lookup(name));
@@ -114,7 +106,7 @@ pub fn is_for_router(spec: &'static Spec, args: &[Bytes]) -> bool {
 /// The arguments that carry a transaction. `watched` are record keys with their stamps; `commands` are encoded.
 pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = Vec::with_capacity(2 + 2 * watched.len() + commands.len());
-    args.push(Bytes::from_static(EXEC));
+    args.push(Internal::Exec.arg());
     args.push(watched.len().to_string().into());
     for (key, stamp) in watched {
         args.extend([key.clone(), stamp.clone()]);
@@ -127,7 +119,7 @@ pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes>
 /// are watched from now on.
 pub fn look_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = arguments(units, commands);
-    args[0] = Bytes::from_static(LOOK);
+    args[0] = Internal::Look.arg();
     args
 }
 
@@ -153,6 +145,14 @@ pub fn commands(args: &[Bytes]) -> Option<Vec<Command>> {
     let (_, commands) = parts(args)?;
     let decode = |command| codec::decode_command(command).ok();
     commands.iter().map(decode).collect()
+}
+
+/// Whether one of the commands in [`arguments`] may make the data larger.
+pub(crate) fn may_grow(args: &[Bytes]) -> bool {
+    let commands = commands(args).unwrap_or_default();
+    commands
+        .iter()
+        .any(|command| crate::may_grow(&command.args))
 }
 
 /// Whether a transaction has a command of a kind. `kind` gets the command and its first argument, which may be empty.
@@ -298,22 +298,16 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
         // A script takes more than one.
         seeds += u64::from(txn.seeds());
         let done = txn.into_done();
-        if ran.misrouted {
+        let Ran::Done(reply) = ran else {
             call.outside = true;
             return Err(CommandError::OutsideRange);
-        }
-        if ran.scattered {
-            // The router begins again, with a part for each range.
-            call.txn.clear();
-            return Err(CommandError::PatternOutsideRange);
-        }
+        };
         call.txn.take_over(done);
         call.txn.take_seeds(seeds as u32);
         if seeds > COMMANDS_MAX as u64 {
             call.txn.clear();
             return Err(CommandError::Of("ERR too many commands in a transaction"));
         }
-        let reply = ran.reply;
         if call.txn.is_refused() {
             call.txn.clear();
             return Ok(reply);

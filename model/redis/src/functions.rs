@@ -24,11 +24,6 @@ use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
-/// `\0FUNCTION subcommand …`: all subcommands that read or change the libraries.
-pub const FUNCTION: &[u8] = b"\0FUNCTION";
-/// `\0LIBRARIES`: the record, for [`read`].
-pub const LIBRARIES: &[u8] = b"\0LIBRARIES";
-
 /// Type byte of a library in Redis's format.
 const LIBRARY: u8 = 0xF5;
 /// Type byte of a library before Redis 7.0 was released.
@@ -355,11 +350,18 @@ fn describe(reply: &mut Reply, function: &Registered) {
     }
 }
 
+/// Whether a change of the libraries may make them larger.
+pub(crate) fn may_grow(args: &[Bytes]) -> bool {
+    let subcommand = args.get(1).map(|name| name.to_ascii_lowercase());
+    subcommand.is_some_and(|name| matches!(&name[..], b"load" | b"restore"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::harness::Keyspace;
     use super::super::script::called;
     use super::*;
+    use crate::internal::Internal;
 
     fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
         let args: Vec<Bytes> = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
@@ -367,7 +369,7 @@ mod tests {
     }
 
     fn function(keyspace: &mut Keyspace, args: &[&str]) -> String {
-        let mut all = vec![FUNCTION];
+        let mut all = vec![Internal::Function.name()];
         all.extend(args.iter().map(|arg| arg.as_bytes()));
         shown(&run(keyspace, &all))
     }
@@ -379,7 +381,7 @@ mod tests {
     }
 
     fn libraries(keyspace: &mut Keyspace) -> Vec<Library> {
-        let reply = run(keyspace, &[LIBRARIES]);
+        let reply = run(keyspace, &[Internal::Libraries.name()]);
         let start = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         read(&reply.slice(start..reply.len() - 2)).unwrap()
     }
@@ -629,19 +631,19 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
         // FLUSHALL leaves functions alone, and so does the sweep.
         run(
             &mut keyspace,
-            &[crate::internal::paging::FLUSH, b"", b"100", b"ALL"],
+            &[Internal::Flush.name(), b"", b"100", b"ALL"],
         );
-        run(
-            &mut keyspace,
-            &[crate::internal::paging::SWEEP, b"", b"100"],
-        );
+        run(&mut keyspace, &[Internal::Sweep.name(), b"", b"100"]);
         let before = libraries(&mut keyspace);
         assert_eq!(before.len(), 2);
-        let dump = run(&mut keyspace, &[FUNCTION, b"DUMP"]);
+        let dump = run(&mut keyspace, &[Internal::Function.name(), b"DUMP"]);
         let start = dump.iter().position(|byte| *byte == b'\n').unwrap() + 1;
         let dump = &dump[start..dump.len() - 2];
         let restore = |keyspace: &mut Keyspace, policy: &[u8]| {
-            shown(&run(keyspace, &[FUNCTION, b"RESTORE", dump, policy]))
+            shown(&run(
+                keyspace,
+                &[Internal::Function.name(), b"RESTORE", dump, policy],
+            ))
         };
         assert_eq!(
             restore(&mut keyspace, b"append"),
@@ -655,7 +657,10 @@ redis.register_function{function_name='bad',callback=function(k,a) return redis.
         assert_eq!(libraries(&mut keyspace), before);
         // What Redis 7.2.6 has dumped.
         let payload = b"\xf5\xc3@Y@a\x1f#!lua name=sums\x0aredis.register_f\x0eunction('add', \xe0\x00\x0f\x11keys, args) return`\x0c\x04[1] +\x80\x09\x062] end)\x0b\x00\xe0\xe6\x03\x93\xcf\x8cm\xe6";
-        let restored = run(&mut keyspace, &[FUNCTION, b"RESTORE", payload]);
+        let restored = run(
+            &mut keyspace,
+            &[Internal::Function.name(), b"RESTORE", payload],
+        );
         assert_eq!(shown(&restored), "+OK");
         assert_eq!(call(&mut keyspace, "FCALL add 0 1 2"), ":3");
     }

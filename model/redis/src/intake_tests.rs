@@ -2,7 +2,7 @@
 
 use super::error::CommandError;
 use super::harness::Keyspace;
-use crate::internal::parcel;
+use crate::internal::Internal;
 use bytes::Bytes;
 use rangekv_model::intake::{briefly, guarded, Guard, Intake};
 use std::sync::Arc;
@@ -78,7 +78,7 @@ fn a_command_that_writes_too_much_ends_at_the_bound() {
     let members: String = (0..20_000).map(|n| format!(" {n} m{n}")).collect();
     keyspace.run(&format!("ZADD z{members}"));
     let (before, long) = (keyspace.records.clone(), "k".repeat(60_000));
-    let taken = keyspace.run_args(&[parcel::TAKE.into(), "z".into()]);
+    let taken = keyspace.run_args(&[Internal::Take.name().into(), "z".into()]);
     let header = taken.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let value = taken.slice(header..taken.len() - 2);
     let args =
@@ -89,7 +89,12 @@ fn a_command_that_writes_too_much_ends_at_the_bound() {
         args(&format!("ZRANGESTORE {long} z 0 -1")),
         args(&format!("ZADD {long}{members}")),
         args(&format!("EVAL {caught} 1 {long}")),
-        vec![parcel::PUT.into(), long.into(), value, "rename".into()],
+        vec![
+            Internal::Put.name().into(),
+            long.into(),
+            value,
+            "rename".into(),
+        ],
     ] {
         let reply = guarded(&guard, || keyspace.run_args(&args));
         assert_eq!(

@@ -22,6 +22,7 @@
 //! Left out on purpose: memory limits and eviction, and recording when a key was last used.
 
 pub mod acl;
+pub mod answer;
 pub mod blocking;
 mod call;
 pub mod codec;
@@ -48,13 +49,11 @@ pub mod table;
 pub mod types;
 pub mod wait;
 
+use crate::internal::Internal;
 use bytes::Bytes;
 use call::{Call, Outcome};
 use error::CommandError;
-use internal::download;
-use internal::paging;
-use internal::parcel;
-use internal::upload;
+use internal::migrate;
 use layout::keys;
 use rangekv_model::eval::{Context, Evaluator, Txn, UNITS};
 use rangekv_model::quarantine;
@@ -63,7 +62,6 @@ use table::plan::Plan;
 use table::spec::{Flags, Spec};
 use table::{spec, subcommands};
 pub use types::generic::object::BOUNDS;
-use types::stream::follow;
 pub use types::string::lcs::lcs;
 
 /// Evaluates Redis commands.
@@ -80,7 +78,9 @@ impl Evaluator for RedisModel {
     }
 
     fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
-        keys::user_key_prefix(record).unwrap_or(record)
+        let is_mark = |prefix: &[u8]| record[prefix.len()..] == migrate::SUB_KEY;
+        let prefix = keys::user_key_prefix(record);
+        prefix.filter(|prefix| !is_mark(prefix)).unwrap_or(record)
     }
 
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
@@ -122,35 +122,24 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
         txn.set_author(codec::split_author(encoded).0);
     }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
-    let Some(Ran { reply, .. }) = txn.bounded(size_max, |txn| run(context, &command, txn)) else {
-        txn.clear();
-        txn.refuse();
-        return CommandError::TooMuch.to_reply();
-    };
-    script::messages::wrap_encoded(&txn.take_messages(), reply)
+    match txn.bounded(size_max, |txn| run(context, &command, txn)) {
+        Some(Ran::Done(reply)) => answer::done(&txn.take_messages(), reply),
+        Some(Ran::NeedsOtherRanges) => {
+            answer::needs_other_ranges(spec::lookup(&command.args[0]).is_some_and(Spec::is_sort))
+        }
+        None => {
+            txn.clear();
+            txn.refuse();
+            CommandError::TooMuch.to_reply()
+        }
+    }
 }
 
 /// The record keys that a command names, one of the router's own commands included.
 fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    let name = &args[0];
-    if name.first() != Some(&0) {
-        return spec::lookup(name).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args));
-    }
-    match &name[..] {
-        exec::EXEC | exec::LOOK => exec::record_keys(args),
-        blocking::AWAIT => args.iter().skip(3).cloned().collect(),
-        functions::FUNCTION | functions::LIBRARIES => vec![Bytes::from_static(keys::FUNCTIONS)],
-        follow::ENDS => args[1..].to_vec(),
-        follow::FOLLOW => args.iter().skip(4).step_by(2).cloned().collect(),
-        exec::ABSENT => args[1..]
-            .iter()
-            .map(|key| keys::record_key(db, key))
-            .collect(),
-        parcel::TAKE | parcel::MAKE | parcel::PUT | parcel::MOVED => parcel::record_keys(db, args),
-        _ => match download::record_key(db, args) {
-            Some(key) => vec![key],
-            None => upload::record_keys(db, args),
-        },
+    match Internal::parse(&args[0]) {
+        Some(internal) => internal.record_keys(db, args),
+        None => spec::lookup(&args[0]).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args)),
     }
 }
 
@@ -165,17 +154,8 @@ fn may_grow(args: &[Bytes]) -> bool {
     if spec::only_reads(args) {
         return false;
     }
-    if name[..] == *exec::EXEC {
-        let commands = exec::commands(args).unwrap_or_default();
-        return commands.iter().any(|command| may_grow(&command.args));
-    }
-    if name[..] == *functions::FUNCTION {
-        let subcommand = args.get(1).map(|name| name.to_ascii_lowercase());
-        return subcommand.is_some_and(|name| matches!(&name[..], b"load" | b"restore"));
-    }
-    if name[..] == *parcel::PUT || name[..] == *upload::UPLOAD || upload::parse_name(name).is_some()
-    {
-        return true;
+    if let Some(internal) = Internal::parse(name) {
+        return internal.may_grow(args);
     }
     spec::lookup(name).is_some_and(|spec| {
         let has_writing_subcommands = spec.flags.contains(Flags::WRITE.and(Flags::CONTAINER));
@@ -187,13 +167,12 @@ fn may_grow(args: &[Bytes]) -> bool {
 
 /// Whether a command, or one of those in a transaction, is a page of a walk through all keys.
 fn walks(args: &[Bytes]) -> bool {
-    match args.first().map(|name| &name[..]) {
-        Some(exec::EXEC | exec::LOOK) => {
+    match args.first().and_then(|name| Internal::parse(name)) {
+        Some(Internal::Exec | Internal::Look) => {
             let commands = exec::commands(args).unwrap_or_default();
             commands.iter().any(|command| walks(&command.args))
         }
-        Some(paging::KEYS | paging::COUNT | paging::FLUSH | paging::RANDOM) => true,
-        _ => false,
+        internal => internal.is_some_and(Internal::scans),
     }
 }
 
@@ -205,43 +184,27 @@ const WRITTEN_BYTES_MAX: usize = 256 << 20;
 const WRITTEN_RECORDS_FREE: usize = 1000;
 
 /// The result of a command.
-struct Ran {
-    reply: Bytes,
-    /// A key lies outside this range, and the command has no effect.
-    misrouted: bool,
-    /// A pattern of a `SORT` names keys outside this range, and the command has no effect.
-    scattered: bool,
+enum Ran {
+    /// Its reply.
+    Done(Bytes),
+    /// It uses a key outside this range, and has had no effect.
+    NeedsOtherRanges,
 }
 
 fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
     let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
     let outcome = dispatch(&mut call);
-    if !call.outside {
-        let reply = outcome.unwrap_or_else(|error| error.to_reply());
-        return Ran {
-            reply,
-            misrouted: false,
-            scattered: false,
-        };
+    if call.outside {
+        call.txn.clear();
+        return Ran::NeedsOtherRanges;
     }
-    let scattered = spec::lookup(call.name.as_bytes()).is_some_and(Spec::is_sort);
-    call.txn.clear();
-    let error = if scattered {
-        CommandError::PatternOutsideRange
-    } else {
-        CommandError::OutsideRange
-    };
-    Ran {
-        reply: error.to_reply(),
-        misrouted: !scattered,
-        scattered,
-    }
+    Ran::Done(outcome.unwrap_or_else(|error| error.to_reply()))
 }
 
 fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
     let name = &call.args[0];
-    if name.first() == Some(&0) {
-        return download::evaluate(call).unwrap_or_else(|| paging::evaluate(call));
+    if let Some(internal) = Internal::parse(name) {
+        return internal.evaluate(call);
     }
     let Some(spec) = spec::lookup(name) else {
         return Err(CommandError::unknown_command(call.args));
@@ -298,7 +261,7 @@ fn split_key(start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
 mod tests {
     use super::*;
     use harness::Keyspace;
-    use internal::sweep;
+    use internal::{sweep, upload};
     use proptest::prelude::*;
 
     #[test]

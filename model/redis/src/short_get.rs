@@ -7,7 +7,7 @@
 
 use super::codec::Protocol;
 use super::reply;
-use crate::internal::download::GET;
+use crate::internal::Internal;
 use crate::layout::keys::{self, DATABASES};
 use crate::layout::value::{Kind, Value};
 use bytes::{Bytes, BytesMut};
@@ -16,7 +16,14 @@ use rangekv_model::eval::{Context, Lookups, Txn, View, BYTES_PER_STEP};
 /// The length of a key takes one byte up to this.
 const KEY_BYTES_MAX: usize = 127;
 /// The count of the arguments, and the first one with its length.
-const NAME: [u8; 6] = [3, 4, GET[0], GET[1], GET[2], GET[3]];
+const NAME: [u8; 6] = [
+    3,
+    4,
+    Internal::Get.name()[0],
+    Internal::Get.name()[1],
+    Internal::Get.name()[2],
+    Internal::Get.name()[3],
+];
 /// Requests are written into blocks of this size, bytes.
 const BLOCK_BYTES: usize = 1 << 10;
 
@@ -149,7 +156,8 @@ mod tests {
                     writer.record_key(db, key),
                     is_short.then(|| record_key.clone())
                 );
-                let encoded = codec::encode_slices(protocol, db, &[GET, key, &whole_max]);
+                let encoded =
+                    codec::encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max]);
                 let written = writer.request(protocol, db, key, whole_max);
                 assert_eq!(written, (key != long).then(|| encoded.clone()));
                 let behind = keys::after_user_key(&record_key);
@@ -172,9 +180,13 @@ mod tests {
                     let view = Everywhere(record);
                     let (short, mut general) = (Txn::new(&view), Txn::new(&view));
                     let command = codec::decode_command(&encoded).unwrap();
-                    let reply = run(&context, &command, &mut general).reply;
-                    let expected =
-                        (is_short && is_plain && is_inside).then(|| (reply, general.lookups()));
+                    let expected = match run(&context, &command, &mut general) {
+                        crate::Ran::Done(reply) => {
+                            assert!(is_inside);
+                            (is_short && is_plain).then(|| (reply, general.lookups()))
+                        }
+                        crate::Ran::NeedsOtherRanges => None,
+                    };
                     let found = evaluate(&context, &encoded, &short);
                     assert_eq!(
                         found.map(|reply| (reply, short.lookups())),

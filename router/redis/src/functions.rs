@@ -106,6 +106,7 @@ impl Functions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rangekv_model_redis::internal::Internal;
 
     #[test]
     fn a_copy_is_used_while_it_is_fresh_and_until_it_is_forgotten() {
@@ -143,7 +144,8 @@ mod tests {
         };
         let records = std::collections::BTreeMap::new();
         let mut txn = Txn::new(&records);
-        let args = [functions::FUNCTION, b"LOAD", code.as_bytes()].map(Bytes::copy_from_slice);
+        let args =
+            [Internal::Function.name(), b"LOAD", code.as_bytes()].map(Bytes::copy_from_slice);
         let command = encode_command(Protocol::Resp2, 0, &args);
         let reply = rangekv_model_redis::RedisModel.evaluate(&context, &command, &mut txn);
         assert_eq!(&reply[..], b"$1\r\nl\r\n");

@@ -53,6 +53,7 @@ use jobs::blocking;
 use jobs::blocking::Blocked;
 use jobs::upload::Uploads;
 use jobs::walk::AfterPage;
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::script::messages::Message;
 use rangekv_model_redis::table::spec::{self, Spec};
@@ -645,15 +646,16 @@ impl Session {
             return self.part_ended(outcome);
         }
         self.reading.take_if(|number| *number == outcome.id.command);
-        if self.is_scattered(&outcome) {
-            return;
-        }
         let Outcome {
             id,
             result,
             range_end,
         } = outcome;
-        let result = result.map(|reply| self.without_messages(reply));
+        let result = match result.map(Answer::decode) {
+            Ok(Answer::NeedsOtherRanges) if self.needs_other_ranges(id.command) => return,
+            Ok(Answer::Large(large)) => return self.on_large(id.command, large),
+            answer => answer.map(|answer| self.reply_in(answer)),
+        };
         let Some(index) = id.command.checked_sub(self.first) else {
             return;
         };
@@ -661,10 +663,9 @@ impl Session {
             return;
         };
         let reply = match (&mut entry.stage, result) {
-            (Stage::Single { .. }, Ok(reply)) if reply.first() == Some(&0) => {
-                return self.begin_download(id.command, &reply);
+            (Stage::Download(_), result) => {
+                return self.downloaded(id.command, result.map(Answer::Done))
             }
-            (Stage::Download(_), result) => return self.downloaded(id.command, result),
             (Stage::Single { spec, args }, Ok(reply)) if transaction::is_finished_here(spec) => {
                 let (spec, args) = (*spec, std::mem::take(args));
                 entry.stage = Stage::Answered { spec, args, reply };

@@ -6,7 +6,7 @@ use crate::node::memory::request;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::paging;
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::dispatch::Destination;
@@ -85,7 +85,7 @@ pub async fn list(node: &Running, cursor: Option<Bytes>, limit: usize) -> Result
         // A page has no more keys than it visits records.
         let visited = PAGE_RECORDS.min(limit - page.keys.len());
         let words = [
-            Bytes::from_static(paging::KEYS),
+            Internal::Keys.arg(),
             at.clone(),
             visited.to_string().into(),
             Bytes::new(),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
 use rangekv_model_redis::codec::decode_command;
-use rangekv_model_redis::internal::{download, upload};
+use rangekv_model_redis::internal::Internal;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
 };
@@ -78,8 +78,8 @@ impl Stores for Gateway {
         if let Some((_, _, command)) = request.body.command() {
             // A question about the leader of a range has no command.
             if let Ok(command) = decode_command(command) {
-                state.uploaded_parts += u64::from(command.args[0][..] == *upload::UPLOAD);
-                state.downloads += u64::from(command.args[0][..] == *download::SEAL);
+                state.uploaded_parts += u64::from(command.args[0][..] == *Internal::Upload.name());
+                state.downloads += u64::from(command.args[0][..] == *Internal::Seal.name());
             }
         }
         state.sent.push((store, request, token));

@@ -13,28 +13,18 @@
 //! pieces that differ. The pages are then the string as of this evaluation. So even a string that is written all the
 //! time can be read.
 //!
-//! Invariant: a reply that begins with a zero byte is for the router alone, which reads it with [`parse`]. No RESP
-//! reply begins with a zero byte.
+//! A page that finds no string says so. The seal would not: a key that has expired by one reading of the clock is alive by
+//! an earlier one, and need not have been written in between.
 
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
-use crate::layout::keys;
 use crate::layout::text::{trimmed, Text, PIECE_BYTES};
 use crate::layout::value::Kind;
 use crate::number::parse_int;
 use crate::reply;
 use bytes::Bytes;
 use std::ops::ControlFlow;
-
-/// `\0GET`.
-pub const GET: &[u8] = b"\0GET";
-/// `\0PAGE`.
-pub const PAGE: &[u8] = b"\0PAGE";
-/// `\0SEAL`.
-pub const SEAL: &[u8] = b"\0SEAL";
-/// `\0MEND`.
-pub const MEND: &[u8] = b"\0MEND";
 
 /// A page ends after so many bytes of pieces.
 const PAGE_BYTES: usize = 1 << 20;
@@ -44,6 +34,9 @@ const MENDED_BYTES_MAX: usize = 64 << 20;
 const DIGEST_STEPS: u64 = 4;
 /// Bytes of a piece's number and digest.
 const KNOWN_BYTES: usize = 4 + 16;
+
+/// First byte of an [`Answer`].
+pub(crate) const TAG: u8 = 0;
 
 const LONG: u8 = 1;
 const PIECES: u8 = 2;
@@ -79,7 +72,7 @@ pub enum Answer {
 
 /// Reads an answer; `None` if the reply is for the client.
 pub fn parse(reply: &Bytes) -> Option<Answer> {
-    let [0, kind, rest @ ..] = &reply[..] else {
+    let [TAG, kind, rest @ ..] = &reply[..] else {
         return None;
     };
     let number = rest
@@ -144,31 +137,15 @@ pub fn known<'a>(pieces: impl ExactSizeIterator<Item = (&'a u32, &'a Bytes)>) ->
     known.into()
 }
 
-/// Evaluates one of this module's commands, whose names begin with a zero byte; `None` for other commands.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Option<Outcome> {
-    Some(match (&call.args[0][..], call.args.len()) {
-        (GET, 3) => get(call),
-        (PAGE, 3) => page(call),
-        (SEAL, 3) => {
-            let key = call.key(1);
-            let sealed = call.txn.is_unchanged(&key, &call.args[2]);
-            Ok(Bytes::from_static(if sealed {
-                &[0, SEALED]
-            } else {
-                &[0, CHANGED]
-            }))
-        }
-        (MEND, 4) => mend(call),
-        _ => return None,
-    })
-}
-
-/// The record key in the arguments of one of these commands.
-pub(crate) fn record_key(db: u8, args: &[Bytes]) -> Option<Bytes> {
-    let key = args
-        .get(1)
-        .filter(|_| [GET, PAGE, SEAL, MEND].contains(&&args[0][..]))?;
-    Some(keys::record_key(db, key))
+pub(super) fn seal(call: &mut Call<'_, '_>) -> Outcome {
+    let key = call.key(1);
+    let is_sealed = call.txn.is_unchanged(&key, &call.args[2]);
+    let answer: &[u8] = if is_sealed {
+        &[TAG, SEALED]
+    } else {
+        &[TAG, CHANGED]
+    };
+    Ok(Bytes::from_static(answer))
 }
 
 fn number(arg: &[u8]) -> Result<u64, CommandError> {
@@ -178,7 +155,7 @@ fn number(arg: &[u8]) -> Result<u64, CommandError> {
 
 fn answer(kind: u8, number: u64, room: usize) -> Vec<u8> {
     let mut answer = Vec::with_capacity(10 + room);
-    answer.extend_from_slice(&[0, kind]);
+    answer.extend_from_slice(&[TAG, kind]);
     answer.extend_from_slice(&number.to_be_bytes());
     answer
 }
@@ -210,7 +187,7 @@ fn long_string<'k>(
     })
 }
 
-fn get(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let length = match long_string(call, &key)? {
         Ok(text) => text.len(),
@@ -223,34 +200,34 @@ fn get(call: &mut Call<'_, '_>) -> Outcome {
     Ok(answer.into())
 }
 
-fn page(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn page(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let from = number(&call.args[2])?;
+    let Ok(Some(text)) = call.read_string(&key) else {
+        return Ok(Bytes::from_static(&[TAG, CHANGED]));
+    };
     let mut page = answer(PIECES, 0, PAGE_BYTES + PAGE_BYTES / 64);
     let mut next = 0;
-    // If the key does not hold a string any more, the seal will say so.
-    if let Ok(Some(text)) = call.read_string(&key) {
-        // Each page reads a string in one record as a whole, so there is only one page.
-        let bytes_max = match text.whole() {
-            Some(_) => usize::MAX,
-            None => PAGE_BYTES,
-        };
-        let from = from.saturating_mul(PIECE_BYTES as u64);
-        text.visit(&*call.txn, from, text.len(), &mut |at, piece| {
-            let number = at / PIECE_BYTES as u64;
-            if page.len() > bytes_max {
-                next = number;
-                return ControlFlow::Break(());
-            }
-            push_piece(&mut page, number as u32, &piece[..trimmed(piece)]);
-            ControlFlow::Continue(())
-        });
-    }
+    // Each page reads a string in one record as a whole, so there is only one page.
+    let bytes_max = match text.whole() {
+        Some(_) => usize::MAX,
+        None => PAGE_BYTES,
+    };
+    let from = from.saturating_mul(PIECE_BYTES as u64);
+    text.visit(&*call.txn, from, text.len(), &mut |at, piece| {
+        let number = at / PIECE_BYTES as u64;
+        if page.len() > bytes_max {
+            next = number;
+            return ControlFlow::Break(());
+        }
+        push_piece(&mut page, number as u32, &piece[..trimmed(piece)]);
+        ControlFlow::Continue(())
+    });
     page[2..10].copy_from_slice(&next.to_be_bytes());
     Ok(page.into())
 }
 
-fn mend(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn mend(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     let text = match long_string(call, &key)? {
         Ok(text) => text,
@@ -281,7 +258,7 @@ fn mend(call: &mut Call<'_, '_>) -> Outcome {
         continue_if(mended.len() <= MENDED_BYTES_MAX)
     });
     if mended.len() > MENDED_BYTES_MAX {
-        return Ok(Bytes::from_static(&[0, CHANGED]));
+        return Ok(Bytes::from_static(&[TAG, CHANGED]));
     }
     known.for_each(|(gone, _)| push_piece(&mut mended, gone, &[]));
     Ok(mended.into())
@@ -291,6 +268,7 @@ fn mend(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
+    use crate::internal::Internal;
     use std::collections::BTreeMap;
 
     fn run(keyspace: &mut Keyspace, args: &[&[u8]]) -> Bytes {
@@ -301,7 +279,10 @@ mod tests {
     fn fetch(keyspace: &mut Keyspace) -> BTreeMap<u32, Bytes> {
         let (mut all, mut from) = (BTreeMap::new(), 0);
         loop {
-            let page = run(keyspace, &[PAGE, b"k", from.to_string().as_bytes()]);
+            let page = run(
+                keyspace,
+                &[Internal::Page.name(), b"k", from.to_string().as_bytes()],
+            );
             assert!(page.len() < PAGE_BYTES + 2 * PIECE_BYTES);
             let Some(Answer::Pieces { next, pieces }) = parse(&page) else {
                 panic!("{page:?}");
@@ -319,7 +300,12 @@ mod tests {
     fn mended(keyspace: &mut Keyspace, mut pieces: BTreeMap<u32, Bytes>) -> (Bytes, usize) {
         let reply = run(
             keyspace,
-            &[MEND, b"k", &whole_max(100), &known(pieces.iter())],
+            &[
+                Internal::Mend.name(),
+                b"k",
+                &whole_max(100),
+                &known(pieces.iter()),
+            ],
         );
         let Some(Answer::Pieces {
             next,
@@ -347,16 +333,25 @@ mod tests {
         keyspace.run("SET k value");
         keyspace.run("SADD s member");
         assert_eq!(
-            &run(&mut keyspace, &[GET, b"k", &whole_max(5)])[..],
+            &run(&mut keyspace, &[Internal::Get.name(), b"k", &whole_max(5)])[..],
             b"$5\r\nvalue\r\n"
         );
         assert_eq!((keyspace.reads, keyspace.writes), (1, 0));
         assert_eq!(
-            &run(&mut keyspace, &[GET, b"none", &whole_max(5)])[..],
+            &run(
+                &mut keyspace,
+                &[Internal::Get.name(), b"none", &whole_max(5)]
+            )[..],
             b"$-1\r\n"
         );
-        assert!(run(&mut keyspace, &[GET, b"s", &whole_max(5)]).starts_with(b"-WRONGTYPE "));
-        let long = parse(&run(&mut keyspace, &[GET, b"k", &whole_max(4)]));
+        assert!(
+            run(&mut keyspace, &[Internal::Get.name(), b"s", &whole_max(5)])
+                .starts_with(b"-WRONGTYPE ")
+        );
+        let long = parse(&run(
+            &mut keyspace,
+            &[Internal::Get.name(), b"k", &whole_max(4)],
+        ));
         assert!(
             matches!(long, Some(Answer::Long { length: 5, .. })),
             "{long:?}"
@@ -394,12 +389,23 @@ mod tests {
         }
     }
 
+    /// Empty pages would be sealed as a string of zeros if the key were alive again by the clock.
+    #[test]
+    fn a_page_says_that_it_has_found_no_string() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SADD s member");
+        for key in [&b"none"[..], b"s"] {
+            let page = run(&mut keyspace, &[Internal::Page.name(), key, b"0"]);
+            assert_eq!(parse(&page), Some(Answer::Changed));
+        }
+    }
+
     #[test]
     fn one_record_is_one_page() {
         for length in [1, 9, 11, PIECE_BYTES, 3 << 20] {
             let mut keyspace = Keyspace::new();
             keyspace.set_whole("k", &vec![b'x'; length]);
-            let page = parse(&run(&mut keyspace, &[PAGE, b"k", b"0"]));
+            let page = parse(&run(&mut keyspace, &[Internal::Page.name(), b"k", b"0"]));
             let Some(Answer::Pieces { next: 0, pieces }) = page else {
                 panic!("{page:?}");
             };
@@ -417,7 +423,11 @@ mod tests {
         let nothing = BTreeMap::new();
         let known = known(nothing.iter());
         assert_eq!(
-            run(&mut keyspace, &[MEND, b"k", &whole_max(100), &known]).len(),
+            run(
+                &mut keyspace,
+                &[Internal::Mend.name(), b"k", &whole_max(100), &known]
+            )
+            .len(),
             10
         );
     }

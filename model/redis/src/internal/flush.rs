@@ -216,9 +216,9 @@ fn spans_of_slots(db: u8, first: u16, mut at: Bytes, end: &Bytes) -> (Vec<(Bytes
 
 #[cfg(test)]
 mod tests {
-    use super::super::paging;
     use super::*;
     use crate::harness::Keyspace;
+    use crate::internal::Internal;
     use std::collections::BTreeMap;
 
     type Records = BTreeMap<Bytes, Bytes>;
@@ -253,11 +253,7 @@ mod tests {
     fn flush(keyspace: &mut Keyspace, all: bool) -> usize {
         let mut at = Bytes::new();
         for pages in 1.. {
-            let mut args = vec![
-                Bytes::from_static(paging::FLUSH),
-                at.clone(),
-                Bytes::from("50"),
-            ];
+            let mut args = vec![Internal::Flush.arg(), at.clone(), Bytes::from("50")];
             args.extend(all.then(|| Bytes::from("ALL")));
             let reply = keyspace.run_args(&args);
             let rest = reply.strip_prefix(b"*2\r\n$").expect("a page");
@@ -351,7 +347,7 @@ mod tests {
         let mut keyspace = filled(&[0]);
         let key = keys::record_key(0, b"{t}key:6");
         let element = Bytes::from([&key[..], &[0; 9]].concat());
-        let args = [paging::FLUSH, &element, b"50", b"ALL"].map(Bytes::copy_from_slice);
+        let args = [Internal::Flush.name(), &element, b"50", b"ALL"].map(Bytes::copy_from_slice);
         keyspace.run_args(&args);
         assert_eq!(keyspace.cleared, 1);
         assert!(keyspace.records.contains_key(&key) && keyspace.records.contains_key(&element));
@@ -364,7 +360,7 @@ mod tests {
             keyspace.clears_from = Some(least);
             let end = keys::slot_start(8_000);
             let behind = keyspace.records.clone().split_off(&end);
-            let args = [paging::FLUSH, b"", b"1000", which.as_bytes(), &end];
+            let args = [Internal::Flush.name(), b"", b"1000", which.as_bytes(), &end];
             keyspace.run_args(&args.map(Bytes::copy_from_slice));
             assert_eq!(keyspace.records.split_off(&end), behind);
             assert!(!keyspace.records.keys().any(|key| keys::is_metadata(key)));

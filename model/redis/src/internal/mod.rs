@@ -1,10 +1,14 @@
 //! Commands that only the router and the store send: pages of keyspace scans, chunks of large values, values on their
 //! way between ranges, and garbage collection.
 
+mod command;
 pub mod download;
 pub(crate) mod flush;
+pub mod migrate;
 pub mod paging;
 pub mod parcel;
 pub mod records;
 pub mod sweep;
 pub mod upload;
+
+pub use command::Internal;

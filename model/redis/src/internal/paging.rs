@@ -1,7 +1,6 @@
 //! The commands by which the router walks a keyspace, range by range and page by page.
 //!
-//! Users cannot type them: their names begin with a zero byte, which the router refuses. Each
-//! command works on its own database inside the range that evaluates it:
+//! Each command works on its own database inside the range that evaluates it:
 //!
 //! | arguments after the name | reply |
 //! |---|---|
@@ -11,14 +10,6 @@
 //! | `\0FLUSH` start, limit, optionally `ALL` databases or `ONE`, then optionally an end | `[next, number of keys deleted]`, see [`flush`](super::flush) |
 //! | `\0RANDOM` start | a user key, or nil |
 //! | `\0SWEEP` start, limit | see [`sweep`](super::sweep): of all databases |
-//! | `\0EXEC` …, `\0LOOK` …, `\0ABSENT` keys | see [`exec`](crate::exec): not pages, but transactions |
-//! | `\0TAKE` key, `\0MAKE` n, command, `\0PUT` key, value, command, `\0MOVED` key, command | see [`parcel`](super::parcel) |
-//! | `\0ENDS` …, `\0FOLLOW` … | see [`follow`]: about streams |
-//! | `\0GET` …, `\0PAGE` …, `\0SEAL` …, `\0MEND` … | see [`download`](super::download) |
-//! | `\0UPLOAD` …, `\0WITH` … | see [`upload`](super::upload): no pages either |
-//! | `\0FUNCTION` …, `\0LIBRARIES` | see [`functions`](crate::functions) |
-//! | `\0NAMED` keys and fields | see [`records`](super::records) |
-//! | `\0RECORDS` command, keys | see [`records`](super::records) |
 //!
 //! `start` and `next` are record keys. An empty `start` means the start of the range, an empty
 //! `next` that the range is finished. `limit` bounds the number of visited records (at least one),
@@ -37,26 +28,11 @@ use crate::layout::meta::Meta;
 use crate::layout::value::Value;
 use crate::number;
 use crate::reply::{self, Reply};
-use crate::types::stream::follow;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, View};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-
-/// `\0KEYS`: the keys of a page.
-pub const KEYS: &[u8] = b"\0KEYS";
-/// `\0COUNT`: how many keys a page has.
-pub const COUNT: &[u8] = b"\0COUNT";
-/// `\0FIGURES`: numbers about the keys of a page, in all databases.
-pub const FIGURES: &[u8] = b"\0FIGURES";
-/// `\0FLUSH`: deletes the keys of a page.
-pub const FLUSH: &[u8] = b"\0FLUSH";
-/// `\0RANDOM`: some key of the range.
-pub const RANDOM: &[u8] = b"\0RANDOM";
-
-/// `\0SWEEP`: removes a page's garbage.
-pub const SWEEP: &[u8] = b"\0SWEEP";
 
 /// The most records that `\0RANDOM` looks at before it gives up.
 const RANDOM_VISITS_MAX: usize = 10_000;
@@ -75,47 +51,7 @@ pub fn pattern(typed: &Bytes) -> Bytes {
     }
 }
 
-/// Evaluates a command whose name begins with a zero byte.
-pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
-    let arity = |counts: std::ops::RangeInclusive<usize>| {
-        if counts.contains(&call.args.len()) {
-            return Ok(());
-        }
-        let name = String::from_utf8_lossy(&call.args[0][1..]);
-        Err(CommandError::Arity(name.to_ascii_lowercase()))
-    };
-    match &call.args[0][..] {
-        KEYS => arity(5..=5).and_then(|()| page_of_keys(call)),
-        COUNT => arity(3..=3).and_then(|()| count(call)),
-        FIGURES => arity(3..=4).and_then(|()| figures(call)),
-        FLUSH => arity(3..=5).and_then(|()| super::flush::evaluate(call)),
-        SWEEP => arity(3..=3).and_then(|()| super::sweep::evaluate(call)),
-        RANDOM => arity(2..=2).map(|()| random(call)),
-        super::records::RECORDS => {
-            arity(2..=usize::MAX).and_then(|()| super::records::evaluate(call))
-        }
-        super::records::NAMED => super::records::evaluate_named(call),
-        crate::exec::EXEC => crate::exec::evaluate(call),
-        crate::exec::LOOK => crate::exec::look(call),
-        crate::blocking::AWAIT => crate::blocking::wait(call),
-        follow::ENDS => follow::ends(call),
-        follow::FOLLOW => follow::follow(call),
-        crate::exec::ABSENT => crate::exec::absent(call),
-        super::parcel::TAKE => arity(2..=2).and_then(|()| super::parcel::take(call)),
-        super::parcel::MAKE => arity(3..=usize::MAX).and_then(|()| super::parcel::make(call)),
-        super::parcel::PUT => arity(4..=4).and_then(|()| super::parcel::put(call)),
-        super::parcel::MOVED => arity(2..=3).and_then(|()| super::parcel::moved(call)),
-        crate::functions::FUNCTION => {
-            arity(2..=usize::MAX).and_then(|()| crate::functions::evaluate(call))
-        }
-        crate::functions::LIBRARIES => arity(1..=1).and_then(|()| crate::functions::record(call)),
-        super::upload::UPLOAD => arity(5..=5).and_then(|()| super::upload::evaluate(call)),
-        name if name.starts_with(b"\0WITH ") => super::upload::evaluate_with(call),
-        _ => Err(CommandError::unknown_command(call.args)),
-    }
-}
-
-fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
     let [_, start, _, pattern, kind] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -143,7 +79,7 @@ fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply.finish())
 }
 
-fn count(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
     let mut keys = 0;
     let next = walk(call, &call.args[1], limit(call)?, &mut |_, _, _| {
         keys += 1;
@@ -156,7 +92,7 @@ fn count(call: &mut Call<'_, '_>) -> Outcome {
 /// hashes with fields that expire.
 type DatabaseFigures = [u64; 4];
 
-fn figures(call: &mut Call<'_, '_>) -> Outcome {
+pub(super) fn figures(call: &mut Call<'_, '_>) -> Outcome {
     let mut databases: BTreeMap<u8, DatabaseFigures> = BTreeMap::new();
     let now_ms = call.context.now_ms;
     let (from, limit) = (&call.args[1], limit(call)?);
@@ -190,7 +126,7 @@ fn figures(call: &mut Call<'_, '_>) -> Outcome {
 /// Looks for a key from a given place on, or from one that the seed chooses. The seed picks a slot of the
 /// range. In the first slot at or after it that has keys, it then picks a point between the first key and the
 /// last. Keys after a gap are therefore more likely than others, as are keys after an empty bucket in Redis.
-fn random(call: &mut Call<'_, '_>) -> Bytes {
+pub(super) fn random(call: &mut Call<'_, '_>) -> Bytes {
     let start = &call.args[1];
     let found = if start.is_empty() {
         let (low, end) = bounds(call.context, b"");
@@ -348,6 +284,7 @@ pub(crate) fn page_of_number(next: &[u8], number: usize) -> Bytes {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
+    use crate::internal::Internal;
     use std::collections::BTreeSet;
 
     /// 300 keys in database 0, every third of them also in databases 2 and 5; one has
@@ -414,7 +351,16 @@ mod tests {
         let mut found = Vec::new();
         loop {
             let (pattern, kind) = (pattern.as_bytes(), kind.as_bytes());
-            let (next, mut keys) = page(keyspace, &[KEYS, &start, limit.as_bytes(), pattern, kind]);
+            let (next, mut keys) = page(
+                keyspace,
+                &[
+                    Internal::Keys.name(),
+                    &start,
+                    limit.as_bytes(),
+                    pattern,
+                    kind,
+                ],
+            );
             assert_eq!(keyspace.writes, 0);
             keys.remove(0);
             assert!(keys.len() <= limit.parse().unwrap());
@@ -477,7 +423,7 @@ mod tests {
         let mut keyspace = filled();
         let (mut start, mut sum) = (Bytes::new(), 0);
         loop {
-            let (next, number) = page(&mut keyspace, &[COUNT, &start, b"13"]);
+            let (next, number) = page(&mut keyspace, &[Internal::Count.name(), &start, b"13"]);
             let text = std::str::from_utf8(&number[0]).unwrap();
             sum += text[1..].parse::<i32>().unwrap();
             if next.is_empty() {
@@ -502,7 +448,7 @@ mod tests {
         for limit in ["1", "17", "100000"] {
             let (mut start, mut sums, mut visits) = (Bytes::new(), BTreeMap::new(), 0);
             loop {
-                let args = [FIGURES, &start, limit.as_bytes()];
+                let args = [Internal::Figures.name(), &start, limit.as_bytes()];
                 let (next, numbers) = page(&mut keyspace, &args);
                 let number = |n: &Bytes| std::str::from_utf8(&n[1..]).unwrap().parse().unwrap();
                 let numbers: Vec<u64> = numbers[1..].iter().map(number).collect();
@@ -531,7 +477,7 @@ mod tests {
             let others: BTreeMap<_, _> = keyspace.records.clone();
             let mut start = Bytes::new();
             loop {
-                let mut args = vec![FLUSH, &start, &b"11"[..]];
+                let mut args = vec![Internal::Flush.name(), &start, &b"11"[..]];
                 if all {
                     args.push(b"all");
                 }
@@ -557,7 +503,7 @@ mod tests {
     fn random_finds_a_key_if_there_is_one_and_not_always_the_same() {
         let mut keyspace = filled();
         let random = |keyspace: &mut Keyspace, start: &[u8]| {
-            let args = [Bytes::from_static(RANDOM), Bytes::copy_from_slice(start)];
+            let args = [Internal::Random.arg(), Bytes::copy_from_slice(start)];
             keyspace.run_args(&args)
         };
         let distinct = |keyspace: &mut Keyspace| {

@@ -41,15 +41,6 @@ use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
 
-/// Name of the command that answers a value.
-pub const TAKE: &[u8] = b"\0TAKE";
-/// Name of the command that answers what another command would store.
-pub const MAKE: &[u8] = b"\0MAKE";
-/// Name of the command that stores a value.
-pub const PUT: &[u8] = b"\0PUT";
-/// Name of the command that removes a key whose value was moved.
-pub const MOVED: &[u8] = b"\0MOVED";
-
 /// The most bytes of a parcel: it travels in one message between stores.
 const BYTES_MAX: usize = crate::reply::BYTES_MAX;
 
@@ -100,18 +91,10 @@ pub fn store_over(
     }
 }
 
-/// The record keys of the commands of this module.
-pub(crate) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    let key = args
-        .get(1)
-        .filter(|_| matches!(&args[0][..], TAKE | PUT | MOVED));
-    if let Some(key) = key {
-        return vec![keys::record_key(db, key)];
-    }
+/// The record keys of `\0MAKE`.
+pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
     match args {
-        [name, _, command @ ..] if name[..] == *MAKE && !command.is_empty() => {
-            crate::record_keys(db, command)
-        }
+        [_, _, command @ ..] if !command.is_empty() => crate::record_keys(db, command),
         _ => Vec::new(),
     }
 }
@@ -258,13 +241,14 @@ pub(crate) fn make(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
+    use crate::internal::Internal;
 
     fn args(line: &str) -> Vec<Bytes> {
         line.split(' ').map(|arg| arg.to_owned().into()).collect()
     }
 
     fn taken(keyspace: &mut Keyspace, key: &str) -> Option<Bytes> {
-        let reply = keyspace.run_args(&[Bytes::from_static(TAKE), key.to_owned().into()]);
+        let reply = keyspace.run_args(&[Internal::Take.arg(), key.to_owned().into()]);
         assert_eq!(keyspace.writes, 0);
         let header = reply.iter().position(|b| *b == b'\n')? + 1;
         (!reply.starts_with(b"$-1")).then(|| reply.slice(header..reply.len() - 2))
@@ -272,12 +256,7 @@ mod tests {
 
     fn put(keyspace: &mut Keyspace, key: &str, parcel: Bytes) {
         let command = Bytes::from_static(b"rename");
-        let args = [
-            Bytes::from_static(PUT),
-            key.to_owned().into(),
-            parcel,
-            command,
-        ];
+        let args = [Internal::Put.arg(), key.to_owned().into(), parcel, command];
         assert_eq!(&keyspace.run_args(&args)[..], b"+OK\r\n");
     }
 
@@ -364,7 +343,7 @@ mod tests {
         keyspace.run("ZADD z 1 a 2 b 3 c");
         keyspace.run("ZADD y 9 c");
         let mut made = |line: &str| {
-            let mut all = vec![Bytes::from_static(MAKE), Bytes::from_static(b"1")];
+            let mut all = vec![Internal::Make.arg(), Bytes::from_static(b"1")];
             all.extend(args(line));
             let reply = keyspace.run_args(&all);
             assert_eq!(keyspace.writes, 0, "{line}");
@@ -396,7 +375,7 @@ mod tests {
         let length = u32::from_be_bytes(*parcel.first_chunk::<4>().unwrap()) as usize + 4;
         for end in (0..parcel.len()).filter(|end| *end != length) {
             let args = [
-                Bytes::from_static(PUT),
+                Internal::Put.arg(),
                 Bytes::from_static(b"k"),
                 parcel.slice(..end),
                 Bytes::from_static(b"rename"),

@@ -19,6 +19,7 @@
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::error::CommandError;
+use crate::internal::Internal;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::meta::{Meta, NO_VERSION};
@@ -32,12 +33,6 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-
-/// Name of the command that asks a range for the records of some keys.
-pub const RECORDS: &[u8] = b"\0RECORDS";
-
-/// Name of the command that asks a range for what the patterns of a `SORT` name.
-pub const NAMED: &[u8] = b"\0NAMED";
 
 /// The most keys and fields that the patterns of one `SORT` may name.
 const NAMED_MAX: usize = 1 << 17;
@@ -55,14 +50,9 @@ const TOO_MANY: CommandError = CommandError::Of(
 
 /// The command that asks a range for the records of some keys of the command `name`.
 pub fn arguments(name: &Bytes, user_keys: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
-    let mut args = vec![Bytes::from_static(RECORDS), name.clone()];
+    let mut args = vec![Internal::Records.arg(), name.clone()];
     args.extend(user_keys);
     args
-}
-
-/// Whether a range has refused a `SORT`, or a transaction with one, because a pattern names keys of other ranges.
-pub fn is_scattered(reply: &Bytes) -> bool {
-    reply.starts_with(b"-CROSSSLOT") && *reply == CommandError::PatternOutsideRange.to_reply()
 }
 
 /// Pairs of a user key and a field, as `\0NAMED` has them.
@@ -86,7 +76,7 @@ pub fn named(records: &BTreeMap<Bytes, Bytes>, db: u8, args: &[Bytes]) -> Result
 
 /// The command that asks a range for the keys and fields of some pairs.
 pub fn named_arguments<'a>(pairs: impl Iterator<Item = &'a (Bytes, Bytes)>) -> Vec<Bytes> {
-    let mut args = vec![Bytes::from_static(NAMED)];
+    let mut args = vec![Internal::Named.arg()];
     for (key, field) in pairs {
         args.extend([key.clone(), field.clone()]);
     }

@@ -20,6 +20,7 @@ use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::continue_if;
 use crate::events::{self, Classes};
+use crate::internal::Internal;
 use crate::layout::keys;
 use crate::layout::meta::Meta;
 use crate::layout::value::{Kind, Value};
@@ -33,7 +34,7 @@ use rangekv_model::eval::{Lookups, View};
 
 /// The command for a page, in the model's encoding.
 pub fn command(start: &Bytes, records_max: u32) -> Bytes {
-    let name = Bytes::from_static(paging::SWEEP);
+    let name = Internal::Sweep.arg();
     let limit = Bytes::from(records_max.to_string());
     encode_command(Protocol::Resp2, 0, &[name, start.clone(), limit])
 }
@@ -258,7 +259,7 @@ mod tests {
         let mut removed = 0;
         loop {
             let limit = Bytes::from(limit.to_string());
-            let args = [Bytes::from_static(paging::SWEEP), start.clone(), limit];
+            let args = [Internal::Sweep.arg(), start.clone(), limit];
             let page = Page::parse(&keyspace.run_args(&args)).expect("a page");
             assert_eq!(page.removed as usize, keyspace.writes);
             removed += keyspace.writes;
@@ -338,7 +339,7 @@ mod tests {
             keyspace.run(&format!("SADD big {n}"));
         }
         keyspace.run("SET z v PXAT 5000000");
-        let sweep = [paging::SWEEP, b"", b"100"].map(Bytes::from_static);
+        let sweep = [Internal::Sweep.name(), b"", b"100"].map(Bytes::from_static);
         let expected = Page {
             next: Bytes::new(),
             removed: 0,

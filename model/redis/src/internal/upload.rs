@@ -27,6 +27,7 @@
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
+use crate::internal::Internal;
 use crate::layout::keys;
 use crate::layout::text::{self, Long};
 use crate::number::parse_int;
@@ -34,11 +35,6 @@ use crate::table::spec;
 use crate::types::string::STRING_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::View;
-
-/// `\0UPLOAD`: a part of a value.
-pub const UPLOAD: &[u8] = b"\0UPLOAD";
-/// The beginning of the name of a command whose values were uploaded.
-const WITH: &[u8] = b"\0WITH ";
 
 /// How long an upload without new parts is kept, ms.
 pub const KEEP_MS: u64 = 10 * 60 * 1000;
@@ -80,13 +76,7 @@ pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Byt
         version.to_be_bytes().to_vec().into()
     });
     let offset = Bytes::from(offset.to_string());
-    [
-        Bytes::from_static(UPLOAD),
-        key.clone(),
-        version,
-        offset,
-        bytes,
-    ]
+    [Internal::Upload.arg(), key.clone(), version, offset, bytes]
 }
 
 /// The index of the key whose value is at `position` among a command's arguments. `None` if that value can't be
@@ -101,7 +91,7 @@ pub fn key_of_value(name: &str, position: usize) -> Option<usize> {
 
 /// The name of a command with references at `positions`.
 pub fn name_with(positions: impl Iterator<Item = usize>, name: &str) -> Bytes {
-    let mut with = WITH.to_vec();
+    let mut with = Internal::With.name().to_vec();
     for position in positions {
         with.extend_from_slice(format!("{position} ").as_bytes());
     }
@@ -111,22 +101,17 @@ pub fn name_with(positions: impl Iterator<Item = usize>, name: &str) -> Bytes {
 
 /// Splits a [`name_with`] into the positions and the command's name. `None` if it is another name.
 pub fn parse_name(with: &Bytes) -> Option<(Vec<usize>, Bytes)> {
-    let words = with.strip_prefix(WITH)?;
+    let words = with.strip_prefix(Internal::With.name())?;
     let mut words: Vec<&[u8]> = words.split(|byte| *byte == b' ').collect();
     let name = with.slice_ref(words.pop()?);
     let number = |word: &&[u8]| usize::try_from(parse_int(word)?).ok();
     Some((words.iter().map(number).collect::<Option<_>>()?, name))
 }
 
-/// The record keys of `\0UPLOAD` and `\0WITH`.
-pub(crate) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    if let Some((_, name)) = parse_name(&args[0]) {
-        return spec::lookup(&name).map_or(Vec::new(), |spec| spec::record_keys(spec, db, args));
-    }
-    let key = args.get(1).filter(|_| args[0][..] == *UPLOAD);
-    key.map(|key| keys::record_key(db, key))
-        .into_iter()
-        .collect()
+/// The record keys of `\0WITH`.
+pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    let spec = parse_name(&args[0]).and_then(|(_, name)| spec::lookup(&name));
+    spec.map_or(Vec::new(), |spec| spec::record_keys(spec, db, args))
 }
 
 fn mark_key(key: &[u8], version: u64) -> Vec<u8> {
@@ -240,7 +225,6 @@ impl Call<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::paging;
     use super::super::sweep::Page;
     use super::*;
     use crate::codec::{encode_command, Protocol};
@@ -291,7 +275,7 @@ mod tests {
     }
 
     fn sweep(keyspace: &mut Keyspace) -> Page {
-        let args = [paging::SWEEP, b"", b"1000000"].map(Bytes::from_static);
+        let args = [Internal::Sweep.name(), b"", b"1000000"].map(Bytes::from_static);
         Page::parse(&keyspace.run_args(&args)).expect("a page")
     }
 
@@ -446,7 +430,7 @@ mod tests {
             (page.removed, page.earliest_ms),
             (0, Some(keyspace.now_ms + 1))
         );
-        let flush = [paging::FLUSH, b"", b"1000000"].map(Bytes::from_static);
+        let flush = [Internal::Flush.name(), b"", b"1000000"].map(Bytes::from_static);
         keyspace.run_args(&flush);
         assert_eq!(keyspace.writes, 1, "the key alone");
         run(&mut keyspace, &[b"SET", b"k", b""], 2, other);
@@ -455,7 +439,7 @@ mod tests {
         // Whatever their size, pages remove the mark no later than the pieces.
         loop {
             let start = Bytes::new();
-            let args = [Bytes::from_static(paging::SWEEP), start, Bytes::from("3")];
+            let args = [Internal::Sweep.arg(), start, Bytes::from("3")];
             keyspace.run_args(&args);
             let reply = run(&mut keyspace, &[b"SET", b"k", b""], 2, reference);
             assert!(reply.starts_with("-TRYAGAIN "), "{reply}");

@@ -585,7 +585,7 @@ impl Call<'_, '_> {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::paging;
+    use crate::internal::Internal;
     use crate::RedisModel;
     use proptest::prelude::*;
     use rangekv_model::eval::{attempt, Evaluator};
@@ -642,7 +642,7 @@ mod tests {
     /// Sweeps everything; returns how many records were removed.
     fn sweep(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
-        let sweep = keyspace.run_args(&command(&[paging::SWEEP, b"", b"1000000"]));
+        let sweep = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"1000000"]));
         assert!(sweep.starts_with(b"*3\r\n$0\r\n"), "one page: {sweep:?}");
         before - keyspace.records.len()
     }
@@ -754,7 +754,7 @@ mod tests {
     fn a_sweep_jumps_over_pieces_that_live() {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
-        let page = keyspace.run_args(&command(&[paging::SWEEP, b"", b"2"]));
+        let page = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"2"]));
         assert_eq!(&page[..], b"*3\r\n$0\r\n\r\n:0\r\n:0\r\n");
     }
 

@@ -19,7 +19,7 @@ use bytes::{Buf, Bytes};
 use rangekv_proto::varint;
 
 /// First byte of a reply with messages.
-const TAG: u8 = 1;
+pub(crate) const TAG: u8 = 1;
 
 /// Kind of a called command.
 const CALLED: u8 = 2;
@@ -88,33 +88,25 @@ impl Message {
     }
 }
 
-/// Puts messages before a reply.
+/// Encodes a reply and its messages as an [`Answer`](crate::answer::Answer).
 pub fn wrap(messages: &[Message], reply: Bytes) -> Bytes {
     let encoded: Vec<Bytes> = messages.iter().map(Message::encode).collect();
-    wrap_encoded(&encoded, reply)
+    crate::answer::done(&encoded, reply)
 }
 
-/// As [`wrap`], for messages that are [encoded](Message::encode).
-pub(crate) fn wrap_encoded(messages: &[Bytes], reply: Bytes) -> Bytes {
-    if messages.is_empty() {
-        return reply;
-    }
+/// Puts [encoded](Message::encode) messages before a reply, even if there are none.
+pub(crate) fn wrap_encoded(messages: &[Bytes], reply: &Bytes) -> Bytes {
     let mut out = vec![TAG];
     varint::put(&mut out, messages.len() as u64);
-    for part in messages.iter().chain([&reply]) {
+    for part in messages.iter().chain([reply]) {
         out.extend_from_slice(part);
     }
     out.into()
 }
 
-/// Whether a reply has messages.
-pub fn has(reply: &[u8]) -> bool {
-    reply.first() == Some(&TAG)
-}
-
 /// Takes the messages off a reply. `None` if it is malformed.
-pub fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
-    if !has(&reply) {
+pub(crate) fn unwrap(mut reply: Bytes) -> Option<(Vec<Message>, Bytes)> {
+    if reply.first() != Some(&TAG) {
         return Some((Vec::new(), reply));
     }
     reply.advance(1);
@@ -187,7 +179,6 @@ mod tests {
         ];
         let reply = Bytes::from("+OK\r\n");
         let wrapped = wrap(&all, reply.clone());
-        assert!(has(&wrapped));
         assert_eq!(unwrap(wrapped.clone()), Some((all, reply.clone())));
         for end in 1..wrapped.len() - reply.len() {
             assert_eq!(unwrap(wrapped.slice(..end)), None, "{end}");

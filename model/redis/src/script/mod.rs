@@ -551,13 +551,13 @@ impl Host for InRange<'_, '_> {
         };
         let mut part = self.txn.part();
         let ran = super::run(&context, &command, &mut part);
-        if ran.misrouted || ran.scattered {
+        let super::Ran::Done(reply) = ran else {
             self.is_outside = true;
             interpreter::abandon();
-        }
+        };
         let done = part.into_done();
         self.txn.take_over(done);
-        ran.reply
+        reply
     }
 
     fn allows(&self, args: &[Bytes]) -> Option<bool> {

@@ -70,7 +70,7 @@ use compare::{
 use grammar::Rng;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::internal::paging;
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::{keys, value};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
@@ -198,7 +198,7 @@ impl Model {
 
     /// All user keys of the database, in order.
     fn user_keys(&mut self) -> Vec<Bytes> {
-        let page = [paging::KEYS, b"", b"1000", b"", b""].map(Bytes::from_static);
+        let page = [Internal::Keys.name(), b"", b"1000", b"", b""].map(Bytes::from_static);
         let reply = self.run(&page);
         let mut keys = reply::parse(&reply).bulks();
         assert!(keys.remove(0).is_empty(), "one page is enough");

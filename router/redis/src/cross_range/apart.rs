@@ -28,12 +28,13 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::parcel::{self, Stored};
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::internal::{records, upload};
 use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply;
 use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
 use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
-use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
 
@@ -391,7 +392,7 @@ impl Apart {
         let mut pieces = Vec::with_capacity(2 * groups.len());
         for of in groups {
             // If a key exists, its range refuses the whole transaction, and this answers 0.
-            pieces.extend(if_none.then(|| self.keyed(of, true, exec::ABSENT)));
+            pieces.extend(if_none.then(|| self.keyed(of, true, Internal::Absent.name())));
             pieces.push(self.pairs(of));
         }
         let reply = if if_none { reply::int(1) } else { reply::ok() };
@@ -447,7 +448,7 @@ impl Apart {
             Transfer::RenameIfAbsent | Transfer::Move => false,
             Transfer::Copy => self.args[3..].iter().any(is),
         };
-        let mut pieces = vec![self.on(0, moves, parcel::TAKE, &[])];
+        let mut pieces = vec![self.on(0, moves, Internal::Take.name(), &[])];
         if !replaces {
             pieces.push(self.on(1, true, b"EXISTS", &[]));
         }
@@ -474,10 +475,10 @@ impl Apart {
             return Round::Reply(reply::int(0));
         }
         let command = Bytes::from_static(self.spec.name.as_bytes());
-        let mut pieces = vec![self.on(1, true, parcel::PUT, &[value, command])];
+        let mut pieces = vec![self.on(1, true, Internal::Put.name(), &[value, command])];
         if !is(Transfer::Copy) {
             let by = is(Transfer::Move).then(|| Bytes::from_static(b"MOVE"));
-            pieces.push(self.on(0, true, parcel::MOVED, by.as_slice()));
+            pieces.push(self.on(0, true, Internal::Moved.name(), by.as_slice()));
         }
         let reply = if is(Transfer::Rename) {
             reply::ok()
@@ -613,7 +614,7 @@ impl Apart {
             let at = self.positions[destination];
             args[at] = self.args[self.positions[sources[0] as usize]].clone();
             let at = Bytes::from(at.to_string());
-            args.splice(..0, [Bytes::from_static(parcel::MAKE), at]);
+            args.splice(..0, [Internal::Make.arg(), at]);
             let units = sources.iter().map(|i| self.keys[*i as usize].clone());
             return Round::More(vec![Piece {
                 units: units.map(|unit| (unit, false)).collect(),
@@ -674,7 +675,7 @@ impl Apart {
             Stored::Removed => self.on(destination, true, b"DEL", &[]),
             Stored::Parcel(value) => {
                 let command = Bytes::from_static(self.spec.name.as_bytes());
-                self.on(destination, true, parcel::PUT, &[value, command])
+                self.on(destination, true, Internal::Put.name(), &[value, command])
             }
         };
         self.last(answer, vec![piece])

@@ -4,8 +4,8 @@ use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::reply::Reply;
-use rangekv_model_redis::types::stream::follow::ENDS;
 use rangekv_proto::EvaluatorId;
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{Ask, Next, Vote, Work};
@@ -63,7 +63,7 @@ impl Work for Ends {
         self.asked = groups.into_iter().map(|(_, of)| of).collect();
         let ask = |of: &Vec<u32>| {
             let keys = of.iter().map(|i| self.keys[*i as usize].clone());
-            let args: Vec<Bytes> = std::iter::once(Bytes::from_static(ENDS))
+            let args: Vec<Bytes> = std::iter::once(Internal::Ends.arg())
                 .chain(keys.clone())
                 .collect();
             Ask {

@@ -23,8 +23,8 @@ use crate::session::commands::scripting::Inquiry;
 use crate::session::Door;
 use apart::{Apart, Piece, Round};
 use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
-use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::script::messages::{self, Message};
@@ -255,9 +255,7 @@ impl Commands {
             };
             match round {
                 Round::Reply(reply) => {
-                    let Some((mut messages, reply)) = messages::unwrap(reply) else {
-                        return Next::GiveUp(reply::error("ERR a reply can't be read"));
-                    };
+                    let (mut messages, reply) = Answer::decode(reply).into_reply();
                     self.messages.append(&mut messages);
                     one.reply = Some(reply);
                 }
@@ -359,8 +357,9 @@ impl Commands {
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
     fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), Next> {
         for (group, whole) in std::mem::take(&mut self.round).into_iter().zip(replies) {
-            let Some((mut messages, mut replies)) = messages::unwrap(whole) else {
-                return Err(Next::Again);
+            let (mut messages, mut replies) = match Answer::decode(whole) {
+                Answer::NeedsOtherRanges => return Err(Next::Again),
+                answer => answer.into_reply(),
             };
             self.messages.append(&mut messages);
             if self.looks {
@@ -387,9 +386,6 @@ impl Commands {
 
     /// What the client gets if a range has refused its part with this reply.
     fn refusal(&self, reply: Bytes) -> Next {
-        if reply == CommandError::OutsideRange.to_reply() {
-            return Next::Again;
-        }
         Next::Reply(match parse::bulk(&reply) {
             // A watched key has changed.
             Some(None) => reply::nil_array(self.protocol),
@@ -507,7 +503,11 @@ impl Work for Commands {
             Vote::No(reply) => Some(reply),
             Vote::Yes(_) | Vote::Missing => None,
         });
-        self.refusal(reply.unwrap_or_else(|| reply::error("ERR a range has refused its part")))
+        let reply = reply.unwrap_or_else(|| reply::error("ERR a range has refused its part"));
+        match Answer::decode(reply) {
+            Answer::NeedsOtherRanges => Next::Again,
+            answer => self.refusal(answer.into_reply().1),
+        }
     }
 
     fn without_replies(&self) -> Option<Bytes> {

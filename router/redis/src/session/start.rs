@@ -14,6 +14,7 @@ use super::jobs::walk::Walk;
 use super::unanswered::{Context, Stage};
 use super::Session;
 use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply;
@@ -196,22 +197,23 @@ impl Session {
         };
         let alone = is_get && self.reads_alone();
         let call = command.call(key, encoded);
-        let begun = match self.calls.start(call, route, now_ms, stores) {
-            Some(reply)
-                if together::is_scattered(spec, &reply) && self.transactions().is_some() =>
+        let answer = self.calls.start(call, route, now_ms, stores);
+        let begun = match answer.map(Answer::decode) {
+            Some(Answer::NeedsOtherRanges)
+                if together::may_reach_out(spec) && self.transactions().is_some() =>
             {
                 self.scattered = Some(number);
                 let keys = together::record_keys(spec, db, args);
                 return self.begin_together(command, args, keys, now_ms, stores);
             }
-            Some(reply) if reply.first() == Some(&0) => {
-                return self.found_long(&args[1], db, protocol, &reply);
+            Some(Answer::Large(large)) => {
+                return self.found_long(&args[1], db, protocol, large);
             }
-            Some(reply) if self.is_to_wait(spec, args, &reply) => {
+            Some(Answer::Done(reply)) if self.is_to_wait(spec, args, &reply) => {
                 (self.to_block, self.walking) = (Some(number), Some(number));
                 return Begun::Waits;
             }
-            Some(reply) => return Begun::Reply(self.without_messages(reply)),
+            Some(answer) => return Begun::Reply(self.reply_in(answer)),
             None => Begun::Single,
         };
         if alone {

@@ -46,6 +46,21 @@ fn scripts_are_atomic_wherever_their_keys_lie() {
     world.fake.assert_no_locks();
 }
 
+#[test]
+fn a_script_runs_once_whatever_error_it_returns() {
+    let mut world = World::new(31, 3, Faults::default());
+    world.fake.split_at(&slot_start(8_192));
+    let script = "for _, key in ipairs(KEYS) do redis.call('incr', key) end return redis.error_reply(ARGV[1])";
+    let error = "ERR a key of this command lies outside the range it was sent to";
+    let reply = format!("-{error}\r\n");
+    assert_eq!(ask(&mut world, &["EVAL", script, "1", "a", error]), reply);
+    assert_eq!(
+        ask(&mut world, &["EVAL", script, "2", "a", "b", error]),
+        reply
+    );
+    assert_eq!(world.ask("MGET a b"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
+}
+
 /// The deadline is for ranges that don't answer. A script whose commands are answered may take longer.
 #[test]
 fn a_script_of_many_commands_outlasts_the_deadline() {

@@ -170,7 +170,7 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
-    use crate::internal::paging;
+    use crate::internal::Internal;
     use crate::layout::keys;
 
     #[test]
@@ -253,7 +253,7 @@ mod tests {
         keyspace.run("MSET a 1 b 2");
         keyspace.run("PEXPIRE a 5");
         keyspace.now_ms += 5;
-        let count = [paging::COUNT, b"", b"10"].map(Bytes::from_static);
+        let count = [Internal::Count.name(), b"", b"10"].map(Bytes::from_static);
         assert_eq!(&keyspace.run_args(&count)[..], b"*2\r\n$0\r\n\r\n:1\r\n");
         assert_eq!(keyspace.writes, 0);
         assert!(keyspace.records.contains_key(&keys::record_key(0, b"a")));

@@ -484,6 +484,7 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use crate::harness::Keyspace;
+    use crate::internal::Internal;
 
     /// The expected replies are those of Redis 8.2.
     #[test]
@@ -528,7 +529,7 @@ mod tests {
         keyspace.run("HPEXPIRE h 10 FIELDS 2 a b");
         assert_eq!(keyspace.run("OBJECT ENCODING h"), "$10 listpackex ");
         let sweep = |keyspace: &mut Keyspace| {
-            let sweep = [crate::internal::paging::SWEEP, b"", b"1000"];
+            let sweep = [Internal::Sweep.name(), b"", b"1000"];
             let reply = keyspace.run_args(&sweep.map(bytes::Bytes::copy_from_slice));
             crate::internal::sweep::Page::parse(&reply).unwrap()
         };

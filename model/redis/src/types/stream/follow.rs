@@ -19,15 +19,11 @@ use super::{Id, Stream};
 use crate::blocking;
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
+use crate::internal::Internal;
 use crate::layout::keys;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::Line;
-
-/// The name of the command that answers where streams end.
-pub const ENDS: &[u8] = b"\0ENDS";
-/// The name of the command that waits for entries.
-pub const FOLLOW: &[u8] = b"\0FOLLOW";
 
 /// The command that waits for entries of streams: their record keys, and the ids after which entries are wanted. `name`
 /// and `waited_ms` are those of a [wait](rangekv_model::eval::Parking::Wait).
@@ -37,7 +33,7 @@ pub fn follow_command(
     group: &Bytes,
     streams: impl Iterator<Item = (Bytes, Bytes)>,
 ) -> Bytes {
-    let command = Bytes::from_static(FOLLOW);
+    let command = Internal::Follow.arg();
     let mut args = vec![
         command,
         name.clone(),

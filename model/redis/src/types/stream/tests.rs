@@ -1,5 +1,6 @@
 use crate::harness::Keyspace;
-use crate::internal::{paging, sweep};
+use crate::internal::sweep;
+use crate::internal::Internal;
 use crate::layout::keys;
 use bytes::Bytes;
 
@@ -14,11 +15,7 @@ fn compare(keyspace: &mut Keyspace, lines: &[(&str, &str)]) {
 fn sweep_all(keyspace: &mut Keyspace) -> u64 {
     let (mut start, mut removed) = (Bytes::new(), 0);
     loop {
-        let args = [
-            Bytes::from_static(paging::SWEEP),
-            start,
-            Bytes::from_static(b"7"),
-        ];
+        let args = [Internal::Sweep.arg(), start, Bytes::from_static(b"7")];
         let page = sweep::Page::parse(&keyspace.run_args(&args)).expect("a page");
         removed += page.removed;
         if page.next.is_empty() {

@@ -11,7 +11,7 @@ use crate::session::{Session, ERRAND};
 use bytes::Bytes;
 use rangekv_model::intake::make;
 use rangekv_model_redis::codec::{encode_command, Protocol};
-use rangekv_model_redis::functions::{FUNCTION, LIBRARIES};
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::table::spec::Spec;
 use rangekv_model_redis::{exec, reply, script};
 
@@ -60,7 +60,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
         _ => return Err(unknown_subcommand("FUNCTION", &args[1])),
     };
     let mut sent = args.to_vec();
-    sent[0] = Bytes::from_static(FUNCTION);
+    sent[0] = Internal::Function.arg();
     let command = encode_command(protocol, 0, &sent);
     Ok(Start::Errand(Errand::Functions { command, changes }))
 }
@@ -100,7 +100,7 @@ impl Session {
                 reading: functions.begin(now_ms),
                 is_done: false,
             });
-            let read = [Bytes::from_static(LIBRARIES)];
+            let read = [Internal::Libraries.arg()];
             let errand = Errand::Functions {
                 command: encode_command(Protocol::Resp2, 0, &read),
                 changes: false,

@@ -6,9 +6,10 @@ use super::pubsub::{introspection, Shape};
 use crate::pubsub::{Answer, Ask, Hub};
 use crate::session::{Door, Session, QUESTION};
 use bytes::Bytes;
+use rangekv_model_redis::answer::Answer as Evaluated;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::script::messages::{self, Message};
+use rangekv_model_redis::script::messages::Message;
 use rangekv_model_redis::script::Source;
 use rangekv_proto::{PeerCall, StoreId};
 use rangekv_router::stores::Stores;
@@ -168,23 +169,19 @@ impl Inquiry {
 }
 
 impl Session {
-    /// Takes the messages of scripts off a range's reply. [`send_messages`](Self::send_messages) sends them.
-    pub(crate) fn without_messages(&mut self, reply: Bytes) -> Bytes {
-        if !messages::has(&reply) {
+    /// The reply in a range's answer. Its messages wait for [`send_messages`](Self::send_messages).
+    pub(crate) fn reply_in(&mut self, answer: Evaluated) -> Bytes {
+        if let Evaluated::Done(reply) = answer {
             return reply;
         }
-        match messages::unwrap(reply) {
-            Some((messages, reply)) => {
-                for message in messages {
-                    match message {
-                        Message::Read(keys) => self.script_has_read(keys.as_deref()),
-                        message => self.unsent.push_back(message),
-                    }
-                }
-                reply
+        let (messages, reply) = answer.into_reply();
+        for message in messages {
+            match message {
+                Message::Read(keys) => self.script_has_read(keys.as_deref()),
+                message => self.unsent.push_back(message),
             }
-            None => reply::error("ERR a range answered with a reply that can't be read"),
         }
+        reply
     }
 
     /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::acl::carried;
 use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::{exec, number};
 use std::collections::VecDeque;
 
 /// Most arguments of an entry. If there were more, the last one says how many.
@@ -127,7 +128,9 @@ impl Session {
         let args = secrets::without(carried::typed(&args));
         let unix_s = (self.door.node.unix_micros() / 1_000_000) as i64;
         // As in Redis, an `EXEC` is no entry.
-        let is_exec = args.first().is_some_and(|name| name[..] == *exec::EXEC);
+        let is_exec = args
+            .first()
+            .is_some_and(|name| name[..] == *Internal::Exec.name());
         if is_slow && !is_exec {
             let (client, max_len) = (&self.client, settings.slow_max_len());
             self.door.slow.add(&args, unix_s, took_us, client, max_len);

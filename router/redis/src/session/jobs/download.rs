@@ -18,8 +18,10 @@ use crate::session::start::Begun;
 use crate::session::unanswered::{Did, Stage, Unanswered};
 use crate::session::{door_error, Config, Session};
 use bytes::{Bytes, BytesMut};
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_slices, Protocol};
-use rangekv_model_redis::internal::download::{self, Answer};
+use rangekv_model_redis::internal::download::{self, Answer as Large};
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::text::PIECE_BYTES;
 use rangekv_model_redis::reply;
@@ -126,8 +128,8 @@ enum AfterAnswer {
 
 impl Download {
     /// Returns `None` if `answer` is not the answer for a long string.
-    fn new(key: &Bytes, db: u8, protocol: Protocol, answer: &Bytes) -> Option<Self> {
-        let Answer::Long { length, stamp } = download::parse(answer)? else {
+    fn new(key: &Bytes, db: u8, protocol: Protocol, answer: Large) -> Option<Self> {
+        let Large::Long { length, stamp } = answer else {
             return None;
         };
         Some(Download {
@@ -153,22 +155,26 @@ impl Download {
     fn question(&self, whole_max: &[u8]) -> Bytes {
         let encode = |args: &[&[u8]]| encode_slices(self.protocol, self.db, args);
         match self.next {
-            Next::Page(from) => encode(&[download::PAGE, &self.key, from.to_string().as_bytes()]),
-            Next::Seal => encode(&[download::SEAL, &self.key, &self.stamp]),
+            Next::Page(from) => encode(&[
+                Internal::Page.name(),
+                &self.key,
+                from.to_string().as_bytes(),
+            ]),
+            Next::Seal => encode(&[Internal::Seal.name(), &self.key, &self.stamp]),
             Next::Mend => {
                 let known = download::known(self.pieces.iter());
-                encode(&[download::MEND, &self.key, whole_max, &known])
+                encode(&[Internal::Mend.name(), &self.key, whole_max, &known])
             }
         }
     }
 
-    fn answered(&mut self, reply: Bytes) -> AfterAnswer {
-        let Some(answer) = download::parse(&reply) else {
+    fn answered(&mut self, answer: Answer) -> AfterAnswer {
+        let Answer::Large(answer) = answer else {
             // The key holds no long string any more.
-            return AfterAnswer::Reply(reply);
+            return AfterAnswer::Reply(answer.into_reply().1);
         };
         match (self.next, answer) {
-            (Next::Page(_), Answer::Pieces { next, pieces }) => {
+            (Next::Page(_), Large::Pieces { next, pieces }) => {
                 self.pieces.extend(pieces);
                 self.next = match next {
                     0 if self.stamp.is_empty() => Next::Mend,
@@ -176,12 +182,12 @@ impl Download {
                     next => Next::Page(next),
                 };
             }
-            (Next::Seal, Answer::Sealed) => return AfterAnswer::Complete,
-            (Next::Seal, _) if self.overtaken => {
+            (Next::Seal, Large::Sealed) => return AfterAnswer::Complete,
+            (Next::Page(_) | Next::Seal, _) if self.overtaken => {
                 return AfterAnswer::Reply(reply::error(OVERTAKEN))
             }
-            (Next::Seal, _) => self.next = Next::Mend,
-            (_, Answer::Pieces { next, pieces }) => {
+            (Next::Page(_) | Next::Seal, _) => self.next = Next::Mend,
+            (_, Large::Pieces { next, pieces }) => {
                 self.pieces.extend(pieces);
                 self.length = next;
                 return AfterAnswer::Complete;
@@ -283,7 +289,9 @@ impl Session {
     pub(crate) fn get_command(&mut self, protocol: Protocol, db: u8, key: &[u8]) -> Bytes {
         let whole_max = self.door.downloading.whole_max[usize::from(!self.reads_alone())];
         let short = self.short_gets.request(protocol, db, key, whole_max);
-        short.unwrap_or_else(|| encode_slices(protocol, db, &[download::GET, key, &whole_max]))
+        short.unwrap_or_else(|| {
+            encode_slices(protocol, db, &[Internal::Get.name(), key, &whole_max])
+        })
     }
 
     /// Handles a `GET` that was answered at once: the string is long.
@@ -293,7 +301,7 @@ impl Session {
         key: &Bytes,
         db: u8,
         protocol: Protocol,
-        answer: &Bytes,
+        answer: Large,
     ) -> Begun {
         match Download::new(key, db, protocol, answer) {
             Some(download) => {
@@ -304,13 +312,15 @@ impl Session {
         }
     }
 
-    /// Handles a range's answer to `GET`: the string is long.
+    /// Handles a range's answer about a long string: to `GET`, or to a request for a part.
     #[cold]
-    pub(crate) fn begin_download(&mut self, number: u64, answer: &Bytes) {
-        let index = (number - self.first) as usize;
-        let entry = &self.queue[index];
-        let Stage::Single { args, .. } = &entry.stage else {
+    pub(crate) fn on_large(&mut self, number: u64, answer: Large) {
+        let index = number.wrapping_sub(self.first) as usize;
+        let Some(entry) = self.queue.get(index) else {
             return;
+        };
+        let Stage::Single { args, .. } = &entry.stage else {
+            return self.downloaded(number, Ok(Answer::Large(answer)));
         };
         let (context, key) = (entry.context, args[1].clone());
         let did = self.did_behind(index, &keys::record_key(context.db, &key));
@@ -454,19 +464,19 @@ impl Session {
         let reply = self.calls.start(call, route, now_ms, stores);
         let answered = reply.is_some();
         if let Some(reply) = reply {
-            self.downloaded(self.first, Ok(reply));
+            self.downloaded(self.first, Ok(Answer::decode(reply)));
         }
         answered
     }
 
     /// Takes in an answer about the string at the front of the queue.
-    pub(crate) fn downloaded(&mut self, number: u64, result: Result<Bytes, DoorError>) {
+    pub(crate) fn downloaded(&mut self, number: u64, result: Result<Answer, DoorError>) {
         let entry = &mut self.queue[(number - self.first) as usize];
         let Stage::Download(download) = &mut entry.stage else {
             return;
         };
         let step = match result {
-            Ok(reply) => download.answered(reply),
+            Ok(answer) => download.answered(answer),
             Err(error) => AfterAnswer::Reply(door_error(&error)),
         };
         let reply = match step {

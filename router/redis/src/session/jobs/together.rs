@@ -11,13 +11,11 @@ use crate::session::unanswered::{Context, Stage, Unanswered};
 use crate::session::{door_error, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::Command;
-use rangekv_model_redis::error::CommandError;
-use rangekv_model_redis::internal::records;
 use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_proto::Response;
-use rangekv_router::dispatch::Outcome;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
@@ -139,7 +137,7 @@ impl Session {
             sink: &self.sink,
         };
         if let Some(ended) = run.begin(io) {
-            return Begun::Reply(self.without_messages(reply_of(ended)));
+            return Begun::Reply(self.reply_in(Answer::decode(reply_of(ended))));
         }
         self.walking = Some(number);
         Begun::Together(Box::new(Together {
@@ -215,12 +213,12 @@ impl Session {
         if crate::session::commands::transaction::is_finished_here(spec) {
             let args = std::mem::take(&mut together.args);
             // Taken off first, as another command may be at the front now.
-            let reply = self.without_messages(reply_of(ended));
+            let reply = self.reply_in(Answer::decode(reply_of(ended)));
             self.queue[(number - self.first) as usize].stage =
                 Stage::Answered { spec, args, reply };
         } else {
             let mut args = std::mem::take(&mut together.args);
-            let reply = self.without_messages(reply_of(ended));
+            let reply = self.reply_in(Answer::decode(reply_of(ended)));
             if let Some(reply) = self.unless_blocked(number, spec, &mut args, reply) {
                 self.take_reply_to(number, reply, args);
             }
@@ -237,22 +235,12 @@ impl Session {
         }
     }
 
-    /// Whether a range has refused a command because a script or a pattern of a `SORT` uses keys of other ranges. Then it waits, and
-    /// starts as a transaction.
-    pub(crate) fn is_scattered(&mut self, outcome: &Outcome) -> bool {
-        let reply = outcome.result.as_ref().ok();
-        let is =
-            |reply: &&Bytes| records::is_scattered(reply) || CommandError::is_outside_range(reply);
-        let Some(reply) = reply.filter(is) else {
-            return false;
-        };
-        let number = outcome.id.command;
+    /// Takes in that a command needs other ranges than the one it was sent to. Returns whether it waits again, to start as a
+    /// transaction.
+    pub(crate) fn needs_other_ranges(&mut self, number: u64) -> bool {
         let index = number.checked_sub(self.first);
         let entry = index.and_then(|index| self.queue.get(index as usize));
-        let is = |entry: &Unanswered| match &entry.stage {
-            Stage::Single { spec, .. } => is_scattered(spec, reply),
-            _ => false,
-        };
+        let is = |entry: &Unanswered| matches!(entry.stage, Stage::Single { spec, .. } if may_reach_out(spec));
         if !entry.is_some_and(is) || self.transactions().is_none() {
             return false;
         }
@@ -281,12 +269,9 @@ impl Session {
     }
 }
 
-/// Whether a range has refused a `SORT` or a script, or a transaction with one, because it uses keys of other ranges that it
-/// has not named.
-pub(crate) fn is_scattered(spec: &Spec, reply: &Bytes) -> bool {
-    let is_exec = is_exec(spec);
-    (spec.is_sort() || is_exec) && records::is_scattered(reply)
-        || (spec.group == Group::Scripting || is_exec) && CommandError::is_outside_range(reply)
+/// Whether a command may use keys of other ranges that it has not named: a `SORT`, a script, or a transaction.
+pub(crate) fn may_reach_out(spec: &Spec) -> bool {
+    spec.is_sort() || spec.group == Group::Scripting || is_exec(spec)
 }
 
 /// Whether a command runs scripts, which may use keys that they don't name.

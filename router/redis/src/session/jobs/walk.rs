@@ -24,6 +24,7 @@ use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::paging;
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
@@ -240,22 +241,22 @@ impl Walk {
         let number = |n: u32| Bytes::from(n.to_string());
         let start = self.at.clone();
         let args = match &self.kind {
-            Kind::Count { .. } => vec![word(paging::COUNT), start, number(PAGE_RECORDS)],
+            Kind::Count { .. } => vec![Internal::Count.arg(), start, number(PAGE_RECORDS)],
             Kind::Info(_) => vec![
-                word(paging::FIGURES),
+                Internal::Figures.arg(),
                 start,
                 number(PAGE_RECORDS),
                 word(b"HASHES"),
             ],
             Kind::Keys { pattern, .. } => vec![
-                word(paging::KEYS),
+                Internal::Keys.arg(),
                 start,
                 number(PAGE_RECORDS),
                 pattern.clone(),
                 Bytes::new(),
             ],
             Kind::Flush { all, names_end } => {
-                let mut args = vec![word(paging::FLUSH), start, number(PAGE_RECORDS)];
+                let mut args = vec![Internal::Flush.arg(), start, number(PAGE_RECORDS)];
                 if *all || *names_end {
                     args.push(word(if *all { b"ALL" } else { b"ONE" }));
                 }
@@ -263,7 +264,7 @@ impl Walk {
                 args
             }
             Kind::Slot { wanted, .. } => vec![
-                word(paging::KEYS),
+                Internal::Keys.arg(),
                 start,
                 // Records behind the slot are read in vain.
                 number(
@@ -275,9 +276,9 @@ impl Walk {
                 Bytes::new(),
             ],
             // An empty start lets the range choose by its own seed.
-            Kind::Random { .. } => vec![word(paging::RANDOM), Bytes::new()],
+            Kind::Random { .. } => vec![Internal::Random.arg(), Bytes::new()],
             Kind::Scan(scan) => vec![
-                word(paging::KEYS),
+                Internal::Keys.arg(),
                 start,
                 number(scan.page_records()),
                 scan.pattern(),

@@ -7,7 +7,8 @@
 //!   equal value is not enough: a `MIGRATE` in the other direction may have brought it back.
 //! - A key at the target is overwritten only under a `WATCH` there that began before the key was read here. So an older
 //!   value never replaces one that another `MIGRATE` has brought meanwhile.
-//! - A key that has changed here is sent again only while the target still has the value that was sent before.
+//! - A key that has changed here is sent again only while the target still has the value that was sent before. Without
+//!   `REPLACE`, no other `MIGRATE` must have removed the key here since: that value would then be the other one's.
 //! - That value is removed from the target only while the key has another value here. If the key is gone here, the
 //!   target keeps it: another `MIGRATE` may have moved it there.
 //!
@@ -21,6 +22,8 @@ use crate::node::running::Running;
 use bytes::Bytes;
 use futures::future::join_all;
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::internal::migrate;
+use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::types::generic::dump;
 use rangekv_model_redis::{exec, reply};
@@ -152,6 +155,13 @@ impl Moving<'_> {
             if !may_overwrite {
                 return Err(stays("was changed on both servers meanwhile"));
             }
+            if let Some(sent) = sent.as_ref().filter(|_| !self.job.replaces) {
+                if self.may_have_migrated(sent).await? {
+                    return Err(stays(
+                        "may have been moved by another MIGRATE, was made again",
+                    ));
+                }
+            }
             if tries == TRIES_MAX {
                 // The copy is outdated, and has replaced nothing.
                 if let Some(sent) = sent.filter(|_| !self.job.replaces) {
@@ -195,16 +205,21 @@ impl Moving<'_> {
 
     /// The key's current value; `None` if there is no such key.
     async fn read(&self, key: &Bytes) -> Result<Option<Value>, Refusal> {
-        let stamp = self.evaluate(key, true, &command("WATCH", key)).await?;
+        let record_key = keys::record_key(self.job.from_db, key);
+        let units = [migrate::mark(&record_key), record_key].map(|unit| (unit, Bytes::new()));
         let commands = ["DUMP", "PTTL"].map(|name| self.encode(&command(name, key)));
-        let both = exec::arguments(&[], commands.to_vec());
-        let both = self.evaluate(key, true, &both).await?;
+        let look = exec::look_arguments(&units, commands.to_vec());
+        let seen = self.evaluate(key, true, &look).await?;
         let unreadable = || {
             let text = "ERR a range answered with a reply that can't be read";
             Refusal::Key(reply::error(text))
         };
-        let stamp = parse::bulk(&stamp).flatten().ok_or_else(unreadable)?;
-        let replies = parse::array(&both).ok_or_else(unreadable)?;
+        let seen = parse::array(&seen).ok_or_else(unreadable)?;
+        let [stamp, both] = &seen[..] else {
+            return Err(unreadable());
+        };
+        let stamp = parse::bulk(stamp).flatten().ok_or_else(unreadable)?;
+        let replies = parse::array(both).ok_or_else(unreadable)?;
         let [dumped, ttl] = &replies[..] else {
             return Err(unreadable());
         };
@@ -230,15 +245,32 @@ impl Moving<'_> {
         }
         let key = &value.key;
         let watched = [(keys::record_key(self.job.from_db, key), value.stamp.clone())];
-        let args = exec::arguments(&watched, vec![self.encode(&command("DEL", key))]);
+        let commands = [
+            command("DEL", key),
+            vec![Internal::Migrated.arg(), key.clone()],
+        ];
+        let args = exec::arguments(&watched, commands.map(|args| self.encode(&args)).to_vec());
         let done = self.evaluate(key, false, &args).await?;
         let Some(replies) = parse::array(&done) else {
             return Ok(false);
         };
-        match replies.into_iter().find(|reply| parse::is_error(reply)) {
+        // A leader of version 0.1 does not know the second command.
+        match replies
+            .into_iter()
+            .next()
+            .filter(|reply| parse::is_error(reply))
+        {
             Some(error) => Err(Refusal::Key(error)),
             None => Ok(true),
         }
+    }
+
+    /// Whether a `MIGRATE` has removed the key since this value was read, or the leader can't tell.
+    async fn may_have_migrated(&self, value: &Value) -> Result<bool, Refusal> {
+        let mark = migrate::mark(&keys::record_key(self.job.from_db, &value.key));
+        let check = exec::arguments(&[(mark, value.stamp.clone())], Vec::new());
+        let unchanged = self.evaluate(&value.key, true, &check).await?;
+        Ok(parse::array(&unchanged).is_none())
     }
 
     fn encode(&self, args: &[Bytes]) -> Bytes {

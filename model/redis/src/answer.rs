@@ -1,0 +1,127 @@
+//! What a range answers to the router: a status beside the reply.
+//!
+//! | status | travels as |
+//! |---|---|
+//! | done | the reply itself, which the router forwards without a copy |
+//! | done, with messages | `1`, the [messages], the reply |
+//! | needs other ranges | one of two fixed errors |
+//! | large string | `0`, see [`download`] |
+//!
+//! No RESP reply begins with the bytes 0 or 1. A script can return any error, so a reply that would be read as "needs other
+//! ranges" travels with an empty list of messages.
+//!
+//! Invariant: no reply is ever decoded as another status. Only [`Answer::decode`] looks at the bytes.
+
+use crate::internal::download;
+use crate::reply;
+use crate::script::messages::{self, Message};
+use bytes::Bytes;
+
+/// See the module's documentation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// The command was evaluated, and this is its reply.
+    Done(Bytes),
+    /// As `Done`. The router passes the messages on.
+    WithMessages(Vec<Message>, Bytes),
+    /// The command uses a key outside the range, and has had no effect.
+    NeedsOtherRanges,
+    /// The string of a `GET` is fetched in chunks.
+    Large(download::Answer),
+}
+
+const NEEDS_OTHER_RANGES: &[u8] =
+    b"-ERR a key of this command lies outside the range it was sent to\r\n";
+
+/// The same for a `SORT`. Doors of version 0.1 expect these bytes.
+const SORT_NEEDS_OTHER_RANGES: &[u8] = b"-CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, \
+                                         nor be part of a transaction; use a {hash tag} in key and pattern\r\n";
+
+impl Answer {
+    /// Reads what a range has sent. Malformed bytes become an error reply.
+    #[inline]
+    pub fn decode(encoded: Bytes) -> Answer {
+        match encoded.first() {
+            Some(&download::TAG | &messages::TAG | b'-') => Answer::decode_rare(encoded),
+            _ => Answer::Done(encoded),
+        }
+    }
+
+    #[cold]
+    fn decode_rare(encoded: Bytes) -> Answer {
+        if reads_as_other_ranges(&encoded) {
+            return Answer::NeedsOtherRanges;
+        }
+        if let Some(large) = download::parse(&encoded) {
+            return Answer::Large(large);
+        }
+        match messages::unwrap(encoded) {
+            Some((messages, reply)) if messages.is_empty() => Answer::Done(reply),
+            Some((messages, reply)) => Answer::WithMessages(messages, reply),
+            None => Answer::Done(unreadable()),
+        }
+    }
+
+    /// The messages and the reply, for a caller that expects the command to be done. Another status becomes an error reply.
+    pub fn into_reply(self) -> (Vec<Message>, Bytes) {
+        match self {
+            Answer::Done(reply) => (Vec::new(), reply),
+            Answer::WithMessages(messages, reply) => (messages, reply),
+            Answer::NeedsOtherRanges => (Vec::new(), needs_other_ranges(false)),
+            Answer::Large(_) => (Vec::new(), unreadable()),
+        }
+    }
+}
+
+/// Encodes a reply with messages, each of which is [encoded](Message::encode).
+pub(crate) fn done(messages: &[Bytes], reply: Bytes) -> Bytes {
+    if messages.is_empty() && !reads_as_other_ranges(&reply) {
+        return reply;
+    }
+    messages::wrap_encoded(messages, &reply)
+}
+
+pub(crate) fn needs_other_ranges(is_sort: bool) -> Bytes {
+    Bytes::from_static(if is_sort {
+        SORT_NEEDS_OTHER_RANGES
+    } else {
+        NEEDS_OTHER_RANGES
+    })
+}
+
+fn reads_as_other_ranges(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&b'-')
+        && (encoded == NEEDS_OTHER_RANGES || encoded == SORT_NEEDS_OTHER_RANGES)
+}
+
+fn unreadable() -> Bytes {
+    reply::error("ERR a range answered with a reply that can't be read")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::CommandError;
+
+    #[test]
+    fn no_reply_is_taken_for_a_status() {
+        let outside = CommandError::OutsideRange.to_reply();
+        assert_eq!(Answer::decode(outside.clone()), Answer::NeedsOtherRanges);
+        for reply in [
+            outside,
+            SORT_NEEDS_OTHER_RANGES.into(),
+            reply::ok(),
+            reply::error("ERR x"),
+        ] {
+            assert_eq!(
+                Answer::decode(done(&[], reply.clone())),
+                Answer::Done(reply.clone())
+            );
+            let with = done(&[Message::Turn.encode()], reply.clone());
+            assert_eq!(
+                Answer::decode(with),
+                Answer::WithMessages(vec![Message::Turn], reply)
+            );
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
+
+use super::{download, flush, migrate, paging, parcel, records, sweep, upload};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::layout::keys;
+use crate::types::stream::follow;
+use crate::{blocking, exec, functions};
+use bytes::Bytes;
+use std::ops::RangeInclusive;
+
+/// Where the record keys stand among the arguments.
+#[derive(Clone, Copy)]
+enum Keys {
+    /// The command names none. Its range finds out what it uses.
+    Unnamed,
+    /// The command is a page of a keyspace scan that clients can ask for, and visits all keys of its range.
+    All,
+    /// The first argument is a user key.
+    First,
+    /// All arguments are user keys.
+    Each,
+    /// Record keys stand from the first index on, at this distance.
+    Records(usize, usize),
+    /// The record of all libraries of functions.
+    Functions,
+    /// A function of the database and the arguments finds them.
+    Found(fn(u8, &[Bytes]) -> Vec<Bytes>),
+}
+
+/// Whether a command may make the data larger.
+#[derive(Clone, Copy)]
+enum Grows {
+    No,
+    Yes,
+    If(fn(&[Bytes]) -> bool),
+}
+
+struct Row {
+    /// Number of arguments, including the name.
+    arity: RangeInclusive<usize>,
+    keys: Keys,
+    grows: Grows,
+    evaluate: fn(&mut Call<'_, '_>) -> Outcome,
+}
+
+macro_rules! commands {
+    ($($(#[$doc:meta])* $command:ident = $name:literal, $arity:expr, $keys:expr, $grows:expr, $evaluate:expr;)*) => {
+        /// A command that only routers and stores send. The module of its handler gives its arguments and its reply.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Internal {
+            $($(#[$doc])* $command,)*
+        }
+
+        impl Internal {
+            /// The name, as it travels.
+            pub const fn name(self) -> &'static [u8] {
+                match self {
+                    $(Internal::$command => $name,)*
+                }
+            }
+
+            /// The command of this name, if it is an internal one.
+            pub fn parse(name: &[u8]) -> Option<Internal> {
+                if !Internal::is_reserved(name) {
+                    return None;
+                }
+                match name {
+                    $($name => Some(Internal::$command),)*
+                    _ => name.starts_with(Internal::With.name()).then_some(Internal::With),
+                }
+            }
+
+            fn row(self) -> Row {
+                match self {
+                    $(Internal::$command => Row { arity: $arity, keys: $keys, grows: $grows, evaluate: $evaluate },)*
+                }
+            }
+        }
+    };
+}
+
+const ANY: usize = usize::MAX;
+
+commands! {
+    /// The keys of a [page](paging).
+    Keys = b"\0KEYS", 5..=5, Keys::All, Grows::No, paging::page_of_keys;
+    /// The number of keys in a [page](paging).
+    Count = b"\0COUNT", 3..=3, Keys::All, Grows::No, paging::count;
+    /// Numbers about the keys of a [page](paging), in all databases.
+    Figures = b"\0FIGURES", 3..=4, Keys::Unnamed, Grows::No, paging::figures;
+    /// Some key of the range, see [`paging`].
+    Random = b"\0RANDOM", 2..=2, Keys::All, Grows::No, |call| Ok(paging::random(call));
+    /// Deletes the keys of a page, see [`flush`].
+    Flush = b"\0FLUSH", 3..=5, Keys::All, Grows::No, flush::evaluate;
+    /// Removes the garbage of a page, see [`sweep`].
+    Sweep = b"\0SWEEP", 3..=3, Keys::Unnamed, Grows::No, sweep::evaluate;
+
+    /// Carries a transaction, see [`exec`].
+    Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), Grows::If(exec::may_grow), exec::evaluate;
+    /// Carries one range's share of a read-only transaction, see [`exec`].
+    Look = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), Grows::No, exec::look;
+    /// Refuses a transaction if one of the keys exists, see [`exec`].
+    Absent = b"\0ABSENT", 1..=ANY, Keys::Each, Grows::No, exec::absent;
+
+    /// Waits for a write to a list or a sorted set, see [`blocking`]. Without keys, it ends the wait.
+    Await = b"\0AWAIT", 3..=ANY, Keys::Records(3, 1), Grows::No, blocking::wait;
+    /// The last ids of streams, see [`follow`].
+    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), Grows::No, follow::ends;
+    /// Waits for new entries of streams, see [`follow`].
+    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), Grows::No, follow::follow;
+
+    /// `GET` of a string that may be large, see [`download`].
+    Get = b"\0GET", 3..=3, Keys::First, Grows::No, download::get;
+    /// Some pieces of a large string, see [`download`].
+    Page = b"\0PAGE", 3..=3, Keys::First, Grows::No, download::page;
+    /// Says whether a large string is unchanged, see [`download`].
+    Seal = b"\0SEAL", 3..=3, Keys::First, Grows::No, download::seal;
+    /// The pieces of a large string that have changed, see [`download`].
+    Mend = b"\0MEND", 4..=4, Keys::First, Grows::No, download::mend;
+    /// A chunk of a large value, see [`upload`].
+    Upload = b"\0UPLOAD", 5..=5, Keys::First, Grows::Yes, upload::evaluate;
+    /// A command whose values were uploaded. Its name goes on after these bytes, see [`upload`].
+    With = b"\0WITH ", 1..=ANY, Keys::Found(upload::record_keys), Grows::Yes, upload::evaluate_with;
+
+    /// The records of keys, for a command that the router evaluates, see [`records`].
+    Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, Grows::No, records::evaluate;
+    /// The strings and fields that the patterns of a `SORT` name, see [`records`].
+    Named = b"\0NAMED", 1..=ANY, Keys::Unnamed, Grows::No, records::evaluate_named;
+    /// Serializes a value for another range, see [`parcel`].
+    Take = b"\0TAKE", 2..=2, Keys::First, Grows::No, parcel::take;
+    /// Serializes the value that a command would store, see [`parcel`].
+    Make = b"\0MAKE", 3..=ANY, Keys::Found(parcel::record_keys), Grows::No, parcel::make;
+    /// Stores a serialized value, see [`parcel`].
+    Put = b"\0PUT", 4..=4, Keys::First, Grows::Yes, parcel::put;
+    /// Removes a key whose value another range has stored, see [`parcel`].
+    Moved = b"\0MOVED", 2..=3, Keys::First, Grows::No, parcel::moved;
+    /// Says that a `MIGRATE` has removed a key, see [`migrate`].
+    Migrated = b"\0MIGRATED", 2..=2, Keys::First, Grows::No, migrate::evaluate;
+
+    /// Changes the libraries of [`functions`].
+    Function = b"\0FUNCTION", 2..=ANY, Keys::Functions, Grows::If(functions::may_grow), functions::evaluate;
+    /// The record of all libraries of [`functions`].
+    Libraries = b"\0LIBRARIES", 1..=1, Keys::Functions, Grows::No, functions::record;
+}
+
+impl Internal {
+    /// Whether a name is that of an internal command, of this version or of a later one.
+    pub fn is_reserved(name: &[u8]) -> bool {
+        name.first() == Some(&0)
+    }
+
+    /// The name, as the first of a command's arguments.
+    pub const fn arg(self) -> Bytes {
+        Bytes::from_static(self.name())
+    }
+
+    /// The record keys that the command names. `args` begin with its name, and may be too few.
+    pub(crate) fn record_keys(self, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+        let user_keys = args[1..].iter().map(|key| keys::record_key(db, key));
+        match self.row().keys {
+            Keys::Unnamed | Keys::All => Vec::new(),
+            Keys::First => user_keys.take(1).collect(),
+            Keys::Each => user_keys.collect(),
+            Keys::Records(first, step) => args.iter().skip(first).step_by(step).cloned().collect(),
+            Keys::Functions => vec![Bytes::from_static(keys::FUNCTIONS)],
+            Keys::Found(find) => find(db, args),
+        }
+    }
+
+    /// Whether the command is a page of a client's keyspace scan.
+    pub(crate) fn scans(self) -> bool {
+        matches!(self.row().keys, Keys::All)
+    }
+
+    /// Whether the command may make the data larger.
+    pub(crate) fn may_grow(self, args: &[Bytes]) -> bool {
+        match self.row().grows {
+            Grows::No => false,
+            Grows::Yes => true,
+            Grows::If(grows) => grows(args),
+        }
+    }
+
+    pub(crate) fn evaluate(self, call: &mut Call<'_, '_>) -> Outcome {
+        let row = self.row();
+        if !row.arity.contains(&call.args.len()) {
+            let name = String::from_utf8_lossy(&self.name()[1..]);
+            return Err(CommandError::Arity(name.to_ascii_lowercase()));
+        }
+        (row.evaluate)(call)
+    }
+}

@@ -76,11 +76,10 @@ impl Doors {
         password: Option<PasswordHash>,
     ) {
         let info = Arc::new(NodeInfo::new(node.clone()));
-        let mut door = Door::new(config, node.cache.clone(), info);
+        let mut door = Door::new(config, node.cache.clone(), node.transactions.clone(), info);
         door.set_hub(node.hub.clone());
         let store = node.identity.store_id();
         door.clients.begin_ids(store, door.node.unix_micros());
-        door.transactions = Some(node.transactions.clone());
         if let Some(tracer) = &node.tracer {
             door.tracer = Some(Arc::new(RedisTracer(tracer.clone())));
         }

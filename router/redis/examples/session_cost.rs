@@ -15,8 +15,9 @@ use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
+use rangekv_router::txn::Transactions;
 use rangekv_router_redis::resp::{Limits, Parser};
-use rangekv_router_redis::session::{Door, HangUp, Node, Session};
+use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -66,7 +67,7 @@ impl Stores for Store {
     }
 
     fn send(&self, _: StoreId, request: Request, _: &Arc<dyn ReplySink>, token: u64) {
-        let Body::Command { command, .. } = &request.body else {
+        let (Body::Command { command, .. } | Body::Write { command, .. }) = &request.body else {
             unreachable!("nothing but commands");
         };
         let mut state = self.state.lock();
@@ -178,7 +179,10 @@ fn main() {
         range,
         state: Mutex::default(),
     };
-    let door = Arc::new(Door::new(Default::default(), cache, Arc::new(Nobody)));
+    let (config, nobody) = (Config::default(), Arc::new(Nobody));
+    let transactions =
+        Transactions::new(StoreId(1), 1, cache.clone(), config.policy, nobody.clone());
+    let door = Arc::new(Door::new(config, cache, Arc::new(transactions), nobody));
     let (from, to) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let client = door.clients.open(from, to, Arc::new(Nobody), 0, 100);
     let client = client.expect("room for one");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use common::{Faults, World};
 use parking_lot::Mutex;
 use rangekv_proto::{ReplySink, StoreId};
-use rangekv_router_redis::session::{Config, Door, Errand, Node};
+use rangekv_router_redis::session::{Config, Node, NodeRequest};
 use std::sync::Arc;
 
 fn text(reply: &Bytes) -> String {
@@ -198,7 +198,7 @@ fn a_client_that_a_pause_holds_is_blocked() {
 #[test]
 fn ids_name_their_store_fit_into_53_bits_and_do_not_repeat_after_a_restart() {
     let ids = |store: u64, unix_us: u64| {
-        let door = Door::new(
+        let door = crate::common::door(
             Config::default(),
             Arc::default(),
             Arc::new(common::TestNode),
@@ -308,8 +308,8 @@ impl Node for Patient {
         0
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
-    fn run(&self, errand: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        if let Errand::Wait { waiter, .. } = errand {
+    fn run(&self, errand: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        if let NodeRequest::Wait { waiter, .. } = errand {
             *self.1.lock() = waiter;
         }
         *self.0.lock() = Some(token);
@@ -321,7 +321,7 @@ impl Node for Patient {
 fn a_client_in_a_wait_is_blocked() {
     let world = World::new(14, 3, Faults::default());
     let node = Arc::new(Patient::default());
-    let door = Door::new(Config::default(), Default::default(), node.clone());
+    let door = crate::common::door(Config::default(), Default::default(), node.clone());
     let door = Arc::new(door);
     let (mut waiting, mut other) = (common::session(&door, 1), common::session(&door, 2));
     let words = |line: &str| line.split(' ').map(|w| Bytes::from(w.to_owned())).collect();
@@ -347,7 +347,11 @@ fn a_client_in_a_wait_is_blocked() {
 #[test]
 fn client_unblock_ends_a_wait() {
     let node = Arc::new(Patient::default());
-    let door = Arc::new(Door::new(Config::default(), Arc::default(), node.clone()));
+    let door = Arc::new(crate::common::door(
+        Config::default(),
+        Arc::default(),
+        node.clone(),
+    ));
     let [mut waiting, mut other] = [1, 2].map(|seed| World {
         session: common::session(&door, seed),
         ..World::new(seed, 3, Faults::default())

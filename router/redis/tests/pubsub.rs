@@ -19,7 +19,7 @@ use rangekv_router::stores::Stores;
 use rangekv_router_redis::pubsub::{Hub, HubFigures, Limit};
 use rangekv_router_redis::reply;
 use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::session::{Config, Door};
+use rangekv_router_redis::session::Config;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -86,7 +86,7 @@ struct Node {
 async fn start(config: Config, silent: bool) -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let door = Door::new(config, Arc::new(SharedCache::new()), Arc::new(TestNode));
+    let door = crate::common::door(config, Arc::new(SharedCache::new()), Arc::new(TestNode));
     let hub = door.pubsub.clone();
     let other = Arc::new(Other {
         hub: Mutex::default(),

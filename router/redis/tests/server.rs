@@ -78,7 +78,7 @@ impl Stores for OneRange {
     }
 
     fn send(&self, _: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
-        let Body::Command { command, .. } = request.body else {
+        let (Body::Command { command, .. } | Body::Write { command, .. }) = request.body else {
             return sink.complete(token, Err(RequestError::Invalid("body".into())));
         };
         let sent = self.worker.lock().send((command, token, sink.clone()));
@@ -115,7 +115,7 @@ async fn start_on(node: Arc<dyn Node>, config: Config) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let cache = Arc::new(SharedCache::new());
-    let door = Arc::new(Door::new(config, cache, node));
+    let door = Arc::new(crate::common::door(config, cache, node));
     let (stop, stopped) = oneshot::channel();
     let stores: Arc<dyn Stores> = OneRange::start();
     let served = door.clone();

@@ -5,7 +5,6 @@ use crate::common;
 use common::{session, Faults, TestNode, World};
 use parking_lot::Mutex;
 use rangekv_router::trace::{Answered, Tracer};
-use rangekv_router_redis::session::Door;
 use std::sync::Arc;
 
 /// Keeps the traced requests. Its clock counts how often it was read.
@@ -36,7 +35,7 @@ fn traced(faults: Faults) -> (World, Arc<Told>) {
     let mut world = World::new(1, 3, faults);
     let told = Arc::<Told>::default();
     let cache = world.door.cache.clone();
-    let mut door = Door::new(Default::default(), cache, Arc::new(TestNode));
+    let mut door = crate::common::door(Default::default(), cache, Arc::new(TestNode));
     door.tracer = Some(told.clone());
     world.door = Arc::new(door);
     world.session = session(&world.door, 1);

@@ -297,7 +297,7 @@ fn a_lost_answer_is_found_out() {
         assert_eq!(world.ask("INCR n"), format!(":{n}\r\n"));
         assert_eq!(world.ask("RPUSH list x"), format!(":{n}\r\n"));
     }
-    let found = &world.door.transactions.as_ref().unwrap().names.metrics;
+    let found = &world.door.transactions.names.metrics;
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     assert!(count(&found.done) > 20 && count(&found.absent) > 20);
     assert_eq!(

@@ -18,11 +18,6 @@ impl Dispatcher {
         self.names = Some(Names::of(names));
     }
 
-    /// Whether writes are named.
-    pub fn names_writes(&self) -> bool {
-        self.names.is_some()
-    }
-
     /// If `error` leaves the outcome of a write open, begins to ask for it. Otherwise returns the call and what is known.
     pub(super) fn begin_doubt(
         &mut self,

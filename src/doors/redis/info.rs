@@ -7,7 +7,9 @@ use crate::procfs;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{ClusterVersion, ReplySink};
-use rangekv_router_redis::session::{human_bytes, ClusterView, Errand, Lookups, Node, StoreView};
+use rangekv_router_redis::session::{
+    human_bytes, ClusterView, Lookups, Node, NodeRequest, StoreView,
+};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -55,7 +57,7 @@ impl Node for NodeInfo {
         Some(bytes)
     }
 
-    fn run(&self, errand: Errand, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+    fn run(&self, errand: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
         let (node, answer) = (self.node.clone(), Answer::new(sink, token));
         self.runtime
             .spawn(async move { answer.give(errands::run(node, errand).await) });

@@ -169,8 +169,7 @@ impl Front {
         let sink = Arc::new(Nobody);
         let transactions = Transactions::new(me, boot, cache.clone(), config.policy, sink);
         let transactions = Arc::new(transactions);
-        let mut door = Door::new(config, cache.clone(), process);
-        door.transactions = Some(transactions.clone());
+        let door = Door::new(config, cache.clone(), transactions.clone(), process);
         Front {
             door: Arc::new(door),
             transactions,

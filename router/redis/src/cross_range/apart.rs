@@ -14,7 +14,7 @@
 //! | `LMOVE RPOPLPUSH SMOVE LMPOP ZMPOP BLPOP …` | what would move, and the types; then it is removed here and added there |
 //! | `XREAD` | the same command for the keys of each range |
 //! | `XREADGROUP` | do all groups exist? then as `XREAD` |
-//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [walk](Walk) through all ranges |
+//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [walk](KeyspaceScan) through all ranges |
 //! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
@@ -23,7 +23,7 @@
 use super::Origin;
 use crate::reply as parse;
 use crate::session::jobs::gather::{self, Gather, Merge};
-use crate::session::jobs::walk::{AfterPage, Walk};
+use crate::session::jobs::keyspace_scan::{AfterPage, KeyspaceScan};
 use bytes::Bytes;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
@@ -90,7 +90,7 @@ pub struct Apart {
     reply: Option<Bytes>,
     origin: Origin,
     script: Option<Box<Script>>,
-    walk: Option<Box<Walk>>,
+    walk: Option<Box<KeyspaceScan>>,
 }
 
 /// A script that runs here.
@@ -158,7 +158,7 @@ impl Apart {
         }
     }
 
-    /// Whether it is on a [walk](Walk). What it finds must be locked, gaps included.
+    /// Whether it is on a [walk](KeyspaceScan). What it finds must be locked, gaps included.
     pub fn walks(&self) -> bool {
         let script = self.script.as_ref();
         let current = script.and_then(|script| script.current.as_ref());
@@ -168,7 +168,9 @@ impl Apart {
     fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> Round {
         if self.spec.scope == Scope::Keyspace {
             let (protocol, seed) = (self.protocol, self.origin.seed);
-            return match Walk::in_transaction(self.spec, &self.args, self.db, protocol, seed) {
+            return match KeyspaceScan::in_transaction(
+                self.spec, &self.args, self.db, protocol, seed,
+            ) {
                 Ok(walk) => {
                     self.then = Apart::turn_page;
                     self.ask_for_page(walk.into())
@@ -332,7 +334,7 @@ impl Apart {
     // ---- KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB, FLUSHALL
 
     /// Asks the range that holds the walk's position for its next page.
-    fn ask_for_page(&mut self, walk: Box<Walk>) -> Round {
+    fn ask_for_page(&mut self, walk: Box<KeyspaceScan>) -> Round {
         let piece = Piece {
             units: vec![(walk.at().clone(), false)],
             command: walk.page(),

@@ -45,12 +45,7 @@ impl Session {
             );
         }
         self.close(None);
-        self.is_cut = true;
-    }
-
-    /// Whether the connection is to be closed at once, whatever is unanswered.
-    pub fn is_cut(&self) -> bool {
-        self.is_cut
+        self.ending.is_cut = true;
     }
 }
 

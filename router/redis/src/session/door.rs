@@ -2,7 +2,7 @@
 
 use super::browser;
 use super::commands::clients::Clients;
-use super::commands::cluster::Errand;
+use super::commands::cluster::NodeRequest;
 use super::commands::config::Settings;
 use super::commands::info::{Lookups, Since};
 use super::commands::latency::Latency;
@@ -156,7 +156,7 @@ pub trait Node: Send + Sync {
 
     /// Runs a command that needs more than this door. Returns the reply, or `None`; then the reply
     /// goes to `sink` later, once, as the response to `token`.
-    fn run(&self, errand: Errand, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+    fn run(&self, errand: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
         let (_, _, _) = (errand, sink, token);
         Some(reply::error("ERR this process is no part of a cluster"))
     }
@@ -180,9 +180,8 @@ pub struct Door {
     pub settings: Settings,
     /// Receives the traced requests; `None` = no request is traced.
     pub tracer: Option<Arc<dyn Tracer>>,
-    /// The process's transactions across ranges; every node has them. A door without them, as in tests,
-    /// refuses commands with keys in several ranges, and lets no command wait.
-    pub transactions: Option<Arc<Transactions>>,
+    /// The process's transactions across ranges.
+    pub transactions: Arc<Transactions>,
     pub(super) users: Mutex<Arc<Users>>,
     /// Grows after each change of `users`.
     pub(super) users_generation: AtomicU64,
@@ -194,8 +193,6 @@ pub struct Door {
     pub(super) since: Mutex<Since>,
     pub(super) http_logged: browser::Logged,
     pub(super) rates: Rates,
-    /// Each connection that waits holds a clone, so its reference count gives the blocked clients.
-    pub(super) blocked: Arc<()>,
     pub(super) downloading: Downloading,
 }
 
@@ -207,7 +204,12 @@ impl Door {
     }
 
     /// A door without connections.
-    pub fn new(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> Self {
+    pub fn new(
+        config: Config,
+        cache: Arc<SharedCache>,
+        transactions: Arc<Transactions>,
+        node: Arc<dyn Node>,
+    ) -> Self {
         let pubsub = Arc::<Hub>::default();
         Door {
             config,
@@ -218,7 +220,7 @@ impl Door {
             pubsub,
             settings: Settings::new(&config),
             tracer: None,
-            transactions: None,
+            transactions,
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
             refusals: Refusals::default(),
@@ -228,7 +230,6 @@ impl Door {
             since: Mutex::default(),
             http_logged: browser::Logged::default(),
             rates: Rates::default(),
-            blocked: Arc::default(),
             downloading: Downloading::new(&config),
         }
     }

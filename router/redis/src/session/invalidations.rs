@@ -10,8 +10,8 @@
 //! - If another node may have missed a change, its target is told that all keys have changed.
 
 use super::commands::clients::{owners, Client};
-use super::unanswered::{Stage, Unanswered};
-use super::{Session, NUMBER_BITS, PLACE_BITS, QUESTION};
+use super::pipeline::{Entry, Stage};
+use super::{token, Session};
 use crate::pubsub::changes::{Change, Changes};
 use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{Answer, Ask};
@@ -28,7 +28,7 @@ use std::sync::{Arc, Weak};
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// The place in the tokens of this module's questions. No transaction has so many commands.
-const PLACE: usize = (1 << PLACE_BITS) - 1;
+pub(super) const PLACE: usize = token::PLACE_MAX;
 
 /// Changes on their way through a session.
 #[derive(Default)]
@@ -106,12 +106,7 @@ impl Invalidations {
 /// The token of the next question.
 fn next_token(questions: &mut u64) -> u64 {
     *questions += 1;
-    Session::token(QUESTION, *questions, PLACE)
-}
-
-/// Whether a token of a question belongs to this module.
-pub(super) fn is_redirects(token: u64) -> bool {
-    token >> NUMBER_BITS & PLACE as u64 == PLACE as u64
+    token::new(token::QUESTION, *questions, PLACE)
 }
 
 /// The id behind `REDIRECT`, if this is a `CLIENT TRACKING` with one.
@@ -138,11 +133,11 @@ fn no_answer() -> Bytes {
 }
 
 /// Whether the reply to a command may show a value from before a change that has arrived.
-fn is_under_way(entry: &Unanswered) -> bool {
+fn is_under_way(entry: &Entry) -> bool {
     entry.context.is_tracked
-        && match &entry.stage {
-            Stage::Waiting { .. } => false,
-            Stage::Together(together) => !together.only_waits(),
+        && match entry.stage() {
+            Stage::Waiting => false,
+            Stage::Running(job) => !job.only_waits(),
             _ => true,
         }
 }
@@ -190,7 +185,7 @@ impl Session {
         };
         self.invalidations.found.insert(lookup.id, found);
         self.follow_users();
-        if !self.closing {
+        if !self.ending.is_closing {
             let found = spec::lookup(&lookup.args[0]);
             self.execute_as(found, &mut lookup.args, now_ms, stores);
         }
@@ -241,8 +236,14 @@ impl Session {
 
     fn release_own(&mut self) {
         if let Some((until, _)) = self.invalidations.held {
-            let before = until.saturating_sub(self.first) as usize;
-            if self.queue.iter().take(before).any(is_under_way) {
+            let before = until.saturating_sub(self.pipeline.first()) as usize;
+            if self
+                .pipeline
+                .entries()
+                .iter()
+                .take(before)
+                .any(is_under_way)
+            {
                 return;
             }
         }
@@ -253,8 +254,10 @@ impl Session {
         if changes.is_empty() {
             return;
         }
-        match self.queue.iter().rposition(is_under_way) {
-            Some(last) => self.invalidations.held = Some((self.first + last as u64 + 1, changes)),
+        match self.pipeline.entries().iter().rposition(is_under_way) {
+            Some(last) => {
+                self.invalidations.held = Some((self.pipeline.first() + last as u64 + 1, changes))
+            }
             None => self.pass_on(changes),
         }
     }

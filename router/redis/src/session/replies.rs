@@ -1,62 +1,69 @@
 //! Moves replies into the connection's buffer, in the order of their commands.
 
-use super::unanswered::{Context, Did, Stage, Unanswered};
+use super::pipeline::{Context, Stage};
 use super::Session;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use rangekv_model_redis::reply;
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 
 /// The buffer of replies grows to so many bytes without a look at the memory.
 const SMALL_BUFFER_BYTES: usize = 1 << 20;
-/// A connection keeps so many spare vectors, with room for so many arguments, at most.
-const SPARES_MAX: usize = 16;
-const SPARE_ARGS_MAX: usize = 8;
+/// Bytes of replies that a connection makes in one turn.
+const TURN_BYTES: usize = 16 << 20;
 
-impl Session {
-    /// Moves replies from the front of the queue to the buffer.
-    pub(super) fn drain(&mut self, now_ms: u64, stores: &dyn Stores) {
-        self.end_download(now_ms);
-        loop {
-            self.finish_front(now_ms, stores);
-            self.end_walk(now_ms);
-            let long =
-                |entry: &Unanswered| matches!(entry.stage, Stage::Download(_) | Stage::Stream(_));
-            if self.queue.front().is_some_and(long) && !self.download_front(now_ms, stores) {
-                return;
-            }
-            let done = |entry: &Unanswered| matches!(entry.stage, Stage::Done(_));
-            if !self.queue.front().is_some_and(done) {
-                return;
-            }
-            let Some(entry) = self.queue.pop_front() else {
-                return;
-            };
-            if let Stage::Done(reply) = entry.stage {
-                self.send_reply(entry.context, entry.began_us, reply);
-            }
-            if let Some(messages) = self.pubsub.behind_reply.take() {
-                self.out.extend_from_slice(&messages);
-            }
-            self.keep_args(entry.was);
-            self.held_bytes -= entry.bytes;
-            self.awaited_bytes -= entry.awaited_bytes;
-            self.transaction.answered(self.first);
-            self.first += 1;
-            while self
-                .waiting
-                .front()
-                .is_some_and(|number| *number < self.first)
-            {
-                self.waiting.pop_front();
-            }
+/// The replies that are ready for the socket.
+pub(crate) struct Output {
+    pub buffer: BytesMut,
+    /// Length of the buffer at which other connections get a turn.
+    pub turn_bytes_max: usize,
+}
+
+impl Output {
+    pub fn new() -> Self {
+        Output {
+            buffer: BytesMut::new(),
+            turn_bytes_max: TURN_BYTES,
         }
     }
+}
 
-    /// Keeps the vector of an answered command for the arguments of a later one.
-    fn keep_args(&mut self, was: Option<Stage>) {
-        if let Some(Stage::Single { mut args, .. }) = was {
-            if args.capacity() <= SPARE_ARGS_MAX && self.spare_args.len() < SPARES_MAX {
-                args.clear();
-                self.spare_args.push(args);
+impl Session {
+    /// Replies that are ready. The driver removes from the front what it has written.
+    pub fn replies(&mut self) -> &mut BytesMut {
+        &mut self.output.buffer
+    }
+
+    /// Allows the next turn to make replies. Called after each turn.
+    pub fn make_room(&mut self) {
+        self.output.turn_bytes_max = self.output.buffer.len() + TURN_BYTES;
+    }
+
+    /// Moves replies from the front of the pipeline to the buffer.
+    pub(super) fn drain(&mut self, now_ms: u64, stores: &dyn Stores) {
+        let mut has_moved = false;
+        loop {
+            while let Some((number, context, began_us, reply)) = self.pipeline.pop_done() {
+                self.send_reply(number, context, began_us, reply);
+                if let Some(messages) = self.pubsub.behind_reply.take() {
+                    self.output.buffer.extend_from_slice(&messages);
+                }
+                self.transaction.answered(number);
+                has_moved = true;
+            }
+            match self.pipeline.first_stage() {
+                Some(Stage::Answered(_)) => self.finish_first(now_ms, stores),
+                Some(Stage::Streaming(_)) => {
+                    if !self.stream_first(now_ms) {
+                        return;
+                    }
+                }
+                // The job may have waited to be the first.
+                Some(Stage::Running(_)) if has_moved => {
+                    has_moved = false;
+                    self.poll(self.pipeline.first(), now_ms, stores);
+                }
+                _ => return,
             }
         }
     }
@@ -64,55 +71,85 @@ impl Session {
     /// Adds a reply for which the buffer is too small. Cuts the connection if there is no memory for a copy of both.
     #[cold]
     fn grow_buffer(&mut self, reply: Bytes) {
-        let bytes = self.out.len() + reply.len();
-        if self.out.is_empty() {
+        let bytes = self.output.buffer.len() + reply.len();
+        if self.output.buffer.is_empty() {
             // Nothing is copied if the reply is the only user of its memory.
-            self.out = reply.into();
+            self.output.buffer = reply.into();
         } else if self.door.node.has_memory_for(bytes) {
-            self.out.extend_from_slice(&reply);
-        } else if !std::mem::replace(&mut self.is_cut, true) {
+            self.output.buffer.extend_from_slice(&reply);
+        } else if !std::mem::replace(&mut self.ending.is_cut, true) {
             self.door.clients.count_short_of_memory(&self.client, bytes);
         }
     }
 
-    /// Counts the reply to the first unanswered command, and adds it to the buffer.
-    fn send_reply(&mut self, context: Context, began_us: u64, reply: Bytes) {
-        self.tally
+    /// Counts the reply to a command, and adds it to the buffer.
+    fn send_reply(&mut self, number: u64, context: Context, began_us: u64, reply: Bytes) {
+        self.telemetry
+            .tally
             .replied(context.command, began_us, &reply, &self.door.metrics);
         if self.calls.is_tracing() {
-            self.end_trace(&reply);
+            self.end_trace(number, &reply);
         }
-        if !self.audited.is_empty() {
-            self.audit_reply(&reply);
+        if !self.telemetry.audited.is_empty() {
+            self.audit_reply(number, &reply);
         }
         if context.muted {
             return;
         }
-        if self.out.len() + reply.len() > self.out.capacity().max(SMALL_BUFFER_BYTES) {
+        if self.output.buffer.len() + reply.len()
+            > self.output.buffer.capacity().max(SMALL_BUFFER_BYTES)
+        {
             return self.grow_buffer(reply);
         }
-        self.out.extend_from_slice(&reply);
+        self.output.buffer.extend_from_slice(&reply);
     }
 
     /// Answers the command that is being taken in.
     pub(super) fn push_reply(&mut self, context: Context, reply: Bytes) {
-        let began_us = self.tally.turn_us();
-        if self.queue.is_empty() {
-            self.send_reply(context, began_us, reply);
-            self.first += 1;
-            return;
+        let began_us = self.telemetry.tally.turn_us();
+        if self.pipeline.is_empty() {
+            let number = self.pipeline.pass();
+            self.send_reply(number, context, began_us, reply);
+        } else {
+            self.pipeline.push_done(context, reply, began_us);
         }
-        let bytes = 64 + reply.len();
-        self.held_bytes += bytes;
-        self.queue.push_back(Unanswered {
-            context,
-            began_us,
-            deadline_ms: u64::MAX,
-            bytes,
-            awaited_bytes: 0,
-            did: Did::Nothing,
-            was: None,
-            stage: Stage::Done(reply),
-        });
+    }
+}
+
+/// The error that a Redis client gets when there is no result.
+///
+/// - `CLUSTERDOWN …`: nothing was written; no leader could be reached in time.
+/// - `UNKNOWN …`: the write may or may not take effect, even later. Redis has no such error; its
+///   clients must conclude the same from a broken connection. If only the reply is unknown, the text says so.
+/// - `TRYAGAIN …`: nothing was written; the range is busy.
+pub(crate) fn door_error(error: &DoorError) -> Bytes {
+    reply::error(&match error {
+        DoorError::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
+        DoorError::OutcomeUnknown(why) => {
+            format!("UNKNOWN outcome unknown: {why}; the write may or may not take effect")
+        }
+        DoorError::ReplyLost(_) => format!("UNKNOWN {error}; do not repeat it"),
+        DoorError::Busy(why) => format!("TRYAGAIN The range is busy, nothing was written: {why}"),
+        DoorError::Invalid(why) => format!("ERR {why}"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_says_one_thing_about_the_effect() {
+        let text = |error| String::from_utf8(door_error(&error).to_vec()).unwrap();
+        let lost = text(DoorError::ReplyLost("a leader was lost".into()));
+        assert!(
+            lost.contains("has taken effect") && !lost.contains("may not"),
+            "{lost}"
+        );
+        let unknown = text(DoorError::OutcomeUnknown("a leader was lost".into()));
+        assert!(
+            unknown.contains("may not") && !unknown.contains("has taken"),
+            "{unknown}"
+        );
     }
 }

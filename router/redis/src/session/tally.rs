@@ -5,7 +5,7 @@
 //! connection's buffer. The clock is read once per turn, and again at the end of a turn that has answered commands of
 //! its own. Such commands run one after the other, so `INFO commandstats` divides the turn's time evenly among them.
 
-use super::unanswered::Context;
+use super::pipeline::Context;
 use super::Session;
 use crate::metrics::{DoorMetrics, RESP_ERRORS};
 use bytes::Bytes;
@@ -121,7 +121,7 @@ impl Session {
     pub(super) fn answer_instead(&mut self, context: Context, reply: Bytes) {
         let mut command = context.command;
         if reply.first() == Some(&b'-') {
-            self.tally.rejected(command, &self.door.metrics);
+            self.telemetry.tally.rejected(command, &self.door.metrics);
             command = position(None);
         }
         self.push_reply(Context { command, ..context }, reply);

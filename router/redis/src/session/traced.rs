@@ -17,7 +17,7 @@ impl Session {
             return;
         };
         self.calls.trace(Open {
-            command: self.first + self.queue.len() as u64,
+            command: self.pipeline.next_number(),
             mark,
             name: spec.map_or(UNKNOWN, |spec| spec.name),
             began_ns: tracer.unix_ns(),
@@ -25,12 +25,11 @@ impl Session {
         });
     }
 
-    /// Reports the command at the front of the queue, which has its reply, if it is traced. Called
+    /// Reports a command that has its reply, if it is traced. Called
     /// only while some command is traced.
     #[cold]
-    pub(super) fn end_trace(&mut self, reply: &[u8]) {
-        let (Some(open), Some(tracer)) = (self.calls.end_trace(self.first), &self.door.tracer)
-        else {
+    pub(super) fn end_trace(&mut self, number: u64, reply: &[u8]) {
+        let (Some(open), Some(tracer)) = (self.calls.end_trace(number), &self.door.tracer) else {
             return;
         };
         tracer.answered(Answered {

@@ -8,7 +8,7 @@ pub mod node;
 use bytes::Bytes;
 use leader::{Done, Locks, Memory, Outcomes, Touching};
 pub use node::TestNode;
-use node::ERRANDS;
+use node::NODE_REPLIES;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, Watches, SEED_STEP};
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -18,7 +18,7 @@ use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::{is_finishers, Transactions};
-use rangekv_router_redis::session::{Config, Door, Errand, HangUp, Lookups, Node, Session};
+use rangekv_router_redis::session::{Config, Door, HangUp, Lookups, Node, NodeRequest, Session};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -711,6 +711,12 @@ impl Stores for Fake {
     }
 }
 
+/// A door on store 1.
+pub fn door(config: Config, cache: Arc<SharedCache>, node: Arc<dyn Node>) -> Door {
+    let transactions = transactions(&cache, 1);
+    Door::new(config, cache, transactions, node)
+}
+
 /// The transactions of a process on store 1.
 pub fn transactions(cache: &Arc<SharedCache>, boot: u64) -> Arc<Transactions> {
     transactions_with(cache, boot, Arc::new(Nowhere))
@@ -794,8 +800,12 @@ impl World {
     pub fn with_config(seed: u64, stores: u64, faults: Faults, config: Config) -> Self {
         let cache = Arc::new(SharedCache::new());
         let fake = Fake::new(seed, stores, faults, cache.clone());
-        let mut door = Door::new(config, cache.clone(), Arc::new(TestNode));
-        door.transactions = Some(transactions(&cache, seed));
+        let door = Door::new(
+            config,
+            cache.clone(),
+            transactions(&cache, seed),
+            Arc::new(TestNode),
+        );
         let door = Arc::new(door);
         let session = session(&door, seed);
         World {
@@ -819,24 +829,21 @@ impl World {
     pub fn step(&mut self) {
         self.session.pump(self.now, &*self.fake);
         self.now += 1;
-        let transactions = self.door.transactions.clone();
+        let finisher = &self.door.transactions.finisher;
         for (token, response) in self.fake.step() {
-            match transactions.as_ref().filter(|_| is_finishers(token)) {
-                Some(all) => all
-                    .finisher
-                    .on_response(token, response, self.now, &*self.fake),
-                None => self
-                    .session
-                    .on_response(token, response, self.now, &*self.fake),
+            if is_finishers(token) {
+                finisher.on_response(token, response, self.now, &*self.fake);
+            } else {
+                self.session
+                    .on_response(token, response, self.now, &*self.fake);
             }
         }
         node::tell_users(&self.door);
-        for (token, response) in ERRANDS.take() {
+        for (token, response) in NODE_REPLIES.take() {
             self.session
                 .on_response(token, response, self.now, &*self.fake);
         }
-        let finisher = transactions.as_ref().map(|all| &all.finisher);
-        if let Some(finisher) = finisher.filter(|f| f.next_timer().is_some_and(|t| t <= self.now)) {
+        if finisher.next_timer().is_some_and(|at| at <= self.now) {
             finisher.on_timer(self.now, &*self.fake);
         }
         if self.session.next_timer().is_some_and(|at| at <= self.now) {

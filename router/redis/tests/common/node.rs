@@ -11,7 +11,7 @@ thread_local! {
 /// The records of users, and whether the door has yet to be told.
 static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), false)) };
     /// Errands that are done. `World::step` tells the session.
-    pub static ERRANDS: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
+    pub static NODE_REPLIES: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Gives the door the users and settings if they have changed.
@@ -38,7 +38,7 @@ fn change_records(token: u64, apply: impl FnOnce(&mut Records) -> Result<Bytes, 
         apply(records)
     });
     let reply = reply.unwrap_or_else(|why| format!("-ERR {why}\r\n").into());
-    ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
+    NODE_REPLIES.with_borrow_mut(|done| done.push((token, Ok(reply))));
 }
 
 /// Evaluates a command over a range that holds everything.
@@ -74,21 +74,21 @@ impl Node for TestNode {
         })
     }
     /// Answers that there are no replicas. The libraries of functions are those of the thread.
-    fn run(&self, errand: Errand, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+    fn run(&self, errand: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
         let (local, protocol) = match errand {
-            Errand::Wait {
+            NodeRequest::Wait {
                 local, protocol, ..
             } => (local, protocol),
-            Errand::Functions { command, .. } => {
+            NodeRequest::Functions { command, .. } => {
                 let reply = LIBRARIES.with_borrow_mut(|map| alone(map, &command));
-                ERRANDS.with_borrow_mut(|done| done.push((token, Ok(reply))));
+                NODE_REPLIES.with_borrow_mut(|done| done.push((token, Ok(reply))));
                 return None;
             }
-            Errand::Users(change) => {
+            NodeRequest::Users(change) => {
                 change_records(token, |records| change.apply(records));
                 return None;
             }
-            Errand::Settings(change) => {
+            NodeRequest::Settings(change) => {
                 change_records(token, |records| change.apply(records));
                 return None;
             }

@@ -4,6 +4,7 @@
 mod blocking;
 use crate::common;
 mod keyspace;
+mod pairs;
 mod ranges;
 mod scripts;
 mod server;

@@ -58,8 +58,13 @@ impl Bank {
             fake.split_at(&keys::slot_start(n * (keys::SLOTS / ACCOUNTS as u16)));
         }
         let finisher = Arc::new(Inbox::default());
-        let mut door = Door::new(Config::default(), cache.clone(), Arc::new(TestNode));
-        door.transactions = Some(common::transactions_with(&cache, seed, finisher.clone()));
+        let transactions = common::transactions_with(&cache, seed, finisher.clone());
+        let door = Door::new(
+            Config::default(),
+            cache.clone(),
+            transactions,
+            Arc::new(TestNode),
+        );
         let mut bank = Bank {
             fake,
             door: Arc::new(door),
@@ -149,11 +154,7 @@ impl Bank {
     fn step(&mut self) {
         self.now += 1;
         self.fake.deliver();
-        let transactions = self
-            .door
-            .transactions
-            .as_ref()
-            .expect("set at the beginning");
+        let transactions = self.door.transactions.as_ref();
         let finisher = &transactions.finisher;
         let mail = std::mem::take(&mut *self.finisher.0.lock());
         for (token, response) in mail {
@@ -200,11 +201,7 @@ impl Bank {
                 }
             }
         }
-        let transactions = self
-            .door
-            .transactions
-            .clone()
-            .expect("set at the beginning");
+        let transactions = self.door.transactions.clone();
         for _ in 0..60_000 {
             self.step();
             let idle = self.clients.iter().all(|client| client.session.is_idle());

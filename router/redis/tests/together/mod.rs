@@ -32,7 +32,7 @@ fn ask(world: &mut World, commands: &[(&str, &str)]) {
 
 /// Runs until the finisher has nothing to do. Then nothing may be left of any transaction.
 fn rest(world: &mut World) {
-    let transactions = world.door.transactions.clone().expect("set by the world");
+    let transactions = world.door.transactions.clone();
     for _ in 0..20_000 {
         if transactions.finisher.is_empty() {
             return world.fake.assert_no_locks();

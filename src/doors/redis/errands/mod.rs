@@ -15,7 +15,7 @@ use crate::operator::Cluster;
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
-use rangekv_router_redis::session::Errand;
+use rangekv_router_redis::session::NodeRequest;
 use rustix::process::Signal;
 use std::future::Future;
 use std::sync::Arc;
@@ -53,9 +53,9 @@ impl Drop for Answer {
 }
 
 /// Runs an errand; its reply.
-pub async fn run(node: Arc<Running>, errand: Errand) -> Bytes {
+pub async fn run(node: Arc<Running>, errand: NodeRequest) -> Bytes {
     let done = match errand {
-        Errand::Wait {
+        NodeRequest::Wait {
             key,
             replicas,
             local,
@@ -68,31 +68,31 @@ pub async fn run(node: Arc<Running>, errand: Errand) -> Bytes {
             let held = wait::wait(&node, key, wanted, timeout, &waiter).await;
             return held.reply(local.is_some(), protocol);
         }
-        Errand::Metaraft(what, protocol) => within(metaraft::run(&node, what, protocol)).await,
-        Errand::Meet {
+        NodeRequest::Metaraft(what, protocol) => within(metaraft::run(&node, what, protocol)).await,
+        NodeRequest::Meet {
             host,
             port,
             bus_port,
         } => within(meet::meet(&node, &host, port, bus_port)).await,
-        Errand::Forget(store) => within(forget(&node, store)).await,
-        Errand::Functions { command, changes } => {
+        NodeRequest::Forget(store) => within(forget(&node, store)).await,
+        NodeRequest::Functions { command, changes } => {
             within(functions::run(&node, command, changes)).await
         }
-        Errand::Users(change) => {
+        NodeRequest::Users(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
             Cluster::of(&node).change_credentials(edit).await
         }
-        Errand::Settings(change) => {
+        NodeRequest::Settings(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
             Cluster::of(&node).change_credentials(edit).await
         }
-        Errand::Migrate(job) => return migrate::run(&node, &job).await,
-        Errand::Sleep { ms } => {
+        NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
+        NodeRequest::Sleep { ms } => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             return reply::ok();
         }
-        Errand::Shutdown { now } => return end(now),
-        Errand::Failover => within(take_over(&node)).await,
+        NodeRequest::Shutdown { now } => return end(now),
+        NodeRequest::Failover => within(take_over(&node)).await,
     };
     done.unwrap_or_else(|failure| error(&failure))
 }

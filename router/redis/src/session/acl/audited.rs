@@ -50,8 +50,8 @@ impl Session {
             return;
         }
         if let Some((action, words)) = action(spec, args) {
-            self.audited.push_back(Audited {
-                number: self.next_number(),
+            self.telemetry.audited.push_back(Audited {
+                number: self.pipeline.next_number(),
                 place,
                 who: String::from_utf8_lossy(&self.login.user.name).into_owned(),
                 from: self.client.address.clone(),
@@ -62,12 +62,12 @@ impl Session {
         }
     }
 
-    /// Writes the entries of the command at the front of the queue, which has this reply.
+    /// Writes the entries of a command that has this reply.
     #[cold]
-    pub(crate) fn audit_reply(&mut self, whole: &Bytes) {
-        let is_due = |audited: &&mut Audited| audited.number == self.first;
+    pub(crate) fn audit_reply(&mut self, number: u64, whole: &Bytes) {
+        let is_due = |audited: &&mut Audited| audited.number == number;
         let mut places = None;
-        while let Some(audited) = self.audited.front_mut().filter(is_due) {
+        while let Some(audited) = self.telemetry.audited.front_mut().filter(is_due) {
             let reply = match audited.place {
                 Some(place) if !parse::is_error(whole) => places
                     .get_or_insert_with(|| parse::array(whole).unwrap_or_default())
@@ -82,7 +82,7 @@ impl Session {
                     code.map(|byte| char::from(*byte)).collect()
                 }),
             };
-            self.audited.pop_front();
+            self.telemetry.audited.pop_front();
         }
     }
 

@@ -125,13 +125,13 @@ impl Session {
         let is_deleted = new.is_none();
         let new = new.unwrap_or_else(|| Arc::new(User::new(&old.name, old.incarnation)));
         let has_changed = new.rights != old.rights;
-        if has_changed || self.first < self.login.earlier_user_below {
-            self.login.outdated_below = self.next_number();
+        if has_changed || self.pipeline.first() < self.login.earlier_user_below {
+            self.login.outdated_below = self.pipeline.next_number();
         }
         self.set_user(new, self.login.is_logged_in);
         if is_deleted || !self.may_listen() {
             // A client that has done this to itself still gets the reply.
-            self.is_cut |= self.login.changing != Some(self.first);
+            self.ending.is_cut |= self.login.changing != Some(self.pipeline.first());
             self.revoke();
         }
     }
@@ -188,7 +188,7 @@ impl Session {
 
     fn change_user(&mut self, user: Arc<User>, is_logged_in: bool) {
         self.client.set_user(user.name.clone());
-        self.login.earlier_user_below = self.next_number();
+        self.login.earlier_user_below = self.pipeline.next_number();
         self.set_user(user, is_logged_in);
         if !self.may_listen() {
             self.revoke();

@@ -8,8 +8,8 @@
 //! Beyond Redis: subscriptions, `MONITOR` and tracking go on only as long as the user [has those commands](Session::may_listen).
 
 use crate::pubsub::Space;
-use crate::session::jobs::together::is_exec;
-use crate::session::unanswered::Context;
+use crate::session::jobs::cross_range::is_exec;
+use crate::session::pipeline::Context;
 use crate::session::Session;
 use crate::users::refusals::Refusal;
 use bytes::Bytes;
@@ -187,7 +187,7 @@ impl Session {
     }
 
     fn note_refusal(&self, refusal: Refusal) {
-        let (door, now_ms) = (&self.door, self.tally.turn_us() / 1000);
+        let (door, now_ms) = (&self.door, self.telemetry.tally.turn_us() / 1000);
         self.client.update(&self.state, self.holdings(), now_ms);
         let (client, unix_ms) = (self.client.line(now_ms), door.node.unix_micros() / 1000);
         door.refusals

@@ -1,9 +1,9 @@
 //! `ACL`: shows and changes the [users](crate::users).
 
-use crate::session::commands::cluster::Errand;
+use crate::session::commands::cluster::NodeRequest;
 use crate::session::commands::connection::{help, unknown_subcommand};
-use crate::session::jobs::walk::integer;
-use crate::session::start::Starting;
+use crate::session::jobs::keyspace_scan::integer;
+use crate::session::pipeline::Pending;
 use crate::session::Session;
 use crate::users::{Change, User};
 use bytes::Bytes;
@@ -105,9 +105,9 @@ impl Session {
     /// The errand of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
     pub(crate) fn change_users(
         &mut self,
-        command: &Starting,
+        command: &Pending,
         args: &[Bytes],
-    ) -> Result<Errand, Bytes> {
+    ) -> Result<NodeRequest, Bytes> {
         self.login.changing = Some(command.number);
         let users = &self.login.users;
         let change = if args[1].eq_ignore_ascii_case(b"deluser") {
@@ -116,7 +116,7 @@ impl Session {
             let incarnation = self.seed.wrapping_mul(command.number + 1);
             Change::set(users, &args[2], &args[3..], incarnation)
         };
-        change.map(Errand::Users)
+        change.map(NodeRequest::Users)
     }
 
     fn password(&self, bits: i64) -> Result<Bytes, Bytes> {

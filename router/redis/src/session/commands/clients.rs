@@ -134,6 +134,15 @@ pub struct Client {
 const RUNS: u8 = 0;
 const WAITS: u8 = 1;
 
+/// A client counts as blocked, and `CLIENT UNBLOCK` can reach it, as long as this exists.
+pub(crate) struct Waits(Arc<Client>);
+
+impl Drop for Waits {
+    fn drop(&mut self) {
+        self.0.waits.store(RUNS, Ordering::Relaxed);
+    }
+}
+
 /// How `CLIENT UNBLOCK` ends a blocking command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Interruption {
@@ -217,10 +226,9 @@ impl Clients {
         self.now_ms.fetch_max(now_ms, Ordering::Relaxed);
     }
 
-    /// How long a connection has been open, in milliseconds, as of the last [`note_time`](Self::note_time).
-    pub(crate) fn age_ms(&self, client: &Client) -> u64 {
-        let now_ms = self.now_ms.load(Ordering::Relaxed);
-        now_ms.saturating_sub(client.since_ms)
+    /// The door's clock, as of the last [`note_time`](Self::note_time).
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms.load(Ordering::Relaxed)
     }
 
     /// The open connection with this id.
@@ -407,6 +415,12 @@ impl Clients {
         watched.fold((0, 0), |(clients, sum), keys| (clients + 1, sum + keys))
     }
 
+    /// Number of clients whose command blocks, or is held by `CLIENT PAUSE`.
+    pub(crate) fn blocked(&self) -> usize {
+        let live = self.live.lock();
+        live.values().filter(|client| client.is_blocked()).count()
+    }
+
     /// Bytes in the buffers of all clients.
     pub(crate) fn buffered(&self) -> usize {
         self.live
@@ -468,10 +482,10 @@ impl Client {
         self.unread.load(Ordering::Relaxed) + self.unsent.load(Ordering::Relaxed)
     }
 
-    /// Notes that a blocking command begins or ends to wait.
-    pub(crate) fn waits(&self, waits: bool) {
-        let state = if waits { WAITS } else { RUNS };
-        self.waits.store(state, Ordering::Relaxed);
+    /// Shows others that a blocking command waits, until the result is dropped.
+    pub(crate) fn begin_wait(self: &Arc<Self>) -> Waits {
+        self.waits.store(WAITS, Ordering::Relaxed);
+        Waits(self.clone())
     }
 
     /// Notes whether `CLIENT PAUSE` holds a command.
@@ -578,9 +592,9 @@ impl Client {
         self.seen.lock().user = name;
     }
 
-    /// Whole seconds since the client connected.
-    pub(crate) fn age_s(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.since_ms) / 1000
+    /// How long the connection has been open.
+    pub(crate) fn age_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.since_ms)
     }
 
     /// The name that the client has set.
@@ -655,7 +669,7 @@ impl Client {
              tot-mem={total} events={events} cmd={command} user={user} redir={} resp={} \
              lib-name={} lib-ver={}",
             state.name,
-            self.age_s(now_ms),
+            self.age_ms(now_ms) / 1000,
             now_ms.saturating_sub(*last_ms) / 1000,
             state.db,
             holdings.watched,

@@ -1,23 +1,21 @@
 //! `CLUSTER`, `WAIT` and `WAITAOF`, for cluster clients and operators.
 //!
 //! What this node knows is answered here, from [`super::slots`]. A command that needs other stores
-//! becomes an [`Errand`], which the process runs. The connection starts no other command meanwhile.
+//! becomes an [`NodeRequest`], which the process runs. The connection starts no other command meanwhile.
 //!
 //! Every node answers for every slot, so no client is ever told `MOVED`: a client with an outdated
 //! slot map pays one more hop. `READONLY` and `ASKING` change nothing, since reads are linearizable
 //! everywhere and slots do not migrate between nodes.
 
-use super::clients::Interruption;
 use super::connection::{arity, unknown_subcommand};
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
 use super::upkeep::unanswered;
 use super::{debug, functions};
-use crate::session::jobs::blocking;
-use crate::session::jobs::walk::{integer, Walk};
-use crate::session::start::{Begun, Starting};
-use crate::session::unanswered::{Context, Stage};
-use crate::session::{ClusterMode, Session, ERRAND};
+use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, Scanning};
+use crate::session::jobs::node_request::Requested;
+use crate::session::pipeline::{Context, Pending, Stage, WaitsFor};
+use crate::session::{ClusterMode, Session};
 use crate::users::Change;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
@@ -25,14 +23,14 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::wait::Wanted;
-use rangekv_proto::{Response, StoreId};
+use rangekv_proto::StoreId;
 use rangekv_router::stores::Stores;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 /// A task that a connection gives to its process. Stores are named as operators name them: by name,
 /// number, or node id.
 #[derive(Clone, Debug)]
-pub enum Errand {
+pub enum NodeRequest {
     /// Counts the replicas besides the leader that hold what was written at `key`.
     Wait {
         /// A key of the write; `None` = the connection has written nothing.
@@ -163,85 +161,29 @@ const MANAGED: &[&str] = &[
 ];
 
 impl Session {
-    /// Starts a command of `Scope::Node`. The caller makes sure that no walk or errand is running.
-    pub(crate) fn begin_for_node(
-        &mut self,
-        command: &Starting,
-        args: &[Bytes],
-        stores: &dyn Stores,
-    ) -> Begun {
-        let (number, context) = (command.number, command.context);
-        let begun = match command.spec.name {
+    /// Starts a command of `Scope::Node`.
+    pub(crate) fn start_for_node(&mut self, command: &Pending, stores: &dyn Stores) -> Stage {
+        let (args, context) = (&command.args[..], command.context);
+        let start = match command.spec.name {
             "cluster" => self.begin_cluster(args, context, stores),
             "function" => functions::start(args, context.protocol),
             "config" => self.begin_config_set(command, args),
-            "acl" => self.change_users(command, args).map(Start::Errand),
+            "acl" => self.change_users(command, args).map(Start::Request),
             "debug" => debug::start(args, context.protocol),
-            "migrate" => {
-                migrate::parse(args, context.db).map(|job| Start::Errand(Errand::Migrate(job)))
-            }
-            "shutdown" => migrate::shutdown(args).map(Start::Errand),
+            "migrate" => migrate::parse(args, context.db)
+                .map(|job| Start::Request(NodeRequest::Migrate(job))),
+            "shutdown" => migrate::shutdown(args).map(Start::Request),
             // Earlier writes must have been answered.
-            "wait" | "waitaof" if !self.calls.is_idle() => return Begun::Blocked,
-            "wait" | "waitaof" => self.wait(args, context.protocol).map(Start::Errand),
+            "wait" | "waitaof" if !self.may_start(command, WaitsFor::AllCalls) => {
+                return Stage::Waiting
+            }
+            "wait" | "waitaof" => self.wait(args, context.protocol).map(Start::Request),
             other => Err(unanswered(other)),
         };
-        match begun {
-            Err(error) => Begun::Reply(error),
-            Ok(Start::Reply(reply)) => Begun::Reply(reply),
-            Ok(Start::Walk(_) | Start::Errand(_)) if !self.calls.is_idle() => Begun::Blocked,
-            Ok(Start::Walk(walk)) => self.begin_walk(number, walk),
-            Ok(Start::Errand(errand)) => {
-                let waits = matches!(errand, Errand::Wait { .. });
-                let ends = matches!(errand, Errand::Shutdown { .. });
-                let (node, sink) = (&self.door.node, self.sink.clone());
-                match node.run(errand, sink, Self::token(ERRAND, number, 0)) {
-                    Some(reply) => Begun::Reply(reply),
-                    None if ends => {
-                        self.closing = true;
-                        Begun::Reply(Bytes::new())
-                    }
-                    None => {
-                        self.walking = Some(number);
-                        self.blocked = waits.then(|| self.door.blocked.clone());
-                        self.client.waits(waits);
-                        Begun::Errand
-                    }
-                }
-            }
-        }
-    }
-
-    /// Takes in the node's reply to an errand.
-    pub(crate) fn on_errand(&mut self, token: u64, response: Response) {
-        let mut reply = response.unwrap_or_else(|error| reply::error(&format!("ERR {error}")));
-        if self.reads_functions(token) {
-            return self.functions_read(reply);
-        }
-        if self.blocked.take().is_some() {
-            if self.client.interruption() == Some(Interruption::Error) {
-                reply = reply::error(blocking::UNBLOCKED);
-            }
-            self.client.waits(false);
-        }
-        let Some((entry, place)) = self.of_token(token) else {
-            return;
-        };
-        let done = match &mut entry.stage {
-            Stage::Errand => Some(reply),
-            Stage::Executed(executed) => executed.answered(place, reply),
-            _ => None,
-        };
-        if let Some(reply) = done {
-            entry.stage = Stage::Done(reply);
-        }
-    }
-
-    /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
-    pub(crate) fn interrupt_wait(&mut self) {
-        if self.blocked.is_some() && self.client.interruption().is_some() {
-            // The errand refers to the old one.
-            self.waiter = self.waiter.take().map(|_| Arc::default());
+        match start {
+            Ok(Start::Reply(reply)) | Err(reply) => Stage::Done(reply),
+            Ok(Start::Scan(scan)) => Scanning::start_with(self, command, scan, stores),
+            Ok(Start::Request(request)) => Requested::start(self, command, request),
         }
     }
 
@@ -259,15 +201,14 @@ impl Session {
             Ok(errand) => errand,
             Err(error) => return Some(error),
         };
-        if let Errand::Wait {
+        if let NodeRequest::Wait {
             replicas, local, ..
         } = &mut errand
         {
             *replicas = 0;
             *local = local.map(|_| 0);
         }
-        let token = Self::token(ERRAND, number, place);
-        self.door.node.run(errand, self.sink.clone(), token)
+        self.request(errand, number, place)
     }
 
     fn slot_map(&mut self, stores: &dyn Stores) -> SlotMap {
@@ -344,15 +285,17 @@ impl Session {
             ("keyslot", [key]) => reply::int(i64::from(keys::slot(key))),
             ("countkeysinslot", [slot]) => {
                 let slot = slot_number(slot)?.ok_or_else(|| reply::error("ERR Invalid slot"))?;
-                return Ok(Start::Walk(Walk::slot(slot, None, context.db, protocol)));
+                return Ok(Start::Scan(KeyspaceScan::slot(
+                    slot, None, context.db, protocol,
+                )));
             }
             ("getkeysinslot", [slot, count]) => {
                 let (slot, count) = (slot_number(slot)?, usize::try_from(integer(count)?));
                 let (Some(slot), Ok(count)) = (slot, count) else {
                     return Err(reply::error("ERR Invalid slot or number of keys"));
                 };
-                let walk = Walk::slot(slot, Some(count), context.db, protocol);
-                return Ok(Start::Walk(walk));
+                let walk = KeyspaceScan::slot(slot, Some(count), context.db, protocol);
+                return Ok(Start::Scan(walk));
             }
             ("meet", [host, port]) => return meet(host, port, None),
             ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),
@@ -362,12 +305,12 @@ impl Session {
                     let text = "ERR I tried hard but I can't forget myself...";
                     return Err(reply::error(text));
                 }
-                return Ok(Start::Errand(Errand::Forget(store)));
+                return Ok(Start::Request(NodeRequest::Forget(store)));
             }
-            ("failover", []) => return Ok(Start::Errand(Errand::Failover)),
+            ("failover", []) => return Ok(Start::Request(NodeRequest::Failover)),
             // An election does not need the old leader.
             ("failover", [how]) if how.eq_ignore_ascii_case(b"force") => {
-                return Ok(Start::Errand(Errand::Failover));
+                return Ok(Start::Request(NodeRequest::Failover));
             }
             ("failover", [how]) if how.eq_ignore_ascii_case(b"takeover") => {
                 let text = "ERR TAKEOVER would lead without a majority, which no store does";
@@ -376,7 +319,7 @@ impl Session {
             ("failover", _) => return Err(reply::error("ERR syntax error")),
             ("metaraft", [sub, rest @ ..]) => {
                 let metaraft = metaraft(sub, rest)?;
-                return Ok(Start::Errand(Errand::Metaraft(metaraft, protocol)));
+                return Ok(Start::Request(NodeRequest::Metaraft(metaraft, protocol)));
             }
             ("meet", _) => return Err(arity("cluster|meet")),
             _ => return Err(unknown_subcommand("CLUSTER", &args[1])),
@@ -393,18 +336,18 @@ impl Session {
     }
 
     /// `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`.
-    fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<Errand, Bytes> {
+    fn wait(&mut self, args: &[Bytes], protocol: Protocol) -> Result<NodeRequest, Bytes> {
         let Wanted {
             local,
             replicas,
             timeout_ms,
         } = Wanted::parse(args).map_err(|error| error.to_reply())?;
-        Ok(Errand::Wait {
+        Ok(NodeRequest::Wait {
             key: self.last_write.clone(),
             replicas,
             local,
             timeout_ms,
-            waiter: self.waiter.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            waiter: self.ending.waiter(),
             protocol,
         })
     }
@@ -413,8 +356,8 @@ impl Session {
 /// How a command of `Scope::Node` is answered.
 pub(crate) enum Start {
     Reply(Bytes),
-    Walk(Walk),
-    Errand(Errand),
+    Scan(KeyspaceScan),
+    Request(NodeRequest),
 }
 
 /// The slot of this number; `None` if it does not exist.
@@ -452,7 +395,7 @@ fn meet(host: &[u8], port: &[u8], bus: Option<&Bytes>) -> Result<Start, Bytes> {
     if host.is_empty() || !host.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(invalid());
     }
-    Ok(Start::Errand(Errand::Meet {
+    Ok(Start::Request(NodeRequest::Meet {
         host: host.to_owned(),
         port,
         bus_port,

@@ -3,10 +3,10 @@
 //! `CONFIG SET` is an errand: it is answered when the change is replicated. `requirepass` changes the user `default`.
 //! Errors are those of Redis.
 
-use super::cluster::{Errand, Start};
+use super::cluster::{NodeRequest, Start};
 use super::connection::{arity, help, unknown_subcommand};
-use crate::session::start::Starting;
-use crate::session::{ClusterMode, Config, Door, Session, ERRAND};
+use crate::session::pipeline::Pending;
+use crate::session::{ClusterMode, Config, Door, Session};
 use crate::settings::{self, Change, Parameter, Values, PARAMETERS};
 use crate::settings::{
     CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
@@ -167,7 +167,7 @@ impl Session {
     /// Starts a `CONFIG SET`. The error is the reply.
     pub(crate) fn begin_config_set(
         &mut self,
-        command: &Starting,
+        command: &Pending,
         args: &[Bytes],
     ) -> Result<Start, Bytes> {
         let values = self.config_set(&args[2..], &Values::default())?;
@@ -179,7 +179,10 @@ impl Session {
         } else if values.is_empty() {
             return Ok(Start::Reply(reply::ok()));
         }
-        Ok(Start::Errand(Errand::Settings(Change { values, password })))
+        Ok(Start::Request(NodeRequest::Settings(Change {
+            values,
+            password,
+        })))
     }
 
     /// Answers a `CONFIG` of an executed transaction. `pending` collects the transaction's changes. Returns `None` if the
@@ -208,9 +211,8 @@ impl Session {
         values: Values,
     ) -> Option<Bytes> {
         let password = None;
-        let errand = Errand::Settings(Change { values, password });
-        let token = Self::token(ERRAND, number, place);
-        self.door.node.run(errand, self.sink.clone(), token)
+        let errand = NodeRequest::Settings(Change { values, password });
+        self.request(errand, number, place)
     }
 
     /// Answers any subcommand but `SET`, as if the changes in `pending` were made.

@@ -4,7 +4,7 @@
 
 use super::clients::{ClientState, ClientType};
 use super::info::REDIS_VERSION;
-use crate::session::jobs::walk::integer;
+use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use crate::settings::Values;
 use bytes::Bytes;
@@ -79,7 +79,7 @@ impl Session {
             "hello" => self.hello(args),
             "auth" => self.auth(args),
             "quit" => {
-                self.closing = true;
+                self.ending.is_closing = true;
                 self.end_subscriptions();
                 Ok(reply::ok())
             }

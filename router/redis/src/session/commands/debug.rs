@@ -2,7 +2,7 @@
 //!
 //! `DEBUG SLEEP` lets the client wait for its reply. In Redis all clients wait: see `CLIENT PAUSE` for that.
 
-use super::cluster::{Errand, Start};
+use super::cluster::{NodeRequest, Start};
 use super::connection::help;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
@@ -41,7 +41,7 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
             if ms == 0 {
                 Start::Reply(reply::ok())
             } else {
-                Start::Errand(Errand::Sleep { ms })
+                Start::Request(NodeRequest::Sleep { ms })
             }
         }
         (b"error", [text]) => Start::Reply(reply::error(&String::from_utf8_lossy(text))),

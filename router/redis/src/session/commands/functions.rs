@@ -1,13 +1,12 @@
 //! `FUNCTION`, and the functions that `FCALL` runs. This node may have to [read](crate::functions) them first.
 
-use super::cluster::{Errand, Start};
+use super::cluster::{NodeRequest, Start};
 use super::connection::{help, unknown_subcommand};
 use crate::functions::{Functions, Reading};
 use crate::reply as parse;
-use crate::session::jobs::together::{is_exec, is_or_has};
-use crate::session::start::{Begun, Starting};
-use crate::session::unanswered::Stage;
-use crate::session::{Session, ERRAND};
+use crate::session::jobs::cross_range::{is_exec, is_or_has};
+use crate::session::pipeline::{Pending, Stage};
+use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model::intake::make;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -40,7 +39,6 @@ const HELP: &[&str] = &[
 
 /// A read of the functions for a command that waits for it.
 pub(crate) struct Learning {
-    number: u64,
     reading: Reading,
     is_done: bool,
 }
@@ -62,92 +60,86 @@ pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> 
     let mut sent = args.to_vec();
     sent[0] = Internal::Function.arg();
     let command = encode_command(protocol, 0, &sent);
-    Ok(Start::Errand(Errand::Functions { command, changes }))
+    Ok(Start::Request(NodeRequest::Functions { command, changes }))
 }
 
 impl Session {
-    /// Puts the text of libraries into a command that calls functions. Returns how the command begins if that is not
+    /// Puts the text of libraries into a command that calls functions. Returns the command's stage if that is not
     /// possible: it waits while the functions are read, or is answered with an error.
-    pub(crate) fn find_functions(
-        &mut self,
-        command: &Starting,
-        args: &mut Vec<Bytes>,
-        now_ms: u64,
-    ) -> Option<Begun> {
-        let Starting { number, spec, .. } = *command;
-        if !is_or_has(spec, args, lacks_library) {
+    #[inline]
+    pub(crate) fn find_functions(&mut self, command: &mut Pending, now_ms: u64) -> Option<Stage> {
+        if !is_or_has(command.spec, &command.args, lacks_library) {
             return None;
         }
+        let functions = &self.door.pubsub.functions;
         loop {
-            let learning = self.learning.as_ref().filter(|l| l.number == number);
+            let learning = command.history.as_ref().and_then(|it| it.learning.as_ref());
             if learning.is_some_and(|learning| !learning.is_done) {
-                return Some(Begun::Blocked);
+                return Some(Stage::Waiting);
             }
             let since = learning.map(|learning| learning.reading);
-            let functions = &self.door.pubsub.functions;
-            let found = if is_exec(spec) {
-                in_transaction(functions, args, now_ms, since)
+            let found = if is_exec(command.spec) {
+                in_transaction(functions, &command.args, now_ms, since)
             } else {
-                in_call(functions, args, now_ms, since)
+                in_call(functions, &command.args, now_ms, since)
             };
             if let Some(found) = found {
-                *args = found;
-                self.learning = None;
+                command.args = found;
                 return None;
             }
-            self.learning = Some(Learning {
-                number,
+            let mut learning = Learning {
                 reading: functions.begin(now_ms),
                 is_done: false,
-            });
+            };
             let read = [Internal::Libraries.arg()];
-            let errand = Errand::Functions {
+            let request = NodeRequest::Functions {
                 command: encode_command(Protocol::Resp2, 0, &read),
                 changes: false,
             };
-            let token = Self::token(ERRAND, number, 0);
-            let answered = self.door.node.run(errand, self.sink.clone(), token);
-            let Some(reply) = answered else {
-                return Some(Begun::Blocked);
-            };
-            if let Some(error) = self.learn(reply) {
-                return Some(Begun::Reply(error));
+            if let Some(reply) = self.request(request, command.number, 0) {
+                if let Err(error) = learning.learn(functions, reply) {
+                    return Some(Stage::Done(error));
+                }
             }
+            command.history().learning = Some(learning);
         }
     }
 
-    /// Takes in the libraries; returns the error if they could not be read.
-    fn learn(&mut self, reply: Bytes) -> Option<Bytes> {
-        let learning = self.learning.as_mut()?;
-        let record = parse::bulk(&reply).flatten();
-        let functions = &self.door.pubsub.functions;
-        learning.is_done = record.is_some_and(|record| functions.learn(learning.reading, &record));
-        if learning.is_done {
-            return None;
-        }
-        self.learning = None;
-        Some(if parse::is_error(&reply) {
-            reply
-        } else {
-            reply::error("ERR the functions were written by another version")
-        })
+    /// Whether the process reads the functions for this command.
+    pub(crate) fn reads_functions(&self, number: u64) -> bool {
+        let history = self
+            .pipeline
+            .command(number)
+            .and_then(|it| it.history.as_ref());
+        let learning = history.and_then(|history| history.learning.as_ref());
+        learning.is_some_and(|learning| !learning.is_done)
     }
 
-    /// Whether an errand reads the functions for a command.
-    pub(crate) fn reads_functions(&self, token: u64) -> bool {
-        let learning = self.learning.as_ref().filter(|learning| !learning.is_done);
-        learning.is_some_and(|learning| Self::token(ERRAND, learning.number, 0) == token)
-    }
-
-    /// The errand has ended. The command begins again.
-    pub(crate) fn functions_read(&mut self, reply: Bytes) {
-        let number = self.learning.as_ref().map(|learning| learning.number);
-        let Some(error) = self.learn(reply) else {
+    /// Takes in the functions that were read for a command. The command can start now.
+    pub(crate) fn functions_read(&mut self, number: u64, reply: Bytes, now_ms: u64) {
+        let command = self.pipeline.command_mut(number);
+        let Some(learning) = command.and_then(|it| it.history().learning.as_mut()) else {
             return;
         };
-        let index = number.and_then(|number| number.checked_sub(self.first));
-        if let Some(entry) = index.and_then(|index| self.queue.get_mut(index as usize)) {
-            entry.stage = Stage::Done(error);
+        if let Err(error) = learning.learn(&self.door.pubsub.functions, reply) {
+            self.pipeline.set_stage(number, Stage::Done(error), now_ms);
+        }
+    }
+}
+
+impl Learning {
+    /// Takes in the libraries. The error is the reply to the command.
+    fn learn(&mut self, functions: &Functions, reply: Bytes) -> Result<(), Bytes> {
+        let record = parse::bulk(&reply).flatten();
+        self.is_done = record.is_some_and(|record| functions.learn(self.reading, &record));
+        if self.is_done {
+            Ok(())
+        } else if parse::is_error(&reply) {
+            Err(reply)
+        } else {
+            Err(reply::error(
+                "ERR the functions were written by another version",
+            ))
         }
     }
 }

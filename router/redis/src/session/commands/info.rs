@@ -7,7 +7,6 @@ use crate::session::{Door, Session};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::Reply;
-use std::sync::Arc;
 
 /// Sections in the order in which Redis shows them. [`KEYSPACE`] is the last, because its keys are counted after the
 /// other sections are written.
@@ -236,16 +235,14 @@ fn server(door: &Door) -> Vec<(String, String)> {
         ("process_id", std::process::id().to_string()),
         ("server_time_usec", door.node.unix_micros().to_string()),
     ]);
-    if let Some(transactions) = &door.transactions {
-        let (store, boot) = transactions.process;
-        all.extend(lines([("run_id", crate::session::node_id(boot, store))]));
-    }
+    let (store, boot) = door.transactions.process;
+    all.extend(lines([("run_id", crate::session::node_id(boot, store))]));
     all
 }
 
 fn clients(door: &Door) -> Vec<(String, String)> {
     // The door itself holds one reference.
-    let blocked = Arc::strong_count(&door.blocked) - 1;
+    let blocked = door.clients.blocked();
     let (watching, watched_keys) = door.clients.watching();
     lines([
         ("connected_clients", door.clients.count().to_string()),
@@ -380,7 +377,10 @@ fn errors<'a>(
 mod tests {
     use super::*;
     use crate::session::Node;
+    use rangekv_proto::{ReplySink, Response, StoreId};
+    use rangekv_router::txn::Transactions;
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::Arc;
     use std::sync::{OnceLock, Weak};
 
     /// Counts a byte and resets the counters, once, while `INFO` is being answered.
@@ -405,10 +405,20 @@ mod tests {
         }
     }
 
+    impl ReplySink for Resets {
+        fn complete(&self, _: u64, _: Response) {}
+    }
+
+    fn door(node: Arc<Resets>) -> Door {
+        let (config, sink) = (crate::session::Config::default(), node.clone());
+        let transactions = Transactions::new(StoreId(1), 1, Arc::default(), config.policy, sink);
+        Door::new(config, Arc::default(), Arc::new(transactions), node)
+    }
+
     #[test]
     fn a_reset_may_come_in_between() {
         let node = Arc::<Resets>::default();
-        let door = Arc::new(Door::new(Default::default(), Arc::default(), node.clone()));
+        let door = Arc::new(door(node.clone()));
         assert!(node.door.set(Arc::downgrade(&door)).is_ok());
         let lines = own_lines(&door, "stats");
         let received = ("total_net_input_bytes".to_owned(), "0".to_owned());
@@ -417,7 +427,7 @@ mod tests {
 
     #[test]
     fn nothing_is_left_to_save() {
-        let door = Door::new(Default::default(), Arc::default(), Arc::<Resets>::default());
+        let door = door(Arc::<Resets>::default());
         let text = door.info_text(&["INFO".into(), "persistence".into()]);
         for line in ["rdb_changes_since_last_save:0\r", "rdb_last_save_time:0\r"] {
             assert!(text.contains(line), "{text}");

@@ -6,7 +6,7 @@ use super::clients::{owners, Client, ClientType, Clients};
 use super::connection::client_type;
 use super::pubsub::Shape;
 use crate::pubsub::Ask;
-use crate::session::jobs::walk::integer;
+use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
@@ -82,7 +82,7 @@ impl<'a> Filter<'a> {
             && is(self.local_address, &client.local_address)
             && self.kind.is_none_or(|kind| client.is_a(kind))
             && self.user.is_none_or(|user| client.user() == user)
-            && clients.age_ms(client) >= self.age_ms_min
+            && client.age_ms(clients.now_ms()) >= self.age_ms_min
     }
 }
 
@@ -133,7 +133,7 @@ impl Session {
         self.door.clients.note_time(now_ms);
         let is_own = filter.includes_asker && filter.matches(&self.client, &self.door.clients);
         // It still gets the reply.
-        self.closing |= is_own;
+        self.ending.is_closing |= is_own;
         if let Some(id) = filter.id {
             *others = owners(id, std::mem::take(others));
         }

@@ -1,7 +1,7 @@
 //! `MIGRATE` and `SHUTDOWN`: what they ask of the node.
 
-use super::cluster::Errand;
-use crate::session::jobs::walk::integer;
+use super::cluster::NodeRequest;
+use crate::session::jobs::keyspace_scan::integer;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
@@ -95,7 +95,7 @@ pub(crate) fn parse(args: &[Bytes], from_db: u8) -> Result<Migration, Bytes> {
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. Nothing is unsaved, so only `NOW` makes a difference.
-pub(crate) fn shutdown(args: &[Bytes]) -> Result<Errand, Bytes> {
+pub(crate) fn shutdown(args: &[Bytes]) -> Result<NodeRequest, Bytes> {
     let (mut save, mut now, mut abort) = (None, false, false);
     let mut is_wrong = false;
     for option in &args[1..] {
@@ -114,7 +114,7 @@ pub(crate) fn shutdown(args: &[Bytes]) -> Result<Errand, Bytes> {
     if abort {
         return Err(reply::error("ERR No shutdown in progress."));
     }
-    Ok(Errand::Shutdown { now })
+    Ok(NodeRequest::Shutdown { now })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::clients::HangUp;
 use super::pubsub::Shape;
 use crate::functions::Functions;
 use crate::pubsub::Ask;
-use crate::session::jobs::together::is_exec;
+use crate::session::jobs::cross_range::is_exec;
 use crate::session::Session;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -109,28 +109,11 @@ impl Session {
         let pause = &self.door.pubsub.pause;
         let writes = may_write(spec, args, &self.door.pubsub.functions);
         let until_ms = pause.holds(writes, now_ms, unix_ms);
-        if until_ms.is_some() {
+        if let Some(until_ms) = until_ms {
             pause.note(self.client.id, self.client.thread());
-            self.held_until_ms = until_ms;
+            self.pipeline.pause(until_ms);
         }
         until_ms.is_some()
-    }
-
-    /// Starts the deadlines of commands anew that were held by a pause. The pause may be over, or
-    /// may have changed.
-    pub(crate) fn after_pause(&mut self, now_ms: u64) {
-        if self.held_until_ms.take().is_some() {
-            self.give_time(now_ms);
-        }
-    }
-
-    /// Counts the connection among the blocked ones while a pause holds it. A blocking command counts already.
-    pub(crate) fn show_pause(&mut self) {
-        let is_paused = self.held_until_ms.is_some() && self.blocked_on.is_none();
-        if is_paused != self.paused.is_some() {
-            self.paused = is_paused.then(|| self.door.blocked.clone());
-            self.client.set_paused(is_paused);
-        }
     }
 
     /// What `CLIENT PAUSE` or `CLIENT UNPAUSE` asks of all nodes. `Err` is the reply if it is wrong.

@@ -18,13 +18,14 @@ use super::scripting;
 use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{Answer, Ask, Hub, Outbox, Space};
 use crate::reply as parse;
-use crate::session::start::{Begun, Starting};
-use crate::session::unanswered::{Stage, Unanswered};
-use crate::session::{Session, QUESTION};
+use crate::session::jobs::{Env, Heard, Job, Step};
+use crate::session::pipeline::{Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::{token, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::script::messages::Message;
 use rangekv_model_redis::table::spec::{Flags, Group, Scope, Spec};
 use rangekv_proto::{PeerCall, Response};
 use rangekv_router::stores::Stores;
@@ -61,21 +62,21 @@ pub(crate) struct Subscriptions {
     left: usize,
     /// Since when `left` has been above the soft limit.
     over_since_ms: Option<u64>,
-    /// Commands that wait for other nodes, and until when they wait; in order.
-    asking: VecDeque<(u64, u64)>,
-    /// Messages that follow the reply at the front of the queue; `None` = messages need not wait for it.
+    /// What others are to hear of this connection's scripts that have taken effect.
+    pub unsent: VecDeque<Message>,
+    /// Messages that follow the reply at the front of the pipeline; `None` = messages need not wait for it.
     pub behind_reply: Option<BytesMut>,
 }
 
-/// A question to other nodes.
+/// A question to other nodes, and the job of a command that asks one.
 pub(crate) struct Asking {
     answer: Answer,
     /// Nodes that have not answered.
     missing: usize,
     /// A node has answered with an error.
     has_failed: bool,
-    /// Bytes of the question.
-    bytes: usize,
+    /// The reply is made without the missing nodes at this time.
+    pub until_ms: u64,
     shape: Shape,
 }
 
@@ -105,7 +106,7 @@ impl Subscriptions {
             outbox: None,
             left: 0,
             over_since_ms: None,
-            asking: VecDeque::new(),
+            unsent: VecDeque::new(),
             behind_reply: None,
         }
     }
@@ -164,13 +165,9 @@ impl Session {
     }
 
     /// Whether the last command taken in must run before the next is taken in.
-    pub(crate) fn holds_back(&self) -> bool {
-        let entry = self.waiting.back().and_then(|number| {
-            let index = number.checked_sub(self.first)?;
-            self.queue.get(index as usize)
-        });
-        let stage = entry.map(|entry| &entry.stage);
-        matches!(stage, Some(Stage::Waiting { spec, .. }) if is_subscription(spec))
+    pub(crate) fn awaits_subscription(&self) -> bool {
+        let last = self.pipeline.last_waiting();
+        last.is_some_and(|command| is_subscription(command.spec))
     }
 
     /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
@@ -203,42 +200,19 @@ impl Session {
         )))
     }
 
-    /// Starts a Pub/Sub command. No earlier command is held back.
-    pub(crate) fn begin_pubsub(
-        &mut self,
-        command: &Starting,
-        args: &[Bytes],
-        now_ms: u64,
-        stores: &dyn Stores,
-    ) -> Begun {
-        let Starting { number, spec, .. } = *command;
-        if is_subscription(spec) {
-            if number != self.first {
-                return Begun::Blocked;
-            }
-            let confirmations = self.change_subscriptions(spec, args);
-            if spec.name.ends_with("unsubscribe") {
-                // No message of a subscription follows its end.
-                self.take_all();
-            }
-            self.out.extend_from_slice(&confirmations);
-            // Confirmations are no replies: they are written whatever CLIENT REPLY says.
-            return Begun::Reply(Bytes::new());
+    /// Runs `SUBSCRIBE` or one of its relatives outside a transaction.
+    fn start_subscription(&mut self, command: &Pending) -> Stage {
+        if !self.may_start(command, WaitsFor::AllReplies) {
+            return Stage::Waiting;
         }
-        if !self.calls.is_idle() {
-            return Begun::Blocked;
+        let confirmations = self.change_subscriptions(command.spec, &command.args);
+        if command.spec.name.ends_with("unsubscribe") {
+            // No message of a subscription follows its end.
+            self.take_all();
         }
-        match self.ask(number, 0, spec, args, now_ms, stores) {
-            Ok(reply) => Begun::Reply(reply),
-            Err(asking) => {
-                if matches!(asking.shape, Shape::Told(_)) {
-                    // What follows may rely on it.
-                    self.walking = Some(number);
-                }
-                self.asked(number, now_ms);
-                Begun::Others(asking)
-            }
-        }
+        self.output.buffer.extend_from_slice(&confirmations);
+        // Confirmations are no replies: they are written whatever CLIENT REPLY says.
+        Stage::Done(Bytes::new())
     }
 
     /// Runs a command that [asks other nodes](asks_others). Returns the reply, or the question that they have yet to answer.
@@ -311,72 +285,19 @@ impl Session {
             answer,
             missing: others.len(),
             has_failed: false,
-            bytes: ask.len(),
+            until_ms: now_ms + self.door.config.others_ms,
             shape,
         };
         for store in others {
             let message = PeerCall::PubSub(ask.clone());
-            let token = Self::token(QUESTION, number, place);
+            let token = token::new(token::QUESTION, number, place);
             stores.call(store, message, &self.sink, token);
         }
         Err(Box::new(asking))
     }
 
-    /// Starts the time that other nodes have to answer command `number`.
-    pub(crate) fn asked(&mut self, number: u64, now_ms: u64) {
-        let until_ms = now_ms + self.door.config.others_ms;
-        self.pubsub.asking.push_back((number, until_ms));
-    }
-
-    /// Takes in another node's answer.
-    pub(crate) fn on_other(&mut self, token: u64, response: &Response) {
-        let hub = self.pubsub.hub.clone();
-        let Some((entry, place)) = self.of_token(token) else {
-            return;
-        };
-        let done = match &mut entry.stage {
-            Stage::Others(asking) => asking.heard(response, &hub, entry.context.protocol),
-            Stage::Executed(executed) => executed.heard(place, response, &hub),
-            _ => None,
-        };
-        if let Some(reply) = done {
-            entry.stage = Stage::Done(reply);
-        }
-        while let Some(&(number, _)) = self.pubsub.asking.front() {
-            let index = number.checked_sub(self.first);
-            let entry = index.and_then(|index| self.queue.get(index as usize));
-            let is_open =
-                |entry: &Unanswered| matches!(entry.stage, Stage::Others(_) | Stage::Executed(_));
-            if entry.is_some_and(is_open) {
-                break;
-            }
-            self.pubsub.asking.pop_front();
-        }
-    }
-
-    /// Replies without the nodes that have not answered in time, and disconnects a client that was
-    /// above the soft limit for too long.
+    /// Disconnects a client that was above the soft limit for too long.
     pub(crate) fn pubsub_timer(&mut self, now_ms: u64) {
-        while let Some(&(number, until_ms)) = self.pubsub.asking.front() {
-            if until_ms > now_ms {
-                break;
-            }
-            self.pubsub.asking.pop_front();
-            let index = number.checked_sub(self.first);
-            let entry = index.and_then(|index| self.queue.get_mut(index as usize));
-            let Some(entry) = entry else {
-                continue;
-            };
-            let hub = &self.pubsub.hub;
-            let done = match &mut entry.stage {
-                Stage::Others(asking) => Some(asking.give_up(hub, entry.context.protocol)),
-                Stage::Executed(executed) => executed.give_up(hub),
-                _ => None,
-            };
-            if let Some(reply) = done {
-                entry.stage = Stage::Done(reply);
-            }
-        }
         let Some(outbox) = &self.pubsub.outbox else {
             return;
         };
@@ -392,10 +313,7 @@ impl Session {
 
     /// The latest time for the next call of [`pubsub_timer`](Self::pubsub_timer).
     pub(crate) fn next_pubsub_timer(&self) -> Option<u64> {
-        let asking = self.pubsub.asking.front().map(|(_, until_ms)| *until_ms);
-        let outbox = self.pubsub.outbox.as_ref();
-        let over = outbox.and_then(|outbox| Some(self.pubsub.over_since_ms? + outbox.soft_ms()));
-        asking.into_iter().chain(over).min()
+        Some(self.pubsub.over_since_ms? + self.pubsub.outbox.as_ref()?.soft_ms())
     }
 
     /// Moves messages to the buffer of replies until it is full.
@@ -414,7 +332,7 @@ impl Session {
         } else {
             None
         };
-        if self.closing {
+        if self.ending.is_closing {
             self.end_subscriptions();
         }
     }
@@ -435,11 +353,13 @@ impl Session {
 
     /// Where messages are written now.
     fn messages_buffer(&mut self) -> &mut BytesMut {
-        let stage = self.queue.front().map(|entry| &entry.stage);
-        if matches!(stage, Some(Stage::Stream(_))) {
+        if self.is_streaming() {
             self.pubsub.behind_reply.get_or_insert_default();
         }
-        self.pubsub.behind_reply.as_mut().unwrap_or(&mut self.out)
+        self.pubsub
+            .behind_reply
+            .as_mut()
+            .unwrap_or(&mut self.output.buffer)
     }
 
     /// Runs `SUBSCRIBE` or one of its relatives, and returns the confirmations. The caller writes them before it
@@ -486,10 +406,64 @@ impl Session {
     }
 }
 
+impl Job for Asking {
+    /// The commands behind a `MONITOR` or `CLIENT TRACKING` may rely on the other nodes knowing of it.
+    fn holds(&self) -> Holds {
+        match self.shape {
+            Shape::Told(_) => Holds::AllCommands,
+            _ => Holds::Nothing,
+        }
+    }
+
+    fn uses(&self) -> Uses {
+        Uses::NoKey
+    }
+
+    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
+        let Heard::OtherNode { response, .. } = heard else {
+            return Step::Running;
+        };
+        let reply = self.heard(&response, &env.door.pubsub, env.command.context.protocol);
+        reply.map_or(Step::Running, Step::NodeReply)
+    }
+
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        Some(self.until_ms)
+    }
+
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+        if env.now_ms < self.until_ms {
+            return Step::Running;
+        }
+        Step::NodeReply(self.give_up(&env.door.pubsub, env.command.context.protocol))
+    }
+}
+
 impl Asking {
-    /// Bytes that are kept for the question.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+    /// Starts a command that [asks other nodes](asks_others).
+    pub(crate) fn start(
+        session: &mut Session,
+        command: &Pending,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Stage {
+        if is_subscription(command.spec) {
+            return session.start_subscription(command);
+        }
+        if !session.may_start(command, WaitsFor::AllCalls) {
+            return Stage::Waiting;
+        }
+        match session.ask(
+            command.number,
+            0,
+            command.spec,
+            &command.args,
+            now_ms,
+            stores,
+        ) {
+            Ok(reply) => Stage::Done(reply),
+            Err(asking) => Stage::Running(asking),
+        }
     }
 
     /// Takes in a node's answer. Returns the reply if it was the last answer.

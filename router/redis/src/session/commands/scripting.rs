@@ -4,7 +4,7 @@ use super::connection::{arity, help, unknown_subcommand};
 use super::info;
 use super::pubsub::{introspection, Shape};
 use crate::pubsub::{Answer, Ask, Hub};
-use crate::session::{Door, Session, QUESTION};
+use crate::session::{token, Door, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer as Evaluated;
 use rangekv_model_redis::codec::Protocol;
@@ -178,7 +178,7 @@ impl Session {
         for message in messages {
             match message {
                 Message::Read(keys) => self.script_has_read(keys.as_deref()),
-                message => self.unsent.push_back(message),
+                message => self.pubsub.unsent.push_back(message),
             }
         }
         reply
@@ -195,7 +195,7 @@ impl Session {
     pub(crate) fn tell(&self, others: &[StoreId], ask: &Ask, stores: &dyn Stores) {
         let encoded = ask.encode();
         // No unanswered command has this number.
-        let token = Self::token(QUESTION, self.first.wrapping_sub(1), 0);
+        let token = token::new(token::QUESTION, self.pipeline.first().wrapping_sub(1), 0);
         for store in others {
             let call = PeerCall::PubSub(encoded.clone());
             stores.call(*store, call, &self.sink, token);
@@ -205,17 +205,17 @@ impl Session {
     /// Takes in that the session has answered a command of a transaction. The messages behind that command may leave.
     pub(crate) fn pass_turn(&mut self, stores: &dyn Stores) {
         self.send_messages(stores);
-        self.unsent.pop_front();
+        self.pubsub.unsent.pop_front();
     }
 
     /// Publishes the messages of scripts that have taken effect, up to the next [turn](Message::Turn), and shows their
     /// commands. Nobody waits for the answers.
     pub(crate) fn send_messages(&mut self, stores: &dyn Stores) {
-        if self.unsent.is_empty() {
+        if self.pubsub.unsent.is_empty() {
             return;
         }
         let others = stores.others();
-        while let Some(message) = self.unsent.pop_front() {
+        while let Some(message) = self.pubsub.unsent.pop_front() {
             let (shard, channel, payload) = match message {
                 Message::Published {
                     is_shard,
@@ -231,7 +231,7 @@ impl Session {
                     continue;
                 }
                 Message::Read(_) => unreachable!("the keys were taken off with the reply"),
-                Message::Turn => return self.unsent.push_front(message),
+                Message::Turn => return self.pubsub.unsent.push_front(message),
             };
             self.door.pubsub.publish(shard, &channel, &payload);
             let ask = Ask::Publish {

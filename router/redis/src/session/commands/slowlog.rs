@@ -103,7 +103,7 @@ impl Session {
     /// When the next command begins, in Unix microseconds; `None` if commands are not timed. In a
     /// pipeline this is the time when the previous command was answered.
     pub(crate) fn start_lap(&mut self) -> Option<u64> {
-        let lap = self.lap_us.take();
+        let lap = self.telemetry.lap_us.take();
         let matters = self.door.settings.logs_slow();
         matters.then(|| lap.unwrap_or_else(|| self.door.node.unix_micros()))
     }
@@ -113,7 +113,7 @@ impl Session {
         if let Some(began_us) = began_us {
             let now_us = self.door.node.unix_micros();
             self.note(|| args.to_vec(), now_us.saturating_sub(began_us));
-            self.lap_us = Some(now_us);
+            self.telemetry.lap_us = Some(now_us);
         }
     }
 

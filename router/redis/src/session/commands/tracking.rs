@@ -11,10 +11,10 @@
 use super::connection::on_or_off;
 use crate::pubsub::caches::Cacher;
 use crate::pubsub::Hub;
-use crate::session::jobs::together::is_exec;
-use crate::session::jobs::walk::integer;
-use crate::session::start::Starting;
-use crate::session::unanswered::{Context, Stage};
+use crate::session::jobs::cross_range::is_exec;
+use crate::session::jobs::keyspace_scan::integer;
+use crate::session::pipeline::Pending;
+use crate::session::pipeline::{Context, Stage};
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Command;
@@ -370,7 +370,8 @@ impl Session {
     }
 
     /// Remembers the keys that a command is about to read.
-    pub(crate) fn remember(&mut self, command: &Starting, args: &[Bytes]) {
+    pub(crate) fn remember(&mut self, command: &Pending) {
+        let args = &command.args;
         let tracking = &mut self.tracking;
         let mut is_wanted = command.context.remembered;
         if !is_exec(command.spec) || !tracking.follows_reads() {
@@ -406,9 +407,8 @@ impl Session {
         let Some(script) = &self.tracking.script else {
             return;
         };
-        let index = script.number.checked_sub(self.first);
-        let entry = index.and_then(|index| self.queue.get(index as usize));
-        if entry.is_none_or(|entry| matches!(entry.stage, Stage::Done(_))) {
+        let entry = self.pipeline.get(script.number);
+        if entry.is_none_or(|entry| matches!(entry.stage(), Stage::Done(_))) {
             self.tracking.end_script();
         }
     }

@@ -23,7 +23,8 @@ use crate::pubsub::Hub;
 use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
 use crate::session::acl::users::changes_users;
-use crate::session::unanswered::{Context, Stage, Unanswered};
+use crate::session::jobs::{Env, Heard, Job, Step};
+use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses};
 use crate::session::Session;
 use crate::settings::Values;
 use bytes::Bytes;
@@ -68,7 +69,7 @@ pub(crate) enum Taken {
     Answered(Bytes),
 }
 
-/// A transaction that was executed, and whose reply waits for other nodes.
+/// The job of a transaction that was executed, and whose reply waits for nodes.
 pub(crate) struct Executed {
     protocol: Protocol,
     /// Replies by place; empty where a reply is missing.
@@ -81,15 +82,44 @@ pub(crate) struct Executed {
     missing: usize,
 }
 
-impl Executed {
-    /// Bytes that are kept for the transaction.
-    pub(crate) fn bytes(&self) -> usize {
-        let asking = self.asking.iter().map(|(_, asking)| asking.bytes());
-        self.places.iter().map(Bytes::len).chain(asking).sum()
+impl Job for Executed {
+    /// The connection takes in no command behind the `EXEC`, and all commands before it are answered.
+    fn holds(&self) -> Holds {
+        Holds::Nothing
     }
 
+    fn uses(&self) -> Uses {
+        Uses::AnyKey
+    }
+
+    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
+        let reply = match heard {
+            Heard::OwnNode { place, reply } => self.answered(place, reply),
+            Heard::OtherNode { place, response } => self.heard(place, &response, &env.door.pubsub),
+            Heard::Call(_) | Heard::Transaction(..) => None,
+        };
+        reply.map_or(Step::Running, Step::NodeReply)
+    }
+
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        self.asking.first().map(|(_, asking)| asking.until_ms)
+    }
+
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+        if self
+            .next_timer(env.is_first)
+            .is_none_or(|at_ms| env.now_ms < at_ms)
+        {
+            return Step::Running;
+        }
+        let reply = self.give_up(&env.door.pubsub);
+        reply.map_or(Step::Running, Step::NodeReply)
+    }
+}
+
+impl Executed {
     /// Takes in another node's answer. Returns the whole reply if it was the last answer.
-    pub(crate) fn heard(&mut self, place: usize, response: &Response, hub: &Hub) -> Option<Bytes> {
+    fn heard(&mut self, place: usize, response: &Response, hub: &Hub) -> Option<Bytes> {
         let at = self
             .asking
             .binary_search_by_key(&place, |(at, _)| *at)
@@ -99,7 +129,7 @@ impl Executed {
     }
 
     /// Takes in the reply at a place. Returns the whole reply if it was the last.
-    pub(crate) fn answered(&mut self, place: usize, reply: Bytes) -> Option<Bytes> {
+    fn answered(&mut self, place: usize, reply: Bytes) -> Option<Bytes> {
         let at = self.places.get_mut(place).filter(|at| at.is_empty())?;
         *at = reply;
         self.missing -= 1;
@@ -114,7 +144,7 @@ impl Executed {
 
     /// Goes on without the nodes that have not answered. Returns the whole reply if nothing else is
     /// missing.
-    pub(crate) fn give_up(&mut self, hub: &Hub) -> Option<Bytes> {
+    fn give_up(&mut self, hub: &Hub) -> Option<Bytes> {
         let mut whole = None;
         for (place, asking) in std::mem::take(&mut self.asking) {
             if self.places[place].is_empty() {
@@ -190,7 +220,7 @@ impl Transaction {
     }
 }
 
-/// Whether the command's reply goes through [`finish_front`](Session::finish_front).
+/// Whether the command's reply goes through [`finish_first`](Session::finish_first).
 pub(crate) fn is_finished_here(spec: &Spec) -> bool {
     spec.group == Group::Transactions
 }
@@ -297,7 +327,7 @@ impl Session {
         let mut to_door = false;
         let mut sent_as = &exec::READS;
         let mut publishes = false;
-        let number = self.next_number();
+        let number = self.pipeline.next_number();
         let mut commands = Vec::with_capacity(transaction.queued.len());
         for (place, (spec, queued)) in transaction.queued.iter_mut().enumerate() {
             if let Some(error) = self.refuse_queued(spec, queued) {
@@ -349,9 +379,10 @@ impl Session {
         Taken::Answered(places.finish())
     }
 
-    /// Awaits the command with this number if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
+    /// Awaits a command if it is a `WATCH`, or if it changes users or settings. Scripts are looked up and
     /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
-    pub(crate) fn await_reply(&mut self, spec: &Spec, args: &[Bytes], number: u64) {
+    pub(crate) fn await_reply(&mut self, command: &Pending) {
+        let (spec, args, number) = (command.spec, &command.args, command.number);
         let is_awaited = match spec.name {
             // The last two are here only if they ask other nodes. They change the connection when they run.
             "watch" | "client" | "monitor" => true,
@@ -364,28 +395,27 @@ impl Session {
         }
     }
 
-    /// Makes the reply to a transaction or a `WATCH` from the range's answer, if it is at the front
-    /// of the queue. All earlier replies have gone out.
-    pub(crate) fn finish_front(&mut self, now_ms: u64, stores: &dyn Stores) {
-        let Some(Unanswered { stage, context, .. }) = self.queue.front_mut() else {
+    /// Makes the reply to the first command, a transaction or a `WATCH`, from the ranges' answer. All earlier replies have
+    /// gone out.
+    pub(crate) fn finish_first(&mut self, now_ms: u64, stores: &dyn Stores) {
+        let Some(Stage::Answered(reply)) = self.pipeline.first_stage() else {
             return;
         };
-        if !matches!(stage, Stage::Answered { .. }) {
-            return;
-        }
-        let context = *context;
-        let Stage::Answered { spec, args, reply } =
-            std::mem::replace(stage, Stage::Done(Bytes::new()))
-        else {
-            return;
-        };
+        let (number, reply) = (self.pipeline.first(), reply.clone());
+        let command = self
+            .pipeline
+            .command_mut(number)
+            .expect("an answered entry has its command");
+        let (spec, context, args) = (
+            command.spec,
+            command.context,
+            std::mem::take(&mut command.args),
+        );
         let stage = match spec.name {
             "watch" => Stage::Done(self.watched(&args, reply, context)),
             _ => self.executed(&args, reply, context, now_ms, stores),
         };
-        if let Some(entry) = self.queue.front_mut() {
-            entry.stage = stage;
-        }
+        self.pipeline.set_stage(number, stage, now_ms);
     }
 
     fn watched(&mut self, args: &[Bytes], reply: Bytes, context: Context) -> Bytes {
@@ -423,7 +453,7 @@ impl Session {
         stores: &dyn Stores,
     ) -> Stage {
         // `exec` has noted whether the door answers any of the commands.
-        if self.transaction.awaited != Some(self.first) {
+        if self.transaction.awaited != Some(self.pipeline.first()) {
             return Stage::Done(reply);
         }
         let commands: Vec<Command> = exec::commands(args).unwrap_or_default();
@@ -443,8 +473,8 @@ impl Session {
             configuring: Vec::new(),
             missing: 0,
         };
-        // The transaction is at the front of the queue.
-        let number = self.first;
+        // The transaction is at the front of the pipeline.
+        let number = self.pipeline.first();
         let mut settings = Values::default();
         for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_door(c)) {
             let args = &command.args;
@@ -495,12 +525,9 @@ impl Session {
         if executed.missing == 0 {
             return Stage::Done(executed.reply());
         }
-        if !executed.asking.is_empty() {
-            self.asked(number, now_ms);
-        }
         // The reply may confirm subscriptions that have messages already.
         self.pubsub.behind_reply.get_or_insert_default();
-        Stage::Executed(Box::new(executed))
+        Stage::running(executed)
     }
 }
 

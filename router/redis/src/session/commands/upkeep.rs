@@ -6,7 +6,7 @@
 
 use super::connection::help;
 use super::info::REDIS_VERSION;
-use crate::session::jobs::walk::integer;
+use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;

@@ -1,4 +1,4 @@
-//! `FLUSHDB` and `FLUSHALL` outside of transactions: a [walk](super::walk) for each range, many at a time.
+//! `FLUSHDB` and `FLUSHALL` outside of transactions: a [walk](super::keyspace_scan) for each range, many at a time.
 //!
 //! The command begins as one walk. Before a walk asks for a page, it hands the keys behind that range to a new walk.
 //!
@@ -7,16 +7,16 @@
 //!   ranges merge meanwhile.
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
-use super::walk::{AfterPage, Walk};
+use super::keyspace_scan::{AfterPage, KeyspaceScan};
+use super::{Env, Heard, Job, Step};
 use crate::reply::is_error;
-use crate::session::unanswered::{door_error, Stage};
-use crate::session::Session;
+use crate::session::door_error;
+use crate::session::pipeline::{Holds, Uses};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId, Dispatcher};
+use rangekv_router::dispatch::{Call, CallId};
 use rangekv_router::retry::DoorError;
-use rangekv_router::stores::Stores;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Pages under way at the same time.
@@ -25,11 +25,13 @@ const PAGES_MAX: usize = 64;
 /// A `FLUSHDB` or `FLUSHALL` in progress.
 pub(crate) struct Flush {
     /// The command's name.
-    pub name: &'static str,
+    name: &'static str,
+    /// A page has arrived, so more may be asked for.
+    may_ask: bool,
     /// Walks whose next page is to be asked for.
-    due: VecDeque<Walk>,
+    due: VecDeque<KeyspaceScan>,
     /// Walks that wait for a page, by the part of their call.
-    asked: BTreeMap<u32, Walk>,
+    asked: BTreeMap<u32, KeyspaceScan>,
     calls: u32,
     may_have_removed: bool,
     /// The first failure: a range's error reply, or why there was no reply. No further page is asked for after it.
@@ -38,9 +40,10 @@ pub(crate) struct Flush {
 
 impl Flush {
     /// Carries out `walk`.
-    pub fn new(walk: Walk) -> Self {
+    pub fn new(walk: KeyspaceScan) -> Self {
         Flush {
             name: walk.name(),
+            may_ask: true,
             due: [walk].into(),
             asked: BTreeMap::new(),
             calls: 0,
@@ -49,14 +52,10 @@ impl Flush {
         }
     }
 
-    /// Asks for the pages that are due, at most one of each range. `now_ms` and `deadline_ms` are the calls' times.
-    fn ask(
-        &mut self,
-        command: u64,
-        calls: &mut Dispatcher,
-        (now_ms, deadline_ms): (u64, u64),
-        stores: &dyn Stores,
-    ) {
+    /// Asks for the pages that are due, at most one of each range.
+    fn ask(&mut self, env: &mut Env<'_>) {
+        let (command, calls) = (env.command.number, &mut *env.calls);
+        let deadline_ms = env.now_ms + env.door.config.deadline_ms;
         calls.refresh();
         let mut later = VecDeque::new();
         while self.failure.is_none() && self.asked.len() < PAGES_MAX {
@@ -79,14 +78,14 @@ impl Flush {
             call.patient = true;
             self.asked.insert(part, walk);
             // Only reads are answered at once.
-            calls.start(call, route, now_ms, stores);
+            calls.start(call, route, env.now_ms, env.stores);
         }
         self.due.append(&mut later);
     }
 
     /// Takes in the result of the call `part`, from a range that ends at `range_end`. Returns the command's reply, if
     /// this was the last one.
-    pub fn on_page(
+    fn on_page(
         &mut self,
         part: u32,
         page: Result<Bytes, DoorError>,
@@ -122,17 +121,37 @@ impl Flush {
     }
 }
 
-impl Session {
-    /// Asks for the next pages, if the running walk is a [`Flush`].
-    pub(crate) fn flush(&mut self, now_ms: u64, stores: &dyn Stores) {
-        let Some(number) = self.walking else { return };
-        let index = number.checked_sub(self.first);
-        let entry = index.and_then(|index| self.queue.get_mut(index as usize));
-        if let Some(Stage::Flush(flush)) = entry.map(|entry| &mut entry.stage) {
-            self.page_due = false;
-            let times = (now_ms, now_ms + self.door.config.deadline_ms);
-            flush.ask(number, &mut self.calls, times, stores);
+impl Job for Flush {
+    fn holds(&self) -> Holds {
+        Holds::AllCommands
+    }
+
+    fn uses(&self) -> Uses {
+        Uses::NoKey
+    }
+
+    fn on_response(&mut self, heard: Heard, _: &mut Env<'_>) -> Step {
+        let Heard::Call(outcome) = heard else {
+            return Step::Running;
+        };
+        self.may_ask = true;
+        let reply = self.on_page(outcome.id.part, outcome.result, &outcome.range_end);
+        reply.map_or(Step::Running, Step::Reply)
+    }
+
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        self.may_ask.then_some(0)
+    }
+
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+        if std::mem::take(&mut self.may_ask) {
+            self.ask(env);
         }
+        Step::Running
+    }
+
+    fn logged_as(&self) -> Option<&'static str> {
+        Some(self.name)
     }
 }
 
@@ -149,7 +168,7 @@ mod tests {
     ) -> String {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
-        let walk = || Walk::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
+        let walk = || KeyspaceScan::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
         let mut flush = Flush::new(walk());
         flush.asked.extend([(1, walk()), (2, walk())]);
         let end = Bytes::new();

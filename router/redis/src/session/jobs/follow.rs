@@ -3,10 +3,9 @@
 //! They wait as [other commands](super::blocking) do. `$` means what is added after the command, so its value is asked for
 //! first. All tries then have ids in its place.
 
+use super::Step;
 use crate::cross_range::Wait;
 use crate::reply as parse;
-use crate::session::unanswered::Stage;
-use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::table::spec::{Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
@@ -28,27 +27,16 @@ pub(crate) fn for_entries(wait: Wait, spec: &Spec, args: &[Bytes]) -> Wait {
     wait.for_entries(follow.group, ids)
 }
 
-impl Session {
-    /// Takes in where the streams of an `XREAD` end. It is sent now.
-    pub(crate) fn ends_known(
-        &mut self,
-        number: u64,
-        spec: &'static Spec,
-        mut args: Vec<Bytes>,
-        reply: Bytes,
-    ) {
-        let ids = parse::array(&reply);
-        let (Some(follow), Some(ids)) = (Follow::parse(&args), ids) else {
-            return self.take_reply_to(number, reply, args);
-        };
-        for (key, id) in follow.keys.clone().zip(ids) {
-            let typed = &mut args[follow.id_of(key)];
-            if let Some(Some(id)) = parse::bulk(&id).filter(|_| *typed == "$") {
-                *typed = id;
-            }
+/// Puts the ids at which the streams of an `XREAD` end in the places of its `$`. `reply` has these ids, or is an error.
+pub(crate) fn ends_known(args: &mut [Bytes], reply: Bytes) -> Step {
+    let (Some(follow), Some(ids)) = (Follow::parse(args), parse::array(&reply)) else {
+        return Step::Reply(reply);
+    };
+    for (key, id) in follow.keys.clone().zip(ids) {
+        let typed = &mut args[follow.id_of(key)];
+        if let Some(Some(id)) = parse::bulk(&id).filter(|_| *typed == "$") {
+            *typed = id;
         }
-        let index = (number - self.first) as usize;
-        self.queue[index].stage = Stage::Waiting { spec, args };
-        self.waiting.push_front(number);
     }
+    Step::StartAgain
 }

@@ -2,7 +2,7 @@
 //! parts: `MGET`, sums such as `DEL`, and commands that combine values, such as `LCS` and `SUNION`.
 //! The values of the latter are fetched and combined here.
 //!
-//! The parts are steps of a transaction across ranges (`txn/redis/apart.rs`), which makes the command atomic.
+//! The parts are steps of a transaction across ranges ([`crate::cross_range`]), which makes the command atomic.
 
 use crate::reply as parse;
 use bytes::Bytes;

@@ -1,13 +1,128 @@
-//! Commands that take more than one request to one range.
+//! The ways in which a command is carried out. A command runs as one job at a time.
+//!
+//! | kind | for | starts after | holds back |
+//! |---|---|---|---|
+//! | [`one_range`] | `SET`, `HGET`, … | calls that it might overtake | nothing |
+//! | | the last `GET` received | the same | writes to its key |
+//! | | a script, a `SORT` with patterns | the same, and calls to other ranges | all commands |
+//! | | a try of a blocking command | calls that it might overtake | all commands |
+//! | [`cross_range`] | keys in several ranges | calls to these ranges; all calls if it may use more keys | all commands |
+//! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
+//! | [`download`] | a `GET` that has found a long string | all earlier replies | later commands |
+//! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
+//! | [`node_request`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
+//! | | `PUBLISH` and other questions to all nodes | all calls | nothing; `MONITOR` and `CLIENT TRACKING` all |
+//!
+//! Each kind has a function `start`, which asks the [pipeline](super::pipeline) whether it may start and returns the
+//! command's stage. [`Session::start`](super::Session::start) chooses the kind. From then on the session knows the job only
+//! as a [`Job`]. A job sees its own command and nothing else of the pipeline.
+//!
+//! An [`upload`] is no job: it precedes its command.
 
 pub(crate) mod blocking;
+pub(crate) mod cross_range;
 pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;
 pub(crate) mod follow;
 pub(crate) mod gather;
 pub(crate) mod keyspace;
+pub(crate) mod keyspace_scan;
+pub(crate) mod node_request;
+pub(crate) mod one_range;
 pub(crate) mod scan;
-pub(crate) mod together;
 pub(crate) mod upload;
-pub(crate) mod walk;
+
+use super::ending::Ending;
+use super::pipeline::{Holds, Pending, Uses};
+use super::{Client, Door};
+use bytes::Bytes;
+use download::Streamed;
+use rangekv_model_redis::answer::Answer;
+use rangekv_proto::{ReplySink, Response};
+use rangekv_router::dispatch::{Dispatcher, Outcome};
+use rangekv_router::stores::Stores;
+use rangekv_router::txn::run::Io;
+use std::sync::Arc;
+
+/// A command that has started.
+pub(crate) trait Job: Send {
+    /// Which commands may not start meanwhile. This does not change while the job runs.
+    fn holds(&self) -> Holds;
+
+    /// The keys that the job may read or write, as far as an earlier `GET` can be in flight beside it.
+    fn uses(&self) -> Uses;
+
+    /// Takes in a response. A job ignores responses to requests that it has not sent.
+    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step;
+
+    /// When [`on_timer`](Self::on_timer) has something to do. `is_first`: all earlier commands are answered. A job that holds
+    /// nothing back is asked once, when it starts.
+    fn next_timer(&self, is_first: bool) -> Option<u64>;
+
+    /// Does what is due. It may be called at any time. A job that holds something back gets a call in each turn.
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step;
+
+    /// Whether the job has read nothing that will be part of the reply.
+    fn only_waits(&self) -> bool {
+        false
+    }
+
+    /// What the slow log shows in the place of the command's arguments.
+    fn logged_as(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+/// A response for a job.
+pub(crate) enum Heard {
+    /// A call through the dispatcher has ended.
+    Call(Outcome),
+    /// The response with this token, to a request of some transaction across ranges.
+    Transaction(u64, Response),
+    /// This process has carried out a request. In an `EXEC`, `place` is the position of the command that has asked.
+    OwnNode { place: usize, reply: Bytes },
+    /// Another node has answered a question.
+    OtherNode { place: usize, response: Response },
+}
+
+/// How a job goes on. All steps but the first end it.
+pub(crate) enum Step {
+    Running,
+    /// Ranges have answered the whole command. The session decides whether that is the reply.
+    Evaluated(Answer),
+    Reply(Bytes),
+    /// The reply, made from the answers of nodes. The slow log and the estimate of reply sizes leave it out.
+    NodeReply(Bytes),
+    /// The reply is a long string.
+    Stream(Box<Streamed>),
+    /// The command has had no effect. It waits for its turn again, and keeps its deadline.
+    StartAgain,
+    /// As `StartAgain`, but the deadlines of all waiting commands start anew.
+    Woken,
+}
+
+/// What a job may use.
+pub(crate) struct Env<'a> {
+    pub command: &'a mut Pending,
+    /// All earlier commands are answered.
+    pub is_first: bool,
+    pub door: &'a Door,
+    pub client: &'a Client,
+    pub sink: &'a Arc<dyn ReplySink>,
+    pub calls: &'a mut Dispatcher,
+    pub ending: &'a mut Ending,
+    pub now_ms: u64,
+    pub stores: &'a dyn Stores,
+}
+
+impl<'a> Env<'a> {
+    /// What a transaction across ranges may use.
+    fn io(&self) -> Io<'a> {
+        Io {
+            now_ms: self.now_ms,
+            stores: self.stores,
+            sink: self.sink,
+        }
+    }
+}

@@ -31,6 +31,15 @@ const PARTS_MAX: usize = 16;
 /// How often in a row sending parts may fail. Each attempt may take as long as a command.
 const FAILURES_MAX: u32 = 2;
 
+/// What a connection knows of the bytes that it is receiving.
+#[derive(Default)]
+pub(crate) struct Input {
+    /// Long values of the command that is being received.
+    pub uploads: Option<Box<Uploads>>,
+    /// No bytes had been received behind the last command when it was taken in.
+    pub is_last_received: bool,
+}
+
 /// The long values of a command that is arriving.
 #[derive(Default)]
 pub(crate) struct Uploads {
@@ -154,11 +163,11 @@ impl Session {
             self.follow_users();
             parser.set_stranger(self.is_stranger());
             match parser.step(buffer, args) {
-                Ok(Parsed::Command) if self.uploads.is_some() => {
+                Ok(Parsed::Command) if self.input.uploads.is_some() => {
                     self.execute_uploaded(args, now_ms, stores);
                 }
                 Ok(Parsed::Command) => {
-                    self.is_last_received = buffer.is_empty();
+                    self.input.is_last_received = buffer.is_empty();
                     self.execute(args, now_ms, stores);
                 }
                 Ok(Parsed::Nothing) => return true,
@@ -193,7 +202,7 @@ impl Session {
             return;
         };
         let refused = |uploads: &Uploads| uploads.refusal.is_some();
-        let refused = self.uploads.as_deref().is_some_and(refused);
+        let refused = self.input.uploads.as_deref().is_some_and(refused);
         if key.is_none() && parser.can_take_whole() && !refused {
             // This can't fail: it was checked above.
             return parser.take_whole().unwrap_or_default();
@@ -202,7 +211,7 @@ impl Session {
         let checked = spec.zip(key.clone()).filter(|_| !refused);
         let denied =
             checked.and_then(|(spec, key)| self.not_allowed(spec, &[spec.name.into(), key]));
-        let uploads = self.uploads.get_or_insert_default();
+        let uploads = self.input.uploads.get_or_insert_default();
         uploads.refusal = uploads.refusal.take().or(denied);
         if key.is_none() && uploads.refusal.is_none() {
             uploads.refusal = Some(reply::error(&format!(
@@ -230,7 +239,7 @@ impl Session {
     }
 
     fn on_chunk(&mut self, bytes: &[u8], now_ms: u64, stores: &dyn Stores) {
-        let Some(uploads) = &mut self.uploads else {
+        let Some(uploads) = &mut self.input.uploads else {
             return;
         };
         if let Some(arriving) = &mut uploads.arriving {
@@ -246,11 +255,12 @@ impl Session {
     /// Sends the parts that have not been sent, or must be sent again.
     pub(crate) fn send_parts(&mut self, now_ms: u64, stores: &dyn Stores) {
         // Otherwise the waiting commands would have to wait for the parts, too.
-        if !self.waiting.is_empty() || self.walking.is_some() {
+        let number = self.pipeline.next_number();
+        if !self.pipeline.is_next(number) {
             return;
         }
-        let number = self.first + self.queue.len() as u64;
         let Some(uploads) = self
+            .input
             .uploads
             .as_mut()
             .filter(|uploads| uploads.refusal.is_none())
@@ -293,12 +303,12 @@ impl Session {
 
     /// Whether the command of this number is still arriving.
     pub(crate) fn is_arriving(&self, number: u64) -> bool {
-        self.uploads.is_some() && number == self.first + self.queue.len() as u64
+        self.input.uploads.is_some() && number == self.pipeline.next_number()
     }
 
     /// Takes in the outcome of a part's call.
     pub(crate) fn part_ended(&mut self, outcome: Outcome) {
-        let Some(uploads) = &mut self.uploads else {
+        let Some(uploads) = &mut self.input.uploads else {
             return;
         };
         let Some(arriving) = &mut uploads.arriving else {
@@ -328,7 +338,7 @@ impl Session {
     /// Executes a command that has arrived completely, or answers why it is refused. Its long
     /// values are in their ranges.
     fn execute_uploaded(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn Stores) {
-        let Some(uploads) = self.uploads.take() else {
+        let Some(uploads) = self.input.uploads.take() else {
             return;
         };
         let found = spec::lookup(&args[0]);
@@ -342,7 +352,7 @@ impl Session {
         }
         let context = self.context();
         self.state.skip_one = false;
-        self.tally.command(found, &self.door.metrics);
+        self.telemetry.tally.command(found, &self.door.metrics);
         self.transaction.fail();
         self.push_reply(context, uploads.refusal.unwrap_or_default());
     }

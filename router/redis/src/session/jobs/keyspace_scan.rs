@@ -7,19 +7,19 @@
 //! A split, merge or move during the walk changes which store is asked, never which keys the walk
 //! has covered.
 //!
-//! In a transaction across ranges and in scripts, the pages are steps of the transaction (`txn/redis/apart.rs`).
+//! In a transaction across ranges and in scripts, the pages are steps of the transaction ([`crate::cross_range`]).
 //!
-//! A connection starts no other command during a walk. So `FLUSHALL` removes what the connection
+//! A keyspace scan is a barrier. So `FLUSHALL` removes what the connection
 //! wrote before it, and nothing that the connection writes after it.
 
 use super::flush::Flush;
 use super::keyspace::KeyspaceFigures;
 use super::scan::Scan;
+use super::{Env, Heard, Job, Step};
 use crate::reply as parse;
 use crate::session::commands::info;
-use crate::session::start::{Begun, Starting};
-use crate::session::unanswered::{Context, Stage};
-use crate::session::Session;
+use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::{door_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::error::CommandError;
@@ -28,9 +28,9 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::spec::{Scope, Spec};
 use rangekv_proto::EvaluatorId;
-use rangekv_router::dispatch::{Call, CallId};
+use rangekv_router::dispatch::{Call, CallId, Outcome};
 use rangekv_router::stores::Stores;
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
@@ -46,7 +46,7 @@ const PAGES_PER_TURN: u32 = 4;
 
 /// A walk in progress.
 #[derive(Debug)]
-pub(crate) struct Walk {
+pub(crate) struct KeyspaceScan {
     db: u8,
     protocol: Protocol,
     /// Where the next page begins: a record key, or the start of a range.
@@ -97,7 +97,7 @@ pub(crate) enum AfterPage {
     Reply(Bytes),
 }
 
-impl Walk {
+impl KeyspaceScan {
     /// Begins the command, or returns the error reply if its arguments are wrong.
     ///
     /// `seed` decides where `RANDOMKEY` looks. A reply of `KEYS` above `bytes_max` is refused.
@@ -146,7 +146,7 @@ impl Walk {
                 )))
             }
         };
-        Ok(Walk {
+        Ok(KeyspaceScan {
             db,
             protocol,
             at,
@@ -168,7 +168,7 @@ impl Walk {
 
     /// An `INFO` command whose other sections are `before`; see [`KeyspaceFigures::new`].
     pub fn info(insists: bool, before: String, protocol: Protocol) -> Self {
-        Walk {
+        KeyspaceScan {
             db: 0,
             protocol,
             at: keys::slot_start(0),
@@ -186,7 +186,7 @@ impl Walk {
             count: 0,
             found: Vec::new(),
         };
-        Walk {
+        KeyspaceScan {
             db,
             protocol,
             at: keys::database_start(slot, db),
@@ -216,7 +216,7 @@ impl Walk {
 
     /// Lets a walk that removes keys end at `key`, and returns a walk through the rest. `None` if there is no rest.
     /// `key` lies behind the walk's position, or is empty.
-    pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<Walk> {
+    pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<KeyspaceScan> {
         let Kind::Flush { all, names_end } = &mut self.kind else {
             return None;
         };
@@ -227,7 +227,7 @@ impl Walk {
             all: *all,
             names_end: std::mem::replace(names_end, true),
         };
-        Some(Walk {
+        Some(KeyspaceScan {
             at: key.clone(),
             end: std::mem::replace(&mut self.end, key.clone()),
             kind,
@@ -443,73 +443,126 @@ impl Walk {
     }
 }
 
-impl Session {
+/// The job of a keyspace scan that only reads.
+pub(crate) struct Scanning {
+    scan: KeyspaceScan,
+    /// The next page is to be requested.
+    is_due: bool,
+}
+
+impl Scanning {
     /// Starts a command of `Scope::Keyspace`, or `INFO`.
-    pub(crate) fn begin_for_keyspace(&mut self, command: &Starting, args: &[Bytes]) -> Begun {
-        if !self.calls.is_idle() {
-            return Begun::Blocked;
+    pub(crate) fn start(session: &mut Session, command: &Pending, stores: &dyn Stores) -> Stage {
+        if !session.may_start(command, WaitsFor::AllCalls) {
+            return Stage::Waiting;
         }
-        let Context { db, protocol, .. } = command.context;
-        let walk = if command.spec.name == "info" {
-            let insists = info::names(args, info::KEYSPACE);
-            Ok(Walk::info(insists, self.info_text(args), protocol))
+        let (args, Context { db, protocol, .. }) = (&command.args, command.context);
+        let scan = if command.spec.scope == Scope::Keyspace {
+            let bytes_max = session.door.config.keys_reply_bytes_max;
+            KeyspaceScan::new(
+                command.spec,
+                args,
+                db,
+                protocol,
+                session.next_seed(),
+                bytes_max,
+            )
         } else {
-            self.seed ^= self.seed << 13;
-            self.seed ^= self.seed >> 7;
-            self.seed ^= self.seed << 17;
-            let bytes_max = self.door.config.keys_reply_bytes_max;
-            Walk::new(command.spec, args, db, protocol, self.seed, bytes_max)
+            let insists = info::names(args, info::KEYSPACE);
+            Ok(KeyspaceScan::info(
+                insists,
+                session.info_text(args),
+                protocol,
+            ))
         };
-        match walk {
-            Ok(walk) => self.begin_walk(command.number, walk),
-            Err(error) => Begun::Reply(error),
+        match scan {
+            Ok(scan) => Scanning::start_with(session, command, scan, stores),
+            Err(error) => Stage::Done(error),
         }
     }
 
-    /// Starts a walk; no other is under way.
-    pub(crate) fn begin_walk(&mut self, number: u64, walk: Walk) -> Begun {
-        self.walking = Some(number);
-        self.page_due = true;
-        if matches!(walk.kind, Kind::Flush { .. }) {
-            return Begun::Flush(Box::new(Flush::new(walk)));
+    /// Starts a command that is carried out by this scan.
+    pub(crate) fn start_with(
+        session: &mut Session,
+        command: &Pending,
+        scan: KeyspaceScan,
+        stores: &dyn Stores,
+    ) -> Stage {
+        if !session.may_start(command, WaitsFor::AllCalls) {
+            return Stage::Waiting;
         }
-        Begun::Walk(Box::new(walk))
+        if matches!(scan.kind, Kind::Flush { .. }) {
+            session.tell_flushed(stores);
+            return Stage::running(Flush::new(scan));
+        }
+        Stage::running(Scanning { scan, is_due: true })
     }
 
-    /// Requests pages of the walk until a request is unanswered, the walk is over, or other
-    /// connections are due.
-    pub(crate) fn walk(&mut self, now_ms: u64, stores: &dyn Stores) {
-        self.flush(now_ms, stores);
+    fn on_page(&mut self, outcome: Outcome) -> Step {
+        match outcome
+            .result
+            .map(|page| self.scan.on_page(&page, &outcome.range_end))
+        {
+            Ok(AfterPage::Again) => {
+                self.is_due = true;
+                Step::Running
+            }
+            Ok(AfterPage::Reply(reply)) => Step::Reply(reply),
+            Err(error) => Step::Reply(self.scan.fail(door_error(&error))),
+        }
+    }
+}
+
+impl Job for Scanning {
+    fn holds(&self) -> Holds {
+        Holds::AllCommands
+    }
+
+    fn uses(&self) -> Uses {
+        Uses::NoKey
+    }
+
+    fn on_response(&mut self, heard: Heard, _: &mut Env<'_>) -> Step {
+        match heard {
+            Heard::Call(outcome) => self.on_page(outcome),
+            _ => Step::Running,
+        }
+    }
+
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        self.is_due.then_some(0)
+    }
+
+    /// Requests pages until a request is unanswered, the scan is over, or other connections are due.
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
         for _ in 0..PAGES_PER_TURN {
-            let Some(number) = self.walking.filter(|_| self.page_due) else {
-                return;
-            };
-            let Some(index) = number.checked_sub(self.first) else {
-                return;
-            };
-            let Some(entry) = self.queue.get_mut(index as usize) else {
-                return;
-            };
-            let Stage::Walk(walk) = &mut entry.stage else {
-                return;
-            };
-            self.page_due = false;
-            let most_ms = self.door.config.deadline_ms;
-            let deadline_ms = now_ms + walk.patience_ms().unwrap_or(most_ms).min(most_ms);
+            if !std::mem::take(&mut self.is_due) {
+                break;
+            }
+            let most_ms = env.door.config.deadline_ms;
+            let deadline_ms = env.now_ms + self.scan.patience_ms().unwrap_or(most_ms).min(most_ms);
             let id = CallId {
-                command: number,
+                command: env.command.number,
                 part: 0,
             };
-            let (key, page) = (walk.at().clone(), walk.page());
+            let (key, page) = (self.scan.at().clone(), self.scan.page());
             let mut call = Call::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
             call.patient = true;
-            self.calls.refresh();
-            let route = self.calls.lookup(&call.key);
-            match self.calls.start_for_outcome(call, route, now_ms, stores) {
-                Some(outcome) => self.settle(outcome),
-                None => return,
+            env.calls.refresh();
+            let route = env.calls.lookup(&call.key);
+            let outcome = env
+                .calls
+                .start_for_outcome(call, route, env.now_ms, env.stores);
+            match outcome.map(|outcome| self.on_page(outcome)) {
+                None | Some(Step::Running) => {}
+                Some(step) => return step,
             }
         }
+        Step::Running
+    }
+
+    fn logged_as(&self) -> Option<&'static str> {
+        Some(self.scan.name())
     }
 }
 

@@ -1,0 +1,214 @@
+//! Hands responses and the time to the [jobs](super::jobs) of a connection, and carries out their [steps](Step).
+
+use super::commands::transaction;
+use super::jobs::blocking::Blocked;
+use super::jobs::download::Download;
+use super::jobs::{Env, Heard, Job, Step};
+use super::pipeline::{Pending, Stage};
+use super::{invalidations, token, Client, Session};
+use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::reply;
+use rangekv_proto::{RequestError, Response};
+use rangekv_router::dispatch::Outcome;
+use rangekv_router::stores::Stores;
+use rangekv_router::txn;
+use std::sync::Arc;
+
+impl Session {
+    /// Takes in the response of a store, of another node, or of this process.
+    pub fn on_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
+        if token & (token::NODE_REQUEST | token::QUESTION) != 0 {
+            return self.on_other_response(token, response, now_ms, stores);
+        }
+        if response == Err(RequestError::AtWork) {
+            // The commands behind it get more time as well.
+            self.pipeline.renew_deadlines(now_ms);
+        }
+        if let Some(outcome) = self.calls.on_response(token, response, now_ms, stores) {
+            self.settle(outcome, now_ms, stores);
+        }
+    }
+
+    /// Takes in a response that is not for the dispatcher.
+    fn on_other_response(
+        &mut self,
+        token: u64,
+        response: Response,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
+        if token & txn::run::TOKENS == txn::run::TOKENS {
+            // The token does not name a command. Each transaction knows its own tokens.
+            return self.each_holder(|session, number| {
+                let heard = Heard::Transaction(token, response.clone());
+                session.hear(number, heard, now_ms, stores);
+            });
+        }
+        let (number, place) = token::command(token, self.pipeline.first());
+        if token & token::NODE_REQUEST != 0 {
+            let reply = response.unwrap_or_else(|error| reply::error(&format!("ERR {error}")));
+            if self.reads_functions(number) {
+                return self.functions_read(number, reply, now_ms);
+            }
+            self.hear(number, Heard::OwnNode { place, reply }, now_ms, stores);
+        } else if place == invalidations::PLACE {
+            self.on_redirect(token, Some(response), now_ms, stores);
+        } else {
+            self.hear(number, Heard::OtherNode { place, response }, now_ms, stores);
+        }
+    }
+
+    /// Takes in the outcome of a call.
+    #[inline]
+    pub(super) fn settle(&mut self, outcome: Outcome, now_ms: u64, stores: &dyn Stores) {
+        let number = outcome.id.command;
+        if self.is_arriving(number) {
+            return self.part_ended(outcome);
+        }
+        self.hear(number, Heard::Call(outcome), now_ms, stores);
+    }
+
+    /// Lets the jobs do what is due.
+    #[inline]
+    pub(super) fn poll_jobs(&mut self, now_ms: u64, stores: &dyn Stores) {
+        self.each_holder(|session, number| session.poll(number, now_ms, stores));
+        while let Some(number) = self.pipeline.take_due(now_ms) {
+            self.poll(number, now_ms, stores);
+        }
+    }
+
+    /// Lets the job of one command do what is due.
+    pub(super) fn poll(&mut self, number: u64, now_ms: u64, stores: &dyn Stores) {
+        self.drive(number, now_ms, stores, |job, env| job.on_timer(env));
+    }
+
+    #[inline]
+    fn hear(&mut self, number: u64, heard: Heard, now_ms: u64, stores: &dyn Stores) {
+        self.drive(number, now_ms, stores, |job, env| {
+            job.on_response(heard, env)
+        });
+    }
+
+    #[inline]
+    fn each_holder(&mut self, mut visit: impl FnMut(&mut Self, u64)) {
+        let mut from = 0;
+        while let Some(number) = self.pipeline.holder_from(from) {
+            visit(self, number);
+            from = number + 1;
+        }
+    }
+
+    /// Gives an input to a command's job. The input is dropped if the command has none, as when it has timed out.
+    #[inline]
+    fn drive(
+        &mut self,
+        number: u64,
+        now_ms: u64,
+        stores: &dyn Stores,
+        input: impl FnOnce(&mut dyn Job, &mut Env<'_>) -> Step,
+    ) {
+        let is_first = number == self.pipeline.first();
+        let Some((command, job)) = self.pipeline.get_mut(number).and_then(|entry| entry.job())
+        else {
+            return;
+        };
+        let mut env = Env {
+            command,
+            is_first,
+            door: &self.door,
+            client: &self.client,
+            sink: &self.sink,
+            calls: &mut self.calls,
+            ending: &mut self.ending,
+            now_ms,
+            stores,
+        };
+        match input(job, &mut env) {
+            Step::Running => {}
+            Step::Evaluated(answer) => self.evaluated(number, answer, now_ms),
+            Step::Reply(reply) => self.set_reply(number, reply, now_ms),
+            Step::NodeReply(reply) => self.pipeline.set_stage(number, Stage::Done(reply), now_ms),
+            Step::Stream(streamed) => {
+                self.log_if_slow(number);
+                self.pipeline
+                    .set_stage(number, Stage::Streaming(streamed), now_ms);
+            }
+            Step::StartAgain => self.pipeline.set_stage(number, Stage::Waiting, now_ms),
+            Step::Woken => {
+                self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+                self.pipeline.renew_deadlines(now_ms);
+            }
+        }
+    }
+
+    /// Takes in what ranges have answered to a whole command.
+    #[inline]
+    fn evaluated(&mut self, number: u64, answer: Answer, now_ms: u64) {
+        let reply = match answer {
+            Answer::Done(reply) => reply,
+            Answer::Large(large) => {
+                let stage = Download::start_late(&self.pipeline, number, large);
+                return self.pipeline.set_stage(number, stage, now_ms);
+            }
+            answer => self.reply_in(answer),
+        };
+        let Some(command) = self.pipeline.command_mut(number) else {
+            return;
+        };
+        match after_reply(command, reply, &self.client, self.ending.may_wait(), now_ms) {
+            Stage::Done(reply) => self.set_reply(number, reply, now_ms),
+            stage => self.pipeline.set_stage(number, stage, now_ms),
+        }
+    }
+
+    /// Takes in the whole reply to an unanswered command.
+    #[inline]
+    pub(super) fn set_reply(&mut self, number: u64, reply: Bytes, now_ms: u64) {
+        self.log_if_slow(number);
+        self.pipeline.set_reply(number, reply, now_ms);
+    }
+
+    #[inline]
+    fn log_if_slow(&self, number: u64) {
+        let Some(entry) = self.pipeline.get(number) else {
+            return;
+        };
+        let args = || {
+            let name = match entry.stage() {
+                Stage::Running(job) => job.logged_as(),
+                _ => None,
+            };
+            match (name, &entry.command) {
+                (Some(name), _) => vec![Bytes::from_static(name.as_bytes())],
+                (None, command) => command.iter().flat_map(|it| it.args.clone()).collect(),
+            }
+        };
+        let now_us = self.telemetry.tally.turn_us();
+        self.note(args, now_us.saturating_sub(entry.began_us));
+    }
+}
+
+/// The stage of a command to which ranges have given this reply.
+#[inline]
+pub(super) fn after_reply(
+    command: &mut Pending,
+    reply: Bytes,
+    client: &Arc<Client>,
+    may_wait: bool,
+    now_ms: u64,
+) -> Stage {
+    if transaction::is_finished_here(command.spec) {
+        Stage::Answered(reply)
+    } else if may_wait && Blocked::follows(command, &reply) {
+        Blocked::start(command, client, now_ms)
+    } else {
+        Stage::Done(reply)
+    }
+}

@@ -1,0 +1,191 @@
+//! The job of a command whose keys lie in several ranges: it runs as a [transaction](rangekv_router::txn).
+//!
+//! [`crate::cross_range`] cuts the command into the ranges' shares, and runs its scripts. The requests go past the
+//! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no lane keeps their order,
+//! and the job is a barrier.
+
+use super::{follow, Env, Heard, Job, Step};
+use crate::cross_range::{Commands, Ends, Origin, Watch};
+use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::{door_error, Session};
+use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::codec::Command;
+use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
+use rangekv_model_redis::{exec, reply};
+use rangekv_router::stores::Stores;
+use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::{Failure, Run};
+
+/// See the module's documentation.
+pub(crate) struct CrossRange {
+    run: Run,
+}
+
+impl CrossRange {
+    /// Begins the transaction of a command with these record keys.
+    pub(crate) fn start(
+        session: &mut Session,
+        command: &Pending,
+        keys: Vec<Bytes>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Stage {
+        let (spec, args) = (command.spec, &command.args);
+        // A pattern, a script or a keyspace scan may use more keys.
+        let is_open = args.iter().any(|arg| arg.contains(&b'*'))
+            || runs_scripts(spec, args)
+            || scans_keyspace(spec, args);
+        let waits_for = if is_open {
+            WaitsFor::AllCalls
+        } else {
+            WaitsFor::RangesOf(&keys)
+        };
+        if !session.may_start(command, waits_for) {
+            return Stage::Waiting;
+        }
+        let key_count = keys.len();
+        let Some(work) = work(session, command, keys) else {
+            return Stage::Done(reply::error("ERR malformed transaction"));
+        };
+        let mut run = Run::new(session.door.transactions.clone(), work, command.deadline_ms);
+        if let Err(failure) = run.claim_keys(key_count, stores) {
+            return Stage::Done(reply_of(Err(failure)));
+        }
+        run.trace(session.calls.mark(command.number));
+        let io = Io {
+            now_ms,
+            stores,
+            sink: &session.sink,
+        };
+        match run.begin(io) {
+            Some(ended) => Stage::Done(session.reply_in(Answer::decode(reply_of(ended)))),
+            None => Stage::running(CrossRange { run }),
+        }
+    }
+
+    fn step(&self, ended: Option<Ended>, env: &mut Env<'_>) -> Step {
+        let Some(reply) = ended.map(reply_of) else {
+            return Step::Running;
+        };
+        let command = &mut *env.command;
+        if follow::has_open_end(command.spec, &command.args) {
+            return follow::ends_known(&mut command.args, reply);
+        }
+        env.calls.note_asked(command.number, self.run.asked());
+        Step::Evaluated(Answer::decode(reply))
+    }
+}
+
+impl Job for CrossRange {
+    fn holds(&self) -> Holds {
+        Holds::AllCommands
+    }
+
+    fn uses(&self) -> Uses {
+        Uses::AnyKey
+    }
+
+    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
+        let Heard::Transaction(token, response) = heard else {
+            return Step::Running;
+        };
+        let ended = self.run.on_response(token, response, env.io());
+        self.step(ended, env)
+    }
+
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        Some(self.run.next_timer())
+    }
+
+    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+        let ended = self.run.on_timer(env.io());
+        self.step(ended, env)
+    }
+}
+
+/// What the transaction of a command does; `None` if it is a malformed `EXEC`.
+fn work(session: &Session, command: &Pending, keys: Vec<Bytes>) -> Option<Box<dyn Work>> {
+    let (spec, args, door) = (command.spec, &command.args, session.door.clone());
+    let Context { db, protocol, .. } = command.context;
+    let origin = Origin {
+        unix_us: door.node.unix_micros(),
+        seed: session.seed.wrapping_mul(command.number | 1),
+        author: session.tracking.author().unwrap_or(0),
+        is_monitored: door.pubsub.news.is_monitored(),
+    };
+    Some(if is_exec(spec) {
+        Box::new(Commands::exec(door, protocol, args, origin)?)
+    } else if spec.name == "watch" {
+        Box::new(Watch::new(keys))
+    } else if follow::has_open_end(spec, args) {
+        Box::new(Ends::new(keys))
+    } else {
+        Box::new(Commands::one(
+            door,
+            protocol,
+            db,
+            spec,
+            args.clone(),
+            origin,
+        ))
+    })
+}
+
+/// Whether a command may use keys of other ranges that it has not named: a `SORT`, a script, or a transaction.
+pub(crate) fn may_reach_out(spec: &Spec) -> bool {
+    spec.is_sort() || spec.group == Group::Scripting || is_exec(spec)
+}
+
+/// Whether a command runs scripts, which may use keys that they don't name.
+pub(crate) fn runs_scripts(spec: &Spec, args: &[Bytes]) -> bool {
+    is_or_has(spec, args, |spec, _| spec.group == Group::Scripting)
+}
+
+/// Whether a command is of a kind, or is a transaction with such a command. `kind` gets the command and its first argument.
+pub(crate) fn is_or_has(spec: &Spec, args: &[Bytes], kind: impl Fn(&Spec, &[u8]) -> bool) -> bool {
+    if is_exec(spec) {
+        return exec::has(args, kind);
+    }
+    kind(spec, args.get(1).map_or(&[], |first| first))
+}
+
+/// Whether a command is a transaction with `KEYS`, `FLUSHDB` or the like.
+pub(crate) fn scans_keyspace(spec: &Spec, args: &[Bytes]) -> bool {
+    is_exec(spec) && exec::has(args, |spec, _| spec.scope == Scope::Keyspace)
+}
+
+/// Whether this is a transaction on its way to ranges.
+pub(crate) fn is_exec(spec: &Spec) -> bool {
+    std::ptr::eq(spec, &exec::READS) || std::ptr::eq(spec, &exec::WRITES)
+}
+
+/// Whether a transaction has a `SORT` with a pattern.
+pub(crate) fn sorts(args: &[Bytes]) -> bool {
+    let has_star = |arg: &Bytes| arg.contains(&b'*');
+    let is_open = |command: &Command| {
+        let spec = spec::lookup(&command.args[0]);
+        spec.is_some_and(Spec::is_sort) && command.args.iter().any(has_star)
+    };
+    args.iter().any(has_star) && exec::commands(args).is_some_and(|all| all.iter().any(is_open))
+}
+
+/// The record keys that decide whether a command lies in one range.
+pub(crate) fn record_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    if spec.may_have_several_keys(args.len()) {
+        spec::record_keys(spec, db, args)
+    } else {
+        Vec::new()
+    }
+}
+
+fn reply_of(ended: Ended) -> Bytes {
+    match ended {
+        Ok(reply) => reply,
+        Err(Failure::Door(error)) => door_error(&error),
+        Err(Failure::Conflict(_)) => reply::error(
+            "TRYAGAIN Another transaction holds a key of this command, nothing was written",
+        ),
+    }
+}

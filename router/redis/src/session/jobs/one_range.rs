@@ -1,0 +1,151 @@
+//! The job of most commands: the command is sent as it is to the range that holds its keys.
+//!
+//! The [`Dispatcher`](rangekv_router::dispatch::Dispatcher) keeps the order of the calls to one range, retries them, and
+//! keeps their deadlines. So many such jobs run at a time.
+
+use super::blocking::may_block;
+use super::cross_range::{self, CrossRange};
+use super::download::Download;
+use super::{Env, Heard, Job, Step};
+use crate::session::drive::after_reply;
+use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::{door_error, Session};
+use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
+use rangekv_model_redis::codec::{encode_command, with_author};
+use rangekv_proto::{EvaluatorId, Route};
+use rangekv_router::bugs::{self, Bug};
+use rangekv_router::dispatch::{Call, CallId};
+use rangekv_router::stores::Stores;
+use std::sync::Arc;
+
+/// See the module's documentation.
+pub(crate) struct OneRange {
+    holds: Holds,
+}
+
+impl OneRange {
+    /// Sends a command to the range of `key`. A read may be answered at once, if this store leads the range.
+    #[inline]
+    pub(crate) fn start(
+        session: &mut Session,
+        command: &mut Pending,
+        key: Bytes,
+        route: Option<Arc<Route>>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) -> Stage {
+        if !session.may_start(command, WaitsFor::Lane(route.as_deref())) {
+            return Stage::Waiting;
+        }
+        // Its range finds out what else it uses. By then, the range may have absorbed one that has yet to carry out an
+        // earlier command.
+        let finds_keys = finds_keys(command);
+        if finds_keys && !session.may_start(command, WaitsFor::OtherRanges(route.as_deref())) {
+            return Stage::Waiting;
+        }
+        let (spec, Context { db, protocol, .. }) = (command.spec, command.context);
+        let is_get = spec.name == "get";
+        let reads_alone = is_get && session.reads_alone();
+        let encoded = if is_get {
+            session.get_command(protocol, db, &command.args[1], reads_alone)
+        } else {
+            encode_command(protocol, db, &command.args)
+        };
+        let encoded = match session.tracking.author().filter(|_| !spec.is_readonly()) {
+            Some(author) => with_author(author, &encoded),
+            None => encoded,
+        };
+        let call = call(command, key, encoded);
+        let Some(answer) = session.calls.start(call, route, now_ms, stores) else {
+            // Nothing may be written before the keys are known, nor before it is known whether the command blocks.
+            let holds = if finds_keys || may_block(spec, &command.args) {
+                Holds::AllCommands
+            } else if reads_alone {
+                Holds::WritesToItsKey
+            } else {
+                Holds::Nothing
+            };
+            return Stage::OneRange(OneRange { holds });
+        };
+        let reply = match Answer::decode(answer) {
+            Answer::Done(reply) => reply,
+            Answer::NeedsOtherRanges if cross_range::may_reach_out(spec) => {
+                command.history().needs_other_ranges = true;
+                let keys = cross_range::record_keys(spec, db, &command.args);
+                return CrossRange::start(session, command, keys, now_ms, stores);
+            }
+            Answer::Large(large) => return Download::start(large, false),
+            answer => session.reply_in(answer),
+        };
+        let may_wait = session.ending.may_wait();
+        after_reply(command, reply, &session.client, may_wait, now_ms)
+    }
+}
+
+impl Job for OneRange {
+    #[inline]
+    fn holds(&self) -> Holds {
+        self.holds
+    }
+
+    #[inline]
+    fn uses(&self) -> Uses {
+        Uses::ItsKeys
+    }
+
+    #[inline]
+    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
+        let Heard::Call(outcome) = heard else {
+            return Step::Running;
+        };
+        match outcome.result.map(Answer::decode) {
+            Ok(Answer::NeedsOtherRanges) if cross_range::may_reach_out(env.command.spec) => {
+                env.command.history().needs_other_ranges = true;
+                Step::StartAgain
+            }
+            Ok(answer) => Step::Evaluated(answer),
+            Err(error) => Step::Reply(door_error(&error)),
+        }
+    }
+
+    /// The dispatcher keeps the call's timers.
+    fn next_timer(&self, _is_first: bool) -> Option<u64> {
+        None
+    }
+
+    fn on_timer(&mut self, _: &mut Env<'_>) -> Step {
+        Step::Running
+    }
+}
+
+/// Whether a command may use keys that it does not name: a script, a transaction with a keyspace scan, or a `SORT` with
+/// patterns. It may wait for them or start again, even if there is only one range. So it is a barrier.
+#[inline]
+pub(crate) fn finds_keys(Pending { spec, args, .. }: &Pending) -> bool {
+    cross_range::runs_scripts(spec, args)
+        || cross_range::scans_keyspace(spec, args)
+        || spec.is_sort() && args.iter().any(|arg| arg.contains(&b'*'))
+        || cross_range::is_exec(spec) && cross_range::sorts(args)
+}
+
+/// The call that carries the whole command.
+#[inline]
+fn call(command: &Pending, key: Bytes, encoded: Bytes) -> Call {
+    let id = CallId {
+        command: command.number,
+        part: 0,
+    };
+    let is_repeated = bugs::active(Bug::PopsRepeated)
+        && matches!(command.spec.name, "blpop" | "bzpopmin")
+        || bugs::active(Bug::DeliveriesRepeated) && command.spec.name == "xreadgroup";
+    let reads = command.spec.is_readonly() || is_repeated;
+    Call::new(
+        id,
+        key,
+        EvaluatorId::REDIS,
+        reads,
+        encoded,
+        command.deadline_ms,
+    )
+}

@@ -1,0 +1,654 @@
+//! The unanswered commands of a connection, in the order in which they were sent. Decides which command may start.
+//!
+//! ```text
+//! Waiting ──start──► a job ──► Done, or Answered ──► Done, or Streaming ──► Done
+//!    ▲                 │
+//!    └─────────────────┘  its keys lie in other ranges now, or a blocked command has woken up
+//! ```
+//!
+//! Two declarations order the commands. Before it starts, a job says what it [waits for](WaitsFor). While it runs, it
+//! says what it [holds back](Holds). [`super::jobs`] has both for each kind of job.
+//!
+//! Invariants:
+//! - **replies-in-order**: only the first command leaves the pipeline, and only when it is [done](Stage::Done).
+//! - **starts-in-order**: of the waiting commands, only the earliest may start. A command that waits again takes its old
+//!   place among them.
+//! - **holds-end-with-their-job**: a command holds back what its current job declares, and nothing else. Only
+//!   [`Pipeline::push`] and [`Pipeline::set_stage`] change a stage, so no hold is forgotten or ends early.
+//! - **one-barrier**: at most one job holds back all commands.
+//! - **held-commands-keep-their-time**: a command does not time out while a job or a pause holds it back. Its deadline
+//!   starts anew when that job is answered or the pause ends.
+
+use super::commands::functions::Learning;
+use super::expected::Expected;
+use super::jobs::blocking::Blocking;
+use super::jobs::cross_range::runs_scripts;
+use super::jobs::download::Streamed;
+use super::jobs::one_range::OneRange;
+use super::jobs::Job;
+use super::replies::door_error;
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::table::spec::{self, Spec};
+use rangekv_proto::Route;
+use rangekv_router::dispatch::Dispatcher;
+use rangekv_router::retry::DoorError;
+use std::collections::VecDeque;
+
+/// Bytes that an entry counts for, besides its arguments and its reply.
+const ENTRY_BYTES: usize = 64;
+/// A connection keeps so many spare vectors, each for so many arguments, at most.
+const SPARES_MAX: usize = 16;
+const SPARE_ARGS_MAX: usize = 8;
+
+/// See the module's documentation. Commands are numbered from 0, in the order in which they were sent.
+pub(crate) struct Pipeline {
+    entries: VecDeque<Entry>,
+    /// Number of the first entry.
+    first: u64,
+    /// Numbers of the waiting commands, ascending.
+    waiting: VecDeque<u64>,
+    /// The commands whose jobs hold something back, ascending. Most often none or one.
+    holders: Vec<(u64, Holds)>,
+    /// Timers of the jobs that hold nothing back, with their commands' numbers. They all run for the same time, so the
+    /// earliest is the first.
+    alarms: VecDeque<(u64, u64)>,
+    /// End of the `CLIENT PAUSE` that holds the waiting commands.
+    paused_until_ms: Option<u64>,
+    /// How long a command may go without an answer.
+    timeout_ms: u64,
+    held_bytes: usize,
+    /// Bytes of the replies that stores will send, as far as they can be foreseen.
+    awaited_bytes: usize,
+    expected: Expected,
+    /// Empty vectors of answered commands, for the arguments of later ones.
+    spare_args: Vec<Vec<Bytes>>,
+}
+
+/// What must be answered before a job starts.
+#[derive(Clone, Copy)]
+pub(crate) enum WaitsFor<'a> {
+    /// The calls that it might overtake on its way to this range. Calls in the same lane keep their order. `None` stands
+    /// for a range that is not known yet.
+    Lane(Option<&'a Route>),
+    /// The calls to all ranges but this one.
+    OtherRanges(Option<&'a Route>),
+    /// The calls to the ranges of these record keys.
+    RangesOf(&'a [Bytes]),
+    /// The calls to all ranges.
+    AllCalls,
+    /// All earlier commands. Their replies are in the connection's buffer then.
+    AllReplies,
+}
+
+/// Which commands may not start while a job runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Holds {
+    Nothing,
+    /// Commands that may write the key of this `GET`.
+    WritesToItsKey,
+    /// All commands behind it. An earlier command that has to start again may do so.
+    LaterCommands,
+    /// All other commands: the job is a barrier.
+    AllCommands,
+}
+
+/// A command whose reply is not yet in the connection's buffer.
+pub(crate) struct Entry {
+    pub context: Context,
+    pub began_us: u64,
+    /// `None` if the command was answered when it was taken in, and while it starts.
+    pub command: Option<Pending>,
+    stage: Stage,
+    uses: Uses,
+    bytes: usize,
+    /// What the reply is [expected](super::expected) to take; 0 once it is there.
+    awaited_bytes: usize,
+}
+
+/// A command that is to be carried out.
+pub(crate) struct Pending {
+    pub number: u64,
+    pub spec: &'static Spec,
+    pub args: Vec<Bytes>,
+    pub context: Context,
+    pub deadline_ms: u64,
+    /// Few commands have one. It ends with the reply.
+    pub history: Option<Box<History>>,
+}
+
+/// What a command remembers from one job to the next.
+#[derive(Default)]
+pub(crate) struct History {
+    /// Its range has said that it uses keys of other ranges.
+    pub needs_other_ranges: bool,
+    /// It is a blocking command that has found nothing.
+    pub blocking: Option<Blocking>,
+    /// The functions are read for it.
+    pub learning: Option<Learning>,
+}
+
+/// The connection's settings when a command was read.
+#[derive(Clone, Copy)]
+pub(crate) struct Context {
+    pub db: u8,
+    pub protocol: Protocol,
+    pub muted: bool,
+    /// The keys that the command reads are [remembered](super::commands::tracking).
+    pub remembered: bool,
+    /// It is a command on data of a client that tracks keys. [Changes](super::invalidations) wait for its reply.
+    pub is_tracked: bool,
+    /// Index of the command's [counters](super::tally::position).
+    pub command: usize,
+}
+
+/// How far a command is.
+pub(crate) enum Stage {
+    /// It has not started, or has to start again.
+    Waiting,
+    /// The most frequent job, which therefore needs no allocation.
+    OneRange(OneRange),
+    /// Any other job.
+    Running(Box<dyn Job>),
+    /// Ranges have answered a `WATCH` or an `EXEC` with this. The reply is made when the command is the first.
+    Answered(Bytes),
+    /// The reply is a long string, whose rest waits for the client.
+    Streaming(Box<Streamed>),
+    /// The reply waits for the replies before it.
+    Done(Bytes),
+}
+
+/// The keys that a command may have used so far.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Uses {
+    NoKey,
+    /// Those that it names, or any if it runs a script.
+    ItsKeys,
+    AnyKey,
+}
+
+/// What commands may have done to a key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Did {
+    Nothing,
+    Read,
+    Write,
+}
+
+impl Pending {
+    /// The command's history, which is created if there is none.
+    pub fn history(&mut self) -> &mut History {
+        self.history.get_or_insert_default()
+    }
+}
+
+impl Stage {
+    /// A command that runs as this job.
+    pub fn running(job: impl Job + 'static) -> Stage {
+        Stage::Running(Box::new(job))
+    }
+
+    #[inline]
+    fn holds(&self) -> Holds {
+        match self {
+            Stage::OneRange(job) => job.holds(),
+            Stage::Running(job) => job.holds(),
+            Stage::Waiting | Stage::Answered(_) | Stage::Streaming(_) | Stage::Done(_) => {
+                Holds::Nothing
+            }
+        }
+    }
+
+    /// `None` if the command uses what it used before this stage.
+    #[inline]
+    fn uses(&self) -> Option<Uses> {
+        match self {
+            Stage::Waiting => Some(Uses::NoKey),
+            Stage::OneRange(job) => Some(job.uses()),
+            Stage::Running(job) => Some(job.uses()),
+            Stage::Answered(_) => Some(Uses::ItsKeys),
+            Stage::Streaming(_) | Stage::Done(_) => None,
+        }
+    }
+}
+
+impl Entry {
+    pub fn stage(&self) -> &Stage {
+        &self.stage
+    }
+
+    /// The command and its job, if it has one.
+    #[inline]
+    pub fn job(&mut self) -> Option<(&mut Pending, &mut dyn Job)> {
+        let job: &mut dyn Job = match &mut self.stage {
+            Stage::OneRange(job) => job,
+            Stage::Running(job) => &mut **job,
+            _ => return None,
+        };
+        Some((self.command.as_mut()?, job))
+    }
+
+    /// The rest of the reply, if that is a long string.
+    pub fn streamed(&mut self) -> Option<&mut Streamed> {
+        match &mut self.stage {
+            Stage::Streaming(streamed) => Some(streamed),
+            _ => None,
+        }
+    }
+
+    /// What the command may have done to a record key.
+    fn did(&self, key: &Bytes) -> Did {
+        let Some(Pending { spec, args, .. }) = &self.command else {
+            return Did::Nothing;
+        };
+        let names = || spec::record_keys(spec, self.context.db, args).contains(key);
+        match self.uses {
+            Uses::NoKey => Did::Nothing,
+            Uses::ItsKeys if !runs_scripts(spec, args) && !names() => Did::Nothing,
+            _ if spec.is_readonly() => Did::Read,
+            _ => Did::Write,
+        }
+    }
+}
+
+/// Which command may start.
+impl Pipeline {
+    /// The only waiting command that may start next (starts-in-order).
+    #[inline]
+    pub fn next_waiting(&self) -> Option<u64> {
+        self.waiting.front().copied()
+    }
+
+    /// Whether a job keeps this command from starting, whatever the command is.
+    #[inline]
+    pub fn holds_back(&self, number: u64) -> bool {
+        self.holders.iter().any(|(holder, holds)| match holds {
+            Holds::AllCommands => true,
+            Holds::LaterCommands => *holder < number,
+            Holds::Nothing | Holds::WritesToItsKey => false,
+        })
+    }
+
+    /// Whether it is this command's turn: no earlier command waits, and no job holds it back.
+    #[inline]
+    pub fn is_next(&self, number: u64) -> bool {
+        self.next_waiting().is_none_or(|next| next >= number) && !self.holds_back(number)
+    }
+
+    /// Whether the [next](Self::is_next) command may start as a job that waits for this. `calls` are the connection's.
+    #[inline]
+    pub fn may_start(&self, number: u64, waits_for: WaitsFor<'_>, calls: &mut Dispatcher) -> bool {
+        debug_assert!(self.is_next(number), "command {number} starts out of turn");
+        match waits_for {
+            WaitsFor::Lane(route) => calls.admits(route),
+            WaitsFor::OtherRanges(route) => calls.are_all_over(route),
+            WaitsFor::RangesOf(keys) => {
+                let is_clear = |key: &Bytes| {
+                    let route = calls.lookup(key);
+                    calls.is_clear(route.as_ref().map(|route| &route.range))
+                };
+                calls.is_idle() || keys.iter().all(is_clear)
+            }
+            WaitsFor::AllCalls => calls.is_idle(),
+            WaitsFor::AllReplies => number == self.first,
+        }
+    }
+
+    /// Whether a command that writes leaves the key alone that a `GET` [holds](Holds::WritesToItsKey). `record_keys` is
+    /// empty if the command has one key at most.
+    #[inline]
+    pub fn may_write(&self, command: &Pending, record_keys: &[Bytes]) -> bool {
+        let Some(get) = self.reader().and_then(|number| self.command(number)) else {
+            return true;
+        };
+        match record_keys {
+            _ if runs_scripts(command.spec, &command.args) => false,
+            // In any database.
+            [] => !command.args[1..].contains(&get.args[1]),
+            keys => !keys.contains(&keys::record_key(get.context.db, &get.args[1])),
+        }
+    }
+
+    /// The `GET` that holds back writes to its key. There is one at most.
+    #[inline]
+    pub fn reader(&self) -> Option<u64> {
+        let mut holders = self.holders.iter();
+        let reader = holders.find(|(_, holds)| *holds == Holds::WritesToItsKey);
+        reader.map(|(number, _)| *number)
+    }
+
+    /// Takes in that `CLIENT PAUSE` holds the next command until this time.
+    pub fn pause(&mut self, until_ms: u64) {
+        self.paused_until_ms = Some(until_ms);
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.paused_until_ms.is_some()
+    }
+
+    /// Forgets the pause, which may be over or may have changed. The next command finds out when it tries to start.
+    pub fn forget_pause(&mut self, now_ms: u64) {
+        if self.paused_until_ms.take().is_some() {
+            self.renew_deadlines(now_ms);
+        }
+    }
+}
+
+/// Changes of the entries.
+impl Pipeline {
+    /// An empty pipeline whose commands may wait for `timeout_ms`.
+    pub fn new(timeout_ms: u64) -> Self {
+        Pipeline {
+            entries: VecDeque::new(),
+            first: 0,
+            waiting: VecDeque::new(),
+            holders: Vec::new(),
+            alarms: VecDeque::new(),
+            paused_until_ms: None,
+            timeout_ms,
+            held_bytes: 0,
+            awaited_bytes: 0,
+            expected: Expected::default(),
+            spare_args: Vec::new(),
+        }
+    }
+
+    /// Counts a command that was answered while the pipeline was empty. Returns its number.
+    #[inline]
+    pub fn pass(&mut self) -> u64 {
+        debug_assert!(self.is_empty(), "a reply overtakes command {}", self.first);
+        self.first += 1;
+        self.first - 1
+    }
+
+    /// Adds the command that is being taken in.
+    #[inline]
+    pub fn push(&mut self, command: Pending, stage: Stage, began_us: u64) {
+        let context = command.context;
+        let bytes_of = |arg: &Bytes| arg.len() + size_of::<Bytes>();
+        let bytes = ENTRY_BYTES + command.args.iter().map(bytes_of).sum::<usize>();
+        let uses = stage.uses().unwrap_or(Uses::NoKey);
+        let awaited_bytes = match stage {
+            Stage::Answered(_) => 0,
+            Stage::Running(_) if uses == Uses::NoKey => 0,
+            _ => self.expected.bytes(context.command),
+        };
+        self.held_bytes += bytes;
+        self.awaited_bytes += awaited_bytes;
+        self.index(command.number, &stage);
+        self.entries.push_back(Entry {
+            context,
+            began_us,
+            command: Some(command),
+            stage,
+            uses,
+            bytes,
+            awaited_bytes,
+        });
+    }
+
+    /// Adds the command that is being taken in, and that has its reply already.
+    pub fn push_done(&mut self, context: Context, reply: Bytes, began_us: u64) {
+        let bytes = ENTRY_BYTES + reply.len();
+        self.held_bytes += bytes;
+        self.entries.push_back(Entry {
+            context,
+            began_us,
+            command: None,
+            stage: Stage::Done(reply),
+            uses: Uses::NoKey,
+            bytes,
+            awaited_bytes: 0,
+        });
+    }
+
+    /// Moves an unanswered command to another stage. The holds of its job end, and those of the new job begin.
+    #[inline]
+    pub fn set_stage(&mut self, number: u64, stage: Stage, now_ms: u64) {
+        let at = (number - self.first) as usize;
+        let entry = &mut self.entries[at];
+        let (was_waiting, held) = (matches!(entry.stage, Stage::Waiting), entry.stage.holds());
+        entry.uses = stage.uses().unwrap_or(entry.uses);
+        if let (Stage::Done(_), Some(command)) = (&stage, &mut entry.command) {
+            command.history = None;
+        }
+        if was_waiting {
+            let place = self.waiting.partition_point(|other| *other < number);
+            self.waiting.remove(place);
+        }
+        if held != Holds::Nothing {
+            self.holders.retain(|(holder, _)| *holder != number);
+            if held != Holds::WritesToItsKey && !matches!(stage, Stage::Waiting) {
+                self.renew_deadlines(now_ms);
+            }
+        }
+        self.index(number, &stage);
+        self.entries[at].stage = stage;
+        while self.alarms.front().is_some_and(|(_, n)| !self.runs(*n)) {
+            self.alarms.pop_front();
+        }
+    }
+
+    /// Enters a command in the lists that its new stage belongs to.
+    #[inline]
+    fn index(&mut self, number: u64, stage: &Stage) {
+        match (stage, stage.holds()) {
+            (Stage::Waiting, _) => {
+                let place = self.waiting.partition_point(|other| *other < number);
+                self.waiting.insert(place, number);
+            }
+            (Stage::Running(job), Holds::Nothing) => {
+                let timer = job.next_timer(number == self.first);
+                self.alarms.extend(timer.map(|at_ms| (at_ms, number)));
+            }
+            (_, Holds::Nothing) => {}
+            (_, holds) => {
+                let place = self.holders.partition_point(|(other, _)| *other < number);
+                self.holders.insert(place, (number, holds));
+            }
+        }
+    }
+
+    /// As [`set_stage`](Self::set_stage) to `Done`, for a reply whose bytes were awaited. They are held from now on.
+    #[inline]
+    pub fn set_reply(&mut self, number: u64, reply: Bytes, now_ms: u64) {
+        let entry = &mut self.entries[(number - self.first) as usize];
+        self.expected.note(entry.context.command, reply.len());
+        self.awaited_bytes -= std::mem::take(&mut entry.awaited_bytes);
+        self.held_bytes += reply.len();
+        entry.bytes += reply.len();
+        self.set_stage(number, Stage::Done(reply), now_ms);
+    }
+
+    /// Removes the first command if it is done. Returns its number, its context, when it began, and its reply.
+    #[inline]
+    pub fn pop_done(&mut self) -> Option<(u64, Context, u64, Bytes)> {
+        let entry = self.entries.front_mut()?;
+        let Stage::Done(reply) = &mut entry.stage else {
+            return None;
+        };
+        let done = (
+            self.first,
+            entry.context,
+            entry.began_us,
+            std::mem::take(reply),
+        );
+        self.held_bytes -= entry.bytes;
+        self.awaited_bytes -= entry.awaited_bytes;
+        if let Some(Pending { args, .. }) = &mut entry.command {
+            if args.capacity() <= SPARE_ARGS_MAX && self.spare_args.len() < SPARES_MAX {
+                args.clear();
+                self.spare_args.push(std::mem::take(args));
+            }
+        }
+        self.entries.pop_front();
+        self.first += 1;
+        Some(done)
+    }
+
+    /// An empty vector for the arguments of the next command.
+    pub fn spare_args(&mut self) -> Vec<Bytes> {
+        self.spare_args.pop().unwrap_or_default()
+    }
+}
+
+/// Time.
+impl Pipeline {
+    /// Starts the deadlines of the waiting commands anew.
+    pub fn renew_deadlines(&mut self, now_ms: u64) {
+        for number in &self.waiting {
+            if let Some(command) = &mut self.entries[(number - self.first) as usize].command {
+                command.deadline_ms = now_ms + self.timeout_ms;
+            }
+        }
+    }
+
+    /// When a waiting command times out; `None` while something holds it back.
+    fn deadline_ms(&self, number: u64) -> Option<u64> {
+        let command = self.command(number)?;
+        (!self.is_paused() && !self.holds_back(number)).then_some(command.deadline_ms)
+    }
+
+    /// Answers the waiting commands whose deadline has passed.
+    pub fn expire(&mut self, now_ms: u64) {
+        let is_over = |number: &u64| self.deadline_ms(*number).is_some_and(|at| at <= now_ms);
+        let expired: Vec<u64> = self.waiting.iter().copied().filter(is_over).collect();
+        for number in expired {
+            let why = "an earlier request of this connection is still waiting";
+            let error = door_error(&DoorError::Unavailable(why.into()));
+            self.set_stage(number, Stage::Done(error), now_ms);
+        }
+    }
+
+    /// The earliest of the jobs' timers, the next command's deadline, and the end of its pause.
+    pub fn next_timer(&self) -> Option<u64> {
+        let waiting = self.next_waiting().filter(|next| !self.holds_back(*next));
+        let waiting = waiting.and_then(|next| self.paused_until_ms.or(self.deadline_ms(next)));
+        let timer = |(number, _): &(u64, Holds)| match &self.get(*number)?.stage {
+            Stage::Running(job) => job.next_timer(*number == self.first),
+            _ => None,
+        };
+        let alarm = self.alarms.front().map(|(at_ms, _)| *at_ms);
+        let timers = self.holders.iter().filter_map(timer);
+        timers.chain(waiting).chain(alarm).min()
+    }
+
+    /// The next command from number `from` on whose job holds something back, unless that job is [`OneRange`].
+    #[inline]
+    pub fn holder_from(&self, from: u64) -> Option<u64> {
+        let place = self.holders.partition_point(|(number, _)| *number < from);
+        let mut numbers = self.holders[place..].iter().map(|(number, _)| *number);
+        numbers.find(|number| self.runs(*number))
+    }
+
+    /// The next command whose job holds nothing back, and whose timer is due. Each is returned once.
+    #[inline]
+    pub fn take_due(&mut self, now_ms: u64) -> Option<u64> {
+        self.alarms.front().filter(|(at_ms, _)| *at_ms <= now_ms)?;
+        self.alarms.pop_front().map(|(_, number)| number)
+    }
+}
+
+/// Reading.
+impl Pipeline {
+    /// The number of the first unanswered command, or else of the next one.
+    pub fn first(&self) -> u64 {
+        self.first
+    }
+
+    /// The number of the command that is being taken in, or else of the next one.
+    pub fn next_number(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Bytes of the commands, and of the replies that wait for earlier ones.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// The same, and the bytes that the missing replies are expected to take.
+    pub fn expected_bytes(&self) -> usize {
+        self.held_bytes + self.awaited_bytes
+    }
+
+    pub fn entries(&self) -> &VecDeque<Entry> {
+        &self.entries
+    }
+
+    /// The stage of the first command.
+    pub fn first_stage(&self) -> Option<&Stage> {
+        self.entries.front().map(Entry::stage)
+    }
+
+    /// `None` if the command has left the pipeline, or has not arrived.
+    #[inline]
+    pub fn get(&self, number: u64) -> Option<&Entry> {
+        self.entries.get(number.checked_sub(self.first)? as usize)
+    }
+
+    #[inline]
+    pub fn get_mut(&mut self, number: u64) -> Option<&mut Entry> {
+        self.entries
+            .get_mut(number.checked_sub(self.first)? as usize)
+    }
+
+    #[inline]
+    pub fn command(&self, number: u64) -> Option<&Pending> {
+        self.get(number)?.command.as_ref()
+    }
+
+    #[inline]
+    pub fn command_mut(&mut self, number: u64) -> Option<&mut Pending> {
+        self.get_mut(number)?.command.as_mut()
+    }
+
+    /// The latest of the waiting commands.
+    #[inline]
+    pub fn last_waiting(&self) -> Option<&Pending> {
+        self.command(*self.waiting.back()?)
+    }
+
+    fn runs(&self, number: u64) -> bool {
+        let stage = self.get(number).map(Entry::stage);
+        matches!(stage, Some(Stage::Running(_)))
+    }
+
+    /// What the commands behind this one may have done to a record key. Long strings that are still to be fetched have not
+    /// read it yet.
+    pub fn did_behind(&self, number: u64, key: &Bytes) -> Did {
+        let behind = self.entries.iter().skip((number + 1 - self.first) as usize);
+        let did = behind.map(|entry| entry.did(key));
+        did.max().unwrap_or(Did::Nothing)
+    }
+
+    /// Panics unless the lists agree with the stages of the entries.
+    pub fn check_invariants(&self) {
+        let (mut waiting, mut holders) = (self.waiting.iter(), self.holders.iter());
+        let (mut barriers, mut readers) = (0, 0);
+        for (entry, number) in self.entries.iter().zip(self.first..) {
+            if matches!(entry.stage, Stage::Waiting) {
+                assert_eq!(waiting.next(), Some(&number), "starts-in-order");
+            }
+            let holds = entry.stage.holds();
+            if holds != Holds::Nothing {
+                let listed = holders.next();
+                assert_eq!(listed, Some(&(number, holds)), "holds-end-with-their-job");
+                barriers += usize::from(holds == Holds::AllCommands);
+                readers += usize::from(holds == Holds::WritesToItsKey);
+            }
+        }
+        assert_eq!(waiting.next(), None, "starts-in-order");
+        assert_eq!(holders.next(), None, "holds-end-with-their-job");
+        assert!(barriers <= 1, "one-barrier: there are {barriers}");
+        assert!(readers <= 1, "{readers} GETs hold back writes");
+    }
+}

@@ -11,9 +11,15 @@
 //! - It may be [given up](give_up) at any point, and begun again.
 //! - It never fails: an invalid command gets an error reply.
 
+mod cancel;
+mod merge;
+
+pub use cancel::{attempt, give_up, is_given_up};
+pub use merge::{merge_records, merge_scan};
+
 use crate::footprint::Footprint;
 use crate::intake::{make, RECORD_BYTES};
-use crate::patience;
+use crate::time_budget;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
@@ -87,7 +93,7 @@ fn within<'a>(
 /// that 2^n consecutive seeds all differ in their lowest n bits.
 pub const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The [wish](Txn::with_wishes) to know which units are written. The engine fulfils it. Models define the other bits.
+/// The bit of the [subscription mask](Txn::with_subscriptions) that asks which units are written. The engine fulfils it. Models define the other bits.
 pub const UNITS: u32 = 1 << 31;
 
 /// What the leader of a range remembers about recent writes, for optimistic locks.
@@ -127,49 +133,13 @@ pub struct Context<'a> {
     pub cluster: ClusterVersion,
 }
 
-/// The panic payload of an evaluation that is [given up](give_up).
-struct GivenUp;
-
-thread_local! {
-    static IS_GIVEN_UP: Cell<bool> = const { Cell::new(false) };
-    /// It is given up because of its [bound](Txn::bounded).
-    static HAS_WRITTEN_TOO_MUCH: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Ends the current evaluation, however deep the call: [`attempt`] returns `None`.
-///
-/// An evaluation is a pure function, so it can be given up at any read or write. The stack unwinds as in a panic,
-/// but no panic hook is called and nothing is printed.
-pub fn give_up() -> ! {
-    IS_GIVEN_UP.set(true);
-    std::panic::resume_unwind(Box::new(GivenUp))
-}
-
-/// Whether the current evaluation was [given up](give_up), and something has stopped the unwinding.
-pub fn is_given_up() -> bool {
-    IS_GIVEN_UP.get()
-}
-
-/// Runs an evaluation; `None` if it was [given up](give_up), even if it has caught that and gone on. Panics propagate.
-pub fn attempt<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
-    let outer = IS_GIVEN_UP.replace(false);
-    // Unwinding affects only values of the evaluation itself, and its transaction, which the caller drops.
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(evaluation));
-    let is_given_up = IS_GIVEN_UP.replace(outer);
-    match ended {
-        Ok(result) => (!is_given_up).then_some(result),
-        Err(payload) if payload.is::<GivenUp>() => None,
-        Err(payload) => std::panic::resume_unwind(payload),
-    }
-}
-
 /// The most bytes of values in one reply of a range. A link between stores carries a little more at once.
 pub const REPLY_BYTES_MAX: usize = 200 << 20;
 
 /// A value costs one [step](Txn::with_steps) for each so many bytes.
 pub const BYTES_PER_STEP: usize = 1 << 12;
 
-/// The [clock](patience) is read once in so many steps.
+/// The [clock](time_budget) is read once in so many steps.
 const STEPS_PER_LOOK: u64 = 32;
 
 fn spend_of(left: &Cell<u64>, steps: u64) {
@@ -177,7 +147,7 @@ fn spend_of(left: &Cell<u64>, steps: u64) {
         give_up();
     };
     if left.replace(rest) / STEPS_PER_LOOK != rest / STEPS_PER_LOOK {
-        patience::look();
+        time_budget::look();
     }
 }
 
@@ -234,7 +204,12 @@ pub struct Clearing<'a> {
     pub is_later: bool,
 }
 
-/// The effects of a part of an evaluation.
+thread_local! {
+    /// The evaluation is given up because of its [bound](Txn::bounded).
+    static HAS_WRITTEN_TOO_MUCH: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The effects of a [nested](Txn::nested) evaluation.
 pub struct Done {
     lookups: Lookups,
     footprint: Footprint,
@@ -250,7 +225,7 @@ pub struct Txn<'a> {
     view: &'a dyn View,
     /// Steps that are left before the evaluation is given up.
     steps: Cell<u64>,
-    /// The steps of the outermost evaluation that this one is a [part](Txn::part) of.
+    /// The steps of the outermost evaluation that this one is [nested](Txn::nested) in.
     whole: Option<&'a Cell<u64>>,
     writes: BTreeMap<Bytes, Option<Bytes>>,
     /// Prefixes of keys that only this evaluation has written. Reads of such keys skip the view.
@@ -268,7 +243,7 @@ pub struct Txn<'a> {
     messages: Vec<Bytes>,
     parking: Option<Parking>,
     has_room: bool,
-    wishes: u32,
+    subscriptions: u32,
     /// See [`with_micros`](Self::with_micros).
     micros: u16,
     notes: Vec<u8>,
@@ -298,7 +273,7 @@ impl<'a> Txn<'a> {
             messages: Vec::new(),
             parking: None,
             has_room: true,
-            wishes: 0,
+            subscriptions: 0,
             micros: 0,
             notes: Vec::new(),
             author: 0,
@@ -307,20 +282,20 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// A part of this evaluation, which sees what it has written so far. Its reads are this evaluation's reads, and its
-    /// other work counts here as well.
-    pub fn part(&self) -> Txn<'_> {
+    /// A nested transaction for a sub-command. It sees what this evaluation has written so far. Its reads are this
+    /// evaluation's reads, and its other work counts here as well.
+    pub fn nested(&self) -> Txn<'_> {
         Txn {
             whole: Some(self.whole.unwrap_or(&self.steps)),
             has_room: self.has_room,
-            wishes: self.wishes,
+            subscriptions: self.subscriptions,
             micros: self.micros,
             size_max: self.size_max,
             ..Txn::new(self)
         }
     }
 
-    /// Runs `evaluation`, and ends it as soon as this transaction or one of its parts exceeds both numbers of
+    /// Runs `evaluation`, and ends it as soon as this transaction or a nested one exceeds both numbers of
     /// `size_max`, which is a [size](Self::size). Returns `None` then, and the caller must [clear](Self::clear) the writes.
     ///
     /// A look at the size afterwards would come too late. Each record repeats its key, so a short command can fill gigabytes.
@@ -338,9 +313,12 @@ impl<'a> Txn<'a> {
         result.or_else(|| give_up())
     }
 
-    /// Says what others want to know of the evaluation, in bits that the model defines. 0 = nothing.
-    pub fn with_wishes(self, wishes: u32) -> Self {
-        Txn { wishes, ..self }
+    /// Sets the subscription mask: what others want to know of the evaluation, in bits that the model defines. 0 = nothing.
+    pub fn with_subscriptions(self, subscriptions: u32) -> Self {
+        Txn {
+            subscriptions,
+            ..self
+        }
     }
 
     /// Says how many evaluations of this leader had the same [time](Context::now_ms) before this one. Each counts as a
@@ -355,9 +333,9 @@ impl<'a> Txn<'a> {
         self.micros.into()
     }
 
-    /// What others want to know.
-    pub fn wishes(&self) -> u32 {
-        self.wishes
+    /// The [subscription mask](Self::with_subscriptions).
+    pub fn subscriptions(&self) -> u32 {
+        self.subscriptions
     }
 
     /// Adds a note for others, in the model's encoding. They get it if the evaluation takes effect, or has only read.
@@ -410,7 +388,7 @@ impl<'a> Txn<'a> {
         self.has_room
     }
 
-    /// Lets the evaluation [clear](Self::clear_span) whole spans. Its parts may not.
+    /// Lets the evaluation [clear](Self::clear_span) whole spans. Nested ones may not.
     pub fn with_clearing(self, clearing: Option<Clearing<'a>>) -> Self {
         Txn { clearing, ..self }
     }
@@ -420,7 +398,7 @@ impl<'a> Txn<'a> {
         self.clearing.map(|clearing| clearing.records_min)
     }
 
-    /// See [`Clearing::is_later`]. A span must then not rely on a stretch being empty.
+    /// See [`Clearing::is_later`]. A span must then not rely on any keys in it being absent.
     pub fn clears_later(&self) -> bool {
         self.clearing.is_some_and(|clearing| clearing.is_later)
     }
@@ -453,7 +431,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Bounds the work of the evaluation: it is [given up](give_up) after so many steps. A step is a record that is
-    /// read, visited or written, 4 KiB of a long record, or work that a model [reports](Self::spend).
+    /// read, visited or written, 4 KiB of a large record, or work that a model [reports](Self::spend).
     pub fn with_steps(self, steps: u64) -> Self {
         self.steps.set(steps);
         self
@@ -499,8 +477,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Counts a read or a write of a record. In a part, this evaluation counts it too: a read when it gets here, a
-    /// write when the part is [taken over](Self::take_over).
+    /// Counts a read or a write of a record. The outer evaluation counts it too: a read when it gets there, a
+    /// write when the nested one is [taken over](Self::take_over).
     fn spend_on(&self, bytes: usize) {
         spend_of(&self.steps, 1 + (bytes / BYTES_PER_STEP) as u64);
     }
@@ -550,7 +528,7 @@ impl<'a> Txn<'a> {
     /// Says that the transaction to which this command belongs must not happen, in any range: a condition does not
     /// hold, or the command can't be carried out. The reply says why. Writes need not be [cleared](Self::clear).
     ///
-    /// This matters only in a part of a transaction across ranges, whose leader then answers no. A command that is
+    /// This matters only in a participant of a transaction across ranges, whose leader then answers no. A command that is
     /// sent alone has written nothing, and its reply goes to the client as ever.
     pub fn refuse(&mut self) {
         self.refused = true;
@@ -605,20 +583,20 @@ impl<'a> Txn<'a> {
         nearest.is_some_and(|prefix| first.starts_with(prefix) && last.starts_with(prefix))
     }
 
-    /// Adds the effects of a part of this evaluation, which was evaluated on top of it.
-    pub fn take_over(&mut self, part: Done) {
-        self.count(part.lookups);
-        self.footprint.join(part.footprint);
-        self.refused |= part.refused;
-        self.publish(part.messages);
-        if !part.notes.is_empty() {
-            self.note(&part.notes);
+    /// Adds the effects of an evaluation that was [nested](Self::nested) in this one.
+    pub fn take_over(&mut self, nested: Done) {
+        self.count(nested.lookups);
+        self.footprint.join(nested.footprint);
+        self.refused |= nested.refused;
+        self.publish(nested.messages);
+        if !nested.notes.is_empty() {
+            self.note(&nested.notes);
         }
-        self.new_prefixes.get_mut().extend(part.new_prefixes);
-        self.extend(part.writes);
+        self.new_prefixes.get_mut().extend(nested.new_prefixes);
+        self.extend(nested.writes);
     }
 
-    /// The effects of this part of an evaluation, for [`take_over`](Self::take_over).
+    /// The effects of this nested evaluation, for [`take_over`](Self::take_over).
     pub fn into_done(self) -> Done {
         Done {
             lookups: self.lookups.get(),
@@ -750,97 +728,6 @@ impl View for Txn<'_> {
     }
 }
 
-/// Scans `below` with the records of `above` in front of it: a `None` hides a record.
-/// Used for a command's own writes, and by the engine for its overlay.
-pub fn merge_scan<T>(
-    above: &BTreeMap<Bytes, T>,
-    value_of: impl Fn(&T) -> Option<&Bytes>,
-    below: &dyn View,
-    start: &[u8],
-    end: &[u8],
-    reverse: bool,
-    visit: Visitor<'_>,
-) {
-    use std::ops::Bound::{Excluded, Included, Unbounded};
-    let upper = if end.is_empty() {
-        Unbounded
-    } else {
-        Excluded(end)
-    };
-    let range = above.range::<[u8], _>((Included(start), upper));
-    merge_records(range, value_of, below, start, end, reverse, visit);
-}
-
-/// As [`merge_scan`], for records that are not in a map. `above` has those of `[start, end)`, in
-/// ascending key order.
-pub fn merge_records<'r, T: 'r>(
-    above: impl DoubleEndedIterator<Item = (&'r Bytes, &'r T)> + 'r,
-    value_of: impl Fn(&T) -> Option<&Bytes>,
-    below: &dyn View,
-    start: &[u8],
-    end: &[u8],
-    reverse: bool,
-    visit: Visitor<'_>,
-) {
-    let mut pending: Box<dyn Iterator<Item = (&Bytes, &T)>> = if reverse {
-        Box::new(above.rev())
-    } else {
-        Box::new(above)
-    };
-    let mut next = pending.next();
-    let mut stopped = false;
-    let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
-    {
-        let mut step = |key: &[u8], value: &[u8]| -> ControlFlow<()> {
-            while let Some((k, v)) = next {
-                if before(k, key) {
-                    if let Some(v) = value_of(v) {
-                        if visit(k, v).is_break() {
-                            stopped = true;
-                            return ControlFlow::Break(());
-                        }
-                    }
-                    next = pending.next();
-                } else {
-                    break;
-                }
-            }
-            if let Some((k, v)) = next {
-                if k == key {
-                    next = pending.next();
-                    return match value_of(v) {
-                        Some(v) => {
-                            let flow = visit(key, v);
-                            stopped = flow.is_break();
-                            flow
-                        }
-                        None => ControlFlow::Continue(()),
-                    };
-                }
-            }
-            let flow = visit(key, value);
-            stopped = flow.is_break();
-            flow
-        };
-        if reverse {
-            below.scan_reverse(start, end, &mut step);
-        } else {
-            below.scan(start, end, &mut step);
-        }
-    }
-    if stopped {
-        return;
-    }
-    while let Some((k, v)) = next {
-        if let Some(v) = value_of(v) {
-            if visit(k, v).is_break() {
-                return;
-            }
-        }
-        next = pending.next();
-    }
-}
-
 /// A data model: Redis, DynamoDB, the placement state.
 pub trait Evaluator: Send + Sync {
     /// Evaluates `command`, reading and writing through `txn`; the reply is in the model's
@@ -865,7 +752,7 @@ pub trait Evaluator: Send + Sync {
     }
 
     /// A unit that nobody may write while a write of `unit` is evaluated and has not taken effect, in the range that
-    /// begins at `start`. Only a write that travels in parts is in that state for a while.
+    /// begins at `start`. Only a write that travels in chunks is in that state for a while.
     fn guard(&self, start: &[u8], unit: &[u8]) -> Option<Bytes> {
         let _ = (start, unit);
         None
@@ -877,14 +764,14 @@ pub trait Evaluator: Send + Sync {
     }
 
     /// The [units](Self::unit) that a command names. A valid command touches all of them. A command that writes keeps
-    /// them to itself while it takes long. Other units that it touches are found out during the evaluation.
+    /// them to itself while it is a slow command. Other units that it touches are found out during the evaluation.
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let _ = command;
         Vec::new()
     }
 
-    /// Whether a command walks through all records of its range. In a transaction, it then has the range to itself while it
-    /// takes long.
+    /// Whether a command scans all records of its range. In a transaction, it then has the range to itself while it
+    /// is a slow command.
     fn walks(&self, command: &Bytes) -> bool {
         let _ = command;
         false
@@ -903,12 +790,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_work_of_a_part_within_a_part_counts_once() {
+    fn the_work_of_a_twice_nested_evaluation_counts_once() {
         let records = BTreeMap::from([(Bytes::from("a"), Bytes::from("1"))]);
         let mut whole = Txn::new(&records).with_steps(100);
         let mut left = 100;
-        let mut outer = whole.part();
-        let mut inner = outer.part();
+        let mut outer = whole.nested();
+        let mut inner = outer.nested();
         let mut costs = |steps: u64, now: &Cell<u64>, what: &str| {
             left -= steps;
             assert_eq!(now.get(), left, "{what}");

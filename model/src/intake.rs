@@ -7,7 +7,7 @@
 //! Replies and writes do so by themselves. The count belongs to the thread, so no caller has to pass it along.
 
 use crate::eval::{attempt, give_up, View, Visitor};
-use crate::patience::{self, Stopwatch};
+use crate::time_budget::{self, Stopwatch};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, OnceLock};
@@ -68,7 +68,7 @@ impl Outer {
     fn replace(left: usize, stopwatch: Option<Stopwatch>) -> Self {
         Outer {
             left: LEFT.replace(left),
-            stopwatch: patience::replace(stopwatch),
+            stopwatch: time_budget::replace(stopwatch),
         }
     }
 }
@@ -77,11 +77,11 @@ impl Drop for Outer {
     #[inline]
     fn drop(&mut self) {
         LEFT.set(self.left);
-        patience::replace(self.stopwatch);
+        time_budget::replace(self.stopwatch);
     }
 }
 
-/// Runs an evaluation on a thread that others wait for. `None` if it makes much, [takes long](patience), or is
+/// Runs an evaluation on a thread that others wait for. `None` if it makes much, [takes long](time_budget), or is
 /// [given up](give_up) otherwise.
 #[inline]
 pub fn briefly<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
@@ -117,7 +117,7 @@ pub fn make(bytes: usize) {
 
 #[cold]
 fn ask(next_bytes: usize) {
-    if patience::is_running() {
+    if time_budget::is_running() {
         give_up();
     }
     let agrees = GUARDED.with_borrow_mut(|guarded| {

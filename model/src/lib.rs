@@ -6,6 +6,6 @@ pub mod eval;
 pub mod footprint;
 pub mod intake;
 pub mod keyspace;
-pub mod patience;
 pub mod quarantine;
 pub mod slots;
+pub mod time_budget;

@@ -49,7 +49,7 @@ use rangekv_router::cache::SharedCache;
 use rangekv_router_redis::pubsub::Hub;
 use rangekv_router_redis::server::Workplace;
 use rangekv_router_redis::settings::Values;
-use rangekv_store::event::{Aside, SnapshotToSend};
+use rangekv_store::event::{Offloaded, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
 use rangekv_store::replica::txn::Orphan;
@@ -146,7 +146,7 @@ pub async fn prepare(
 ) -> anyhow::Result<Prepared> {
     let (opening, memory) = (seat.clone(), options.memory());
     warn_of_small_cache(options.cache_bytes, memory.cache);
-    rangekv_model::patience::set_clock(crate::clock::mono_ns);
+    rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
     let reserve = options.disk_reserve_bytes;
     let opened = tokio::task::spawn_blocking(move || open(&opening, memory, reserve)).await??;
@@ -547,11 +547,11 @@ impl Post for StorePost {
         self.snapshots.send(snapshot);
     }
 
-    fn aside(&self, work: Aside) {
+    fn offload(&self, work: Offloaded) {
         let work = match work {
-            Aside::Read(read) => return self.for_replicas.read(read),
-            Aside::Install(installation) => return self.for_replicas.install(installation),
-            Aside::Evaluate(_) => work,
+            Offloaded::Read(read) => return self.for_replicas.read(read),
+            Offloaded::Install(installation) => return self.for_replicas.install(installation),
+            Offloaded::Evaluate(_) => work,
         };
         let (mailbox, memory) = (self.mailbox.clone(), self.memory.clone());
         let job = move || mailbox.push(work.run_while(&memory.guard()));

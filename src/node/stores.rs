@@ -14,8 +14,8 @@ use rangekv_proto::{
 };
 use rangekv_router::stores::{SentCall, Stores};
 use rangekv_store::event::Now;
+use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::rehearsal::Ask;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
 use tokio::sync::Notify;

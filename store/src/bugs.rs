@@ -90,8 +90,8 @@ pub enum Bug {
     AbsentWithoutRefusal,
     /// A replica says that a write is absent although it has forgotten some.
     ForgottenIsAbsent,
-    /// A part of the front reaches the engine in two batches.
-    PartInHalves,
+    /// A memtable of the write buffer reaches the engine in two batches.
+    MemtableInHalves,
 }
 
 impl Bug {
@@ -138,7 +138,7 @@ impl Bug {
         Bug::AbsentTooEarly,
         Bug::AbsentWithoutRefusal,
         Bug::ForgottenIsAbsent,
-        Bug::PartInHalves,
+        Bug::MemtableInHalves,
     ];
 
     /// Those that only transactions across ranges can show.
@@ -200,7 +200,7 @@ impl Bug {
             Bug::AbsentTooEarly => "absent_too_early",
             Bug::AbsentWithoutRefusal => "absent_without_refusal",
             Bug::ForgottenIsAbsent => "forgotten_is_absent",
-            Bug::PartInHalves => "part_in_halves",
+            Bug::MemtableInHalves => "memtable_in_halves",
         }
     }
 }

@@ -105,7 +105,7 @@ pub enum Event {
 }
 
 /// Work of a round for another thread.
-pub enum Aside {
+pub enum Offloaded {
     /// A request that takes long.
     Evaluate(Box<LongEvaluation>),
     /// Entries for a replica that lags.
@@ -114,7 +114,7 @@ pub enum Aside {
     Install(Installation),
 }
 
-impl Aside {
+impl Offloaded {
     /// Does the work, however long it takes. Returns what the worker must hear.
     pub fn run(self) -> Event {
         self.run_while(&(Arc::new(|_| true) as Guard))
@@ -123,9 +123,9 @@ impl Aside {
     /// As [`run`](Self::run). An evaluation ends when `guard` says no, and its request is refused.
     pub fn run_while(self, guard: &Guard) -> Event {
         match self {
-            Aside::Evaluate(evaluation) => Event::Evaluated(evaluation.run(guard)),
-            Aside::Install(installation) => Event::Installed(installation.run()),
-            Aside::Read(read) => Event::EntriesRead(read.run()),
+            Offloaded::Evaluate(evaluation) => Event::Evaluated(evaluation.run(guard)),
+            Offloaded::Install(installation) => Event::Installed(installation.run()),
+            Offloaded::Read(read) => Event::EntriesRead(read.run()),
         }
     }
 }
@@ -174,7 +174,7 @@ pub struct Outbox {
     /// Snapshots to stream.
     pub snapshots: Vec<SnapshotToSend>,
     /// Work for other threads. The event that each returns must follow.
-    pub asides: Vec<Aside>,
+    pub offloaded: Vec<Offloaded>,
     /// Transactions across ranges that somebody should end, by asking all of their parts. The same one may come again.
     pub orphans: Vec<Orphan>,
     /// Timings of traced requests.

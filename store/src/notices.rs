@@ -1,6 +1,6 @@
 //! Notices about a store's writes, for keyspace events and client-side caches.
 //!
-//! The process says what is wanted, as [wishes](rangekv_model::eval::Txn::with_wishes), and gives a sink. Leaders then send
+//! The process says what is wanted, as [subscriptions](rangekv_model::eval::Txn::with_subscriptions), and gives a sink. Leaders then send
 //! it notices as responses without a request, each with one of the tokens below. A notice comes after its cause is visible
 //! to readers. Those of one range come in the order of its log.
 //!
@@ -26,24 +26,27 @@ pub const TAKEN_OVER: u64 = 2;
 
 /// See the module's documentation.
 pub struct Notices {
-    wishes: Arc<AtomicU32>,
+    subscriptions: Arc<AtomicU32>,
     sink: Arc<dyn ReplySink>,
 }
 
 impl Notices {
-    /// Notices for `sink`, as long as there are wishes.
-    pub fn new(wishes: Arc<AtomicU32>, sink: Arc<dyn ReplySink>) -> Self {
-        Notices { wishes, sink }
+    /// Notices for `sink`, as long as there are subscriptions.
+    pub fn new(subscriptions: Arc<AtomicU32>, sink: Arc<dyn ReplySink>) -> Self {
+        Notices {
+            subscriptions,
+            sink,
+        }
     }
 
     /// What is wanted now.
-    pub fn wishes(&self) -> u32 {
-        self.wishes.load(Ordering::Relaxed)
+    pub fn subscriptions(&self) -> u32 {
+        self.subscriptions.load(Ordering::Relaxed)
     }
 
     /// Whether written units are wanted.
     pub fn wants_units(&self) -> bool {
-        self.wishes() & UNITS != 0
+        self.subscriptions() & UNITS != 0
     }
 
     /// Who gets them.
@@ -54,7 +57,7 @@ impl Notices {
 
 impl fmt::Debug for Notices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Notices({:#x})", self.wishes())
+        write!(f, "Notices({:#x})", self.subscriptions())
     }
 }
 

@@ -66,12 +66,14 @@ impl LocalReader {
         command: &Bytes,
         now: Now,
     ) -> Option<PendingRead> {
-        let wishes = self.shared.wishes();
+        let subscriptions = self.shared.subscriptions();
         let (cell, generation, (reply, read_only, lookups)) = self.at_a_moment(
             (range, version),
             evaluator,
             now,
-            |context, model, view, cell| evaluate(context, command, (model, wishes), view, cell),
+            |context, model, view, cell| {
+                evaluate(context, command, (model, subscriptions), view, cell)
+            },
         )?;
         read_only.then_some(PendingRead {
             cell,
@@ -128,7 +130,7 @@ impl LocalReader {
 fn evaluate(
     context: &Context<'_>,
     command: &Bytes,
-    (model, wishes): (&dyn Evaluator, u32),
+    (model, subscriptions): (&dyn Evaluator, u32),
     view: &Moment<'_>,
     cell: &RangeCell,
 ) -> Option<(Bytes, bool, Lookups)> {
@@ -138,7 +140,7 @@ fn evaluate(
     } else {
         Txn::new(view)
     };
-    let mut txn = txn.with_steps(STEPS).with_wishes(wishes);
+    let mut txn = txn.with_steps(STEPS).with_subscriptions(subscriptions);
     let reply = briefly(|| model.evaluate(context, command, &mut txn))?;
     let (read_only, lookups) = (txn.is_read_only(), txn.lookups());
     if read_only {

@@ -216,8 +216,8 @@ pub struct StoreShared {
 
 impl StoreShared {
     /// What evaluations have to note, see [`crate::notices`].
-    pub fn wishes(&self) -> u32 {
-        self.notices.get().map_or(0, Notices::wishes)
+    pub fn subscriptions(&self) -> u32 {
+        self.notices.get().map_or(0, Notices::subscriptions)
     }
 
     /// The cell of `range`, if this store has a replica of it.

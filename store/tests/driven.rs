@@ -83,7 +83,7 @@ impl Store {
             self.worker.sync(now(self.began));
         }
         self.worker.finish_round(now(self.began), &mut outbox);
-        for work in outbox.asides {
+        for work in outbox.offloaded {
             self.handle(work.run());
         }
     }

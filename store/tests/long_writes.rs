@@ -15,7 +15,7 @@ use rangekv_proto::internal::{AdminCommand, Attempt, PartAddress, TxnRequest};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::event::{Aside, Event, Now, Outbox};
+use rangekv_store::event::{Event, Now, Offloaded, Outbox};
 use rangekv_store::metrics::Vote;
 use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
@@ -40,7 +40,7 @@ struct Store {
     now: Now,
     sent: u64,
     /// Evaluations that have not ended, oldest first.
-    evaluations: VecDeque<Aside>,
+    evaluations: VecDeque<Offloaded>,
 }
 
 impl Store {
@@ -88,7 +88,7 @@ impl Store {
         }
         self.worker.finish_round(self.now, &mut outbox);
         self.worker.check_invariants();
-        self.evaluations.extend(outbox.asides);
+        self.evaluations.extend(outbox.offloaded);
     }
 
     /// Ends the oldest evaluation on another thread.

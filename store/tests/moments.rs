@@ -19,8 +19,8 @@ use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
 use rangekv_model_dynamo::value::{Item, Value};
 use rangekv_proto::*;
-use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -33,7 +33,7 @@ const LASTS_AT_MOST: Duration = Duration::from_secs(4);
 
 fn halting_store() -> Store {
     let engine = Arc::new(Halting(MemEngine::new(), std::thread::yield_now));
-    let engine = Fronted::new(engine, Bounds::default(), 7, || {});
+    let engine = Buffered::new(engine, Bounds::default(), 7, || {});
     Store::over(
         Arc::new(Halting(engine, std::thread::yield_now)),
         ClusterVersion::CURRENT,

@@ -52,17 +52,20 @@ struct Store {
     worker: Worker,
     shared: Arc<StoreShared>,
     heard: Arc<Heard>,
-    wishes: Arc<AtomicU32>,
+    subscriptions: Arc<AtomicU32>,
     now: Now,
 }
 
 impl Store {
-    fn new(wishes: u32) -> Store {
+    fn new(subscriptions: u32) -> Store {
         let engine: Arc<dyn StateEngine> = Arc::new(MemEngine::new());
         let shared = Arc::new(StoreShared::default());
-        let (heard, wishes) = (Arc::<Heard>::default(), Arc::new(AtomicU32::new(wishes)));
+        let (heard, subscriptions) = (
+            Arc::<Heard>::default(),
+            Arc::new(AtomicU32::new(subscriptions)),
+        );
         *heard.engine.lock().unwrap() = Some(engine.clone());
-        let notices = Notices::new(wishes.clone(), heard.clone());
+        let notices = Notices::new(subscriptions.clone(), heard.clone());
         assert!(shared.notices.set(notices).is_ok());
         let redis = Arc::new(RedisModel) as Arc<dyn Evaluator>;
         let evaluators = Evaluators::new([(EvaluatorId::REDIS, redis)]);
@@ -80,7 +83,7 @@ impl Store {
             worker,
             shared,
             heard,
-            wishes,
+            subscriptions,
             now,
         };
         store.work();
@@ -162,7 +165,7 @@ fn names(notes: &Bytes) -> Vec<Bytes> {
 
 #[test]
 fn written_keys_and_events_are_told_when_they_can_be_read() {
-    let classes = Classes::parse(b"KAm").expect("classes").wishes();
+    let classes = Classes::parse(b"KAm").expect("classes").subscriptions();
     let mut store = Store::new(classes | UNITS);
     let first = std::mem::take(&mut *store.heard.all.lock().unwrap());
     // A leader does not know what the one before it has told.
@@ -182,7 +185,7 @@ fn written_keys_and_events_are_told_when_they_can_be_read() {
     units.iter().for_each(|unit| named.add(unit, 0));
     assert_eq!(written, [&named.finish()]);
 
-    store.wishes.store(0, Ordering::Relaxed);
+    store.subscriptions.store(0, Ordering::Relaxed);
     assert_eq!(store.run(&["SET k 1", "DEL k", "GET k"]), []);
 }
 

@@ -8,8 +8,8 @@ use crate::storage_support;
 
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::{Snapshot, StateEngine, WriteBatch};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -37,27 +37,27 @@ impl Crash for Mem {
     }
 }
 
-/// A crash loses the front.
-struct WithFront(Mem, Fronted<MemEngine>);
+/// A crash loses the write buffer.
+struct WithWriteBuffer(Mem, Buffered<MemEngine>);
 
-impl WithFront {
+impl WithWriteBuffer {
     fn new(engine: Arc<MemEngine>, rng: &mut Rng) -> Self {
         let bounds = Bounds {
             records: 1 + rng.below(20) as usize,
             bytes: 500,
         };
-        let front = Fronted::new(engine.clone(), bounds, 7, || {});
-        WithFront(Mem(engine), front)
+        let buffer = Buffered::new(engine.clone(), bounds, 7, || {});
+        WithWriteBuffer(Mem(engine), buffer)
     }
 }
 
-impl Crash for WithFront {
+impl Crash for WithWriteBuffer {
     fn engine(&self) -> &dyn StateEngine {
         &self.1
     }
     fn crash(&mut self, rng: &mut Rng) {
         self.0.crash(rng);
-        *self = WithFront::new(self.0 .0.clone(), rng);
+        *self = WithWriteBuffer::new(self.0 .0.clone(), rng);
     }
 }
 
@@ -127,7 +127,7 @@ fn collect(view: &dyn View, start: &[u8], end: &[u8], reverse: bool) -> Vec<(Byt
 }
 
 fn check(view: &dyn View, records: &Records, rng: &mut Rng) {
-    // Before a scan has settled a front.
+    // Before a scan has settled a write buffer.
     for _ in 0..20 {
         let key = key(rng);
         assert_eq!(view.get(&key), records.get(&key).cloned());
@@ -263,28 +263,30 @@ fn mem_engine_is_a_map() {
 }
 
 #[test]
-fn an_engine_with_a_front_is_a_map() {
+fn an_engine_with_a_write_buffer_is_a_map() {
     for seed in seeds(200) {
         let rng = &mut Rng::new(seed);
-        storage_support::named(seed, || run(&mut WithFront::new(Arc::default(), rng), rng));
+        storage_support::named(seed, || {
+            run(&mut WithWriteBuffer::new(Arc::default(), rng), rng)
+        });
     }
 }
 
 #[test]
-fn a_front_calls_for_help_once_and_stays_bounded_without_it() {
+fn a_write_buffer_calls_for_help_once_and_stays_bounded_without_it() {
     let (engine, calls) = (Arc::new(MemEngine::new()), Arc::new(AtomicU64::new(0)));
     let counted = calls.clone();
     let bounds = Bounds {
         records: 10,
         bytes: 1 << 10,
     };
-    let front = Fronted::new(engine.clone(), bounds, 7, move || {
+    let buffer = Buffered::new(engine.clone(), bounds, 7, move || {
         counted.fetch_add(1, Ordering::Relaxed);
     });
     let put = |key: u8, bytes: usize| {
         let mut batch = WriteBatch::default();
         batch.put(vec![key], vec![0; bytes]);
-        front.write(&batch);
+        buffer.write(&batch);
         (calls.load(Ordering::Relaxed), engine.unflushed_batches())
     };
     for key in 1..=20 {

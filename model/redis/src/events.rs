@@ -1,7 +1,7 @@
 //! Keyspace events: what a subscriber to `__keyspace@0__:key` or `__keyevent@0__:event` hears, as in Redis 8.8.
 //!
 //! A handler emits its own events, from what it has parsed and done, with `Call::notify`. They become notes of the
-//! evaluation if its [subscription mask](Txn::with_wishes) has their class. The leader passes them on when the command has
+//! evaluation if its [subscription mask](Txn::with_subscriptions) has their class. The leader passes them on when the command has
 //! taken effect. Three events come from the access to a key instead, so no handler emits them:
 //!
 //! | event | comes from |
@@ -26,7 +26,7 @@ use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
 
-/// The [wish](Txn::with_wishes) to know which commands scripts call, for `MONITOR`. It is no event: the commands travel with
+/// The [wish](Txn::with_subscriptions) to know which commands scripts call, for `MONITOR`. It is no event: the commands travel with
 /// the script's reply (`script/messages.rs`).
 pub const CALLS: u32 = 1 << 30;
 
@@ -111,8 +111,8 @@ impl Classes {
         self.0 & other.0 == other.0
     }
 
-    /// What an evaluation has to note, as [wishes](Txn::with_wishes). 0 if nothing is published.
-    pub fn wishes(self) -> u32 {
+    /// What an evaluation has to note, as [subscriptions](Txn::with_subscriptions). 0 if nothing is published.
+    pub fn subscriptions(self) -> u32 {
         let published = Classes::BY_KEY.0 | Classes::BY_EVENT.0;
         if self.0 & published == 0 {
             return 0;
@@ -192,7 +192,7 @@ impl Call<'_, '_> {
 
     /// Whether somebody wants events of one of these classes.
     pub(crate) fn is_subscribed(&self, classes: Classes) -> bool {
-        self.txn.wishes() & classes.0 != 0
+        self.txn.subscriptions() & classes.0 != 0
     }
 
     /// Whether a key exists that is about to be written. A blind write may meet an expired key: then this emits `expired`.
@@ -210,7 +210,7 @@ impl Call<'_, '_> {
 
 /// Notes an event if somebody wants events of its class. `key` is the record key.
 pub(super) fn note(txn: &mut Txn<'_>, class: Classes, name: &str, key: &[u8]) {
-    if txn.wishes() & class.0 == 0 {
+    if txn.subscriptions() & class.0 == 0 {
         return;
     }
     let mut note = Vec::with_capacity(8 + name.len() + key.len());
@@ -261,8 +261,8 @@ mod tests {
             assert_eq!(classes.text(), shown, "{typed}");
         }
         assert_eq!(Classes::parse(b"Ky"), None);
-        assert_eq!(Classes::parse(b"g").map(Classes::wishes), Some(0));
-        assert_eq!(Classes::parse(b"gE").map(Classes::wishes), Some(4));
+        assert_eq!(Classes::parse(b"g").map(Classes::subscriptions), Some(0));
+        assert_eq!(Classes::parse(b"gE").map(Classes::subscriptions), Some(4));
     }
 
     /// Runs a command; returns its events.
@@ -285,7 +285,7 @@ mod tests {
     fn a_key_expires_once_whoever_finds_it() {
         let mut keyspace = Keyspace::new();
         assert_eq!(run(&mut keyspace, "SET k v PX 10"), "");
-        keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+        keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
         keyspace.now_ms += 10;
         assert_eq!(run(&mut keyspace, "GET k"), "expired k");
         assert_eq!(run(&mut keyspace, "GET k"), "");
@@ -320,7 +320,7 @@ mod tests {
             let mut keyspace = Keyspace::new();
             keyspace.run("HSET h a 1 b 2");
             keyspace.run(&format!("HPEXPIRE h 10 FIELDS {fields}"));
-            keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+            keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
             keyspace.now_ms += 10;
             assert_eq!(run(&mut keyspace, line), expected, "{fields}: {line}");
         }
@@ -342,7 +342,7 @@ mod tests {
         ] {
             let mut keyspace = Keyspace::new();
             keyspace.run("SADD set x");
-            keyspace.wishes = Classes::parse(b"KAm").map_or(0, Classes::wishes);
+            keyspace.subscriptions = Classes::parse(b"KAm").map_or(0, Classes::subscriptions);
             assert_eq!(run(&mut keyspace, line), expected, "{line}");
         }
     }
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn commands_in_a_script_and_only_what_is_wanted() {
         let mut keyspace = Keyspace::new();
-        keyspace.wishes = Classes::parse(b"Eg").map_or(0, Classes::wishes);
+        keyspace.subscriptions = Classes::parse(b"Eg").map_or(0, Classes::subscriptions);
         let script = "redis.call('set',KEYS[1],1) redis.call('del',KEYS[1]) redis.pcall('incr')";
         let args = ["EVAL", script, "1", "k"].map(Bytes::from);
         keyspace.run_args(&args);
@@ -361,7 +361,7 @@ mod tests {
     fn a_key_that_changes_its_database_has_an_event_in_both() {
         let mut keyspace = Keyspace::new();
         keyspace.run("SET k v");
-        keyspace.wishes = Classes::parse(b"KAn").map_or(0, Classes::wishes);
+        keyspace.subscriptions = Classes::parse(b"KAn").map_or(0, Classes::subscriptions);
         assert_eq!(run(&mut keyspace, "MOVE none 1"), "");
         keyspace.run("MOVE k 1");
         let mut notes = Bytes::from(std::mem::take(&mut keyspace.notes));
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn notes_cut_short_are_no_events() {
         let records = std::collections::BTreeMap::new();
-        let mut txn = Txn::new(&records).with_wishes(u32::MAX);
+        let mut txn = Txn::new(&records).with_subscriptions(u32::MAX);
         note(
             &mut txn,
             Classes::LIST,

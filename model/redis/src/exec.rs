@@ -293,7 +293,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
                 .wrapping_add(SEED_STEP.wrapping_mul(seeds)),
             ..*call.context
         };
-        let mut txn = call.txn.part();
+        let mut txn = call.txn.nested();
         let ran = super::run(&context, &command, &mut txn);
         // A script takes more than one.
         seeds += u64::from(txn.seeds());

@@ -506,7 +506,7 @@ mod tests {
                 "#!lua name=b\nfor i=1,1e4 do end redis.register_function('f',function() end)";
             let mut load = || function(&mut keyspace, &["LOAD", "REPLACE", code]);
             assert!(!load().starts_with('-'));
-            rangekv_model::patience::set_clock(|| NOW_NS.fetch_add(1_000_000_000, Relaxed));
+            rangekv_model::time_budget::set_clock(|| NOW_NS.fetch_add(1_000_000_000, Relaxed));
             assert!(load().contains("FUNCTION LOAD timeout"));
         });
     }

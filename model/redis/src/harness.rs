@@ -25,8 +25,8 @@ pub(crate) struct Keyspace {
     pub has_room: bool,
     /// Steps after which a command is given up.
     pub steps: u64,
-    /// What others want to know, see [`Txn::with_wishes`].
-    pub wishes: u32,
+    /// What others want to know, see [`Txn::with_subscriptions`].
+    pub subscriptions: u32,
     /// The notes of all commands so far.
     pub notes: Vec<u8>,
     /// From how many records on spans are cleared, see [`Txn::with_clearing`].
@@ -56,7 +56,7 @@ impl Keyspace {
             db: 0,
             has_room: true,
             steps: u64::MAX,
-            wishes: 0,
+            subscriptions: 0,
             notes: Vec::new(),
             clears_from: None,
             clears_later: false,
@@ -89,7 +89,7 @@ impl Keyspace {
             .with_clearing(clearing)
             .with_room(self.has_room)
             .with_steps(self.steps)
-            .with_wishes(self.wishes);
+            .with_subscriptions(self.subscriptions);
         let context = Context {
             now_ms: self.now_ms,
             latest_ms: self.now_ms,

@@ -118,7 +118,7 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     };
     // Arguments are parsed, hashed and answered even if they lead to no record.
     txn.spend(command.args.len() as u64 / 8);
-    if txn.wishes() & UNITS != 0 {
+    if txn.subscriptions() & UNITS != 0 {
         txn.set_author(codec::split_author(encoded).0);
     }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);

@@ -82,7 +82,7 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         _ => return None,
     };
     // Somebody may want to hear of a miss.
-    if *db >= DATABASES || txn.wishes() != 0 {
+    if *db >= DATABASES || txn.subscriptions() != 0 {
         return None;
     }
     with_record_key(*db, key, |key| {

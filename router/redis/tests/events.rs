@@ -115,8 +115,8 @@ impl Node {
 
     /// This node's worker carries out a command.
     fn write(&self, line: &str) {
-        let wishes = self.world.door.pubsub.news.wishes();
-        let wishes = wishes.load(Ordering::Relaxed);
+        let subscriptions = self.world.door.pubsub.news.subscriptions();
+        let subscriptions = subscriptions.load(Ordering::Relaxed);
         let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
         let context = Context {
             now_ms: 1,
@@ -127,14 +127,14 @@ impl Node {
             cluster: ClusterVersion::CURRENT,
         };
         let records = BTreeMap::new();
-        let mut txn = Txn::new(&records).with_wishes(wishes & !UNITS);
+        let mut txn = Txn::new(&records).with_subscriptions(subscriptions & !UNITS);
         let command = encode_command(Protocol::Resp2, 0, &args);
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
             self.herald.pass_on(Notice::Events(notes.into()));
         }
-        if wishes & UNITS != 0 {
+        if subscriptions & UNITS != 0 {
             let mut units = Vec::new();
             for unit in txn.into_writes().keys() {
                 rangekv_proto::varint::put(&mut units, unit.len() as u64);

@@ -13,7 +13,7 @@ use super::wave::Rest;
 use crate::clock;
 use crate::node::memory::{is_refusable, MemoryWatch};
 use rangekv_proto::StoreId;
-use rangekv_store::event::{Aside, Event, Now, Outbox, SnapshotToSend};
+use rangekv_store::event::{Event, Now, Offloaded, Outbox, SnapshotToSend};
 use rangekv_store::replica::txn::Orphan;
 use rangekv_store::trace::{Election, Traced};
 use rangekv_store::wire::Envelope;
@@ -35,7 +35,7 @@ pub trait Post: Send + Sync {
     /// Streams a snapshot, and posts `Event::SnapshotSent` when that has ended.
     fn snapshot(&self, snapshot: SnapshotToSend);
     /// Does the work on another thread, and posts the event that it returns.
-    fn aside(&self, work: Aside);
+    fn offload(&self, work: Offloaded);
     /// Lets this process end a transaction across ranges.
     fn orphan(&self, orphan: Orphan);
     /// Tells who traces of what was done for requests that are traced, and of elections won.
@@ -162,8 +162,8 @@ fn hand_over(post: &dyn Post, outbox: &mut Outbox) {
     for snapshot in outbox.snapshots.drain(..) {
         post.snapshot(snapshot);
     }
-    for work in outbox.asides.drain(..) {
-        post.aside(work);
+    for work in outbox.offloaded.drain(..) {
+        post.offload(work);
     }
     for orphan in outbox.orphans.drain(..) {
         post.orphan(orphan);

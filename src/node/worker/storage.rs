@@ -12,8 +12,8 @@ use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
-use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
+use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
 use rangekv_store::log::disk::FileDisk;
@@ -56,7 +56,7 @@ pub fn open(seat: &Seat, memory: Budget) -> anyhow::Result<Opened> {
         memtable_bytes: usize::try_from(memory.memtable)?,
         ..RocksConfig::default()
     };
-    let engine = with_front(RocksEngine::open(&state, &config)?)?;
+    let engine = with_write_buffer(RocksEngine::open(&state, &config)?)?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
     let evaluators = Evaluators::new([
@@ -119,23 +119,23 @@ pub fn open(seat: &Seat, memory: Budget) -> anyhow::Result<Opened> {
     })
 }
 
-/// Puts a front before `engine`, and starts the thread that moves its full parts. The thread ends with the front.
-fn with_front(engine: RocksEngine) -> std::io::Result<Arc<Fronted<RocksEngine>>> {
-    let (full, parts) = mpsc::sync_channel(1);
+/// Puts a write buffer before `engine`, and starts the thread that moves its full memtables. The thread ends with the buffer.
+fn with_write_buffer(engine: RocksEngine) -> std::io::Result<Arc<Buffered<RocksEngine>>> {
+    let (full, memtables) = mpsc::sync_channel(1);
     // If the channel is full, the thread has been called already.
     let on_full = move || _ = full.try_send(());
     let (bounds, seed) = (Bounds::default(), rand::random());
-    let front = Arc::new(Fronted::new(Arc::new(engine), bounds, seed, on_full));
-    let moved = Arc::downgrade(&front);
+    let buffer = Arc::new(Buffered::new(Arc::new(engine), bounds, seed, on_full));
+    let moved = Arc::downgrade(&buffer);
     let run = move || {
-        for front in parts.iter().map_while(|()| moved.upgrade()) {
-            front.settle();
+        for buffer in memtables.iter().map_while(|()| moved.upgrade()) {
+            buffer.settle();
         }
     };
     std::thread::Builder::new()
         .name("mover".into())
         .spawn(run)?;
-    Ok(front)
+    Ok(buffer)
 }
 
 /// The range, if it has one replica, which then is this store's.

@@ -62,9 +62,9 @@ impl Swept {
     }
 }
 
-/// Time between two passes, by what others [wish](rangekv_model::eval::Txn::with_wishes) to know.
-fn pass_every_ms(wishes: u32) -> u64 {
-    if wishes & (Classes::EXPIRED.bits() | Classes::HASH.bits() | UNITS) != 0 {
+/// Time between two passes, by the [subscription mask](rangekv_model::eval::Txn::with_subscriptions).
+fn pass_every_ms(subscriptions: u32) -> u64 {
+    if subscriptions & (Classes::EXPIRED.bits() | Classes::HASH.bits() | UNITS) != 0 {
         HEARD_PASS_EVERY_MS
     } else {
         PASS_EVERY_MS
@@ -85,7 +85,7 @@ pub async fn run(node: Arc<Running>) {
                 (range.id != PLACEMENT_RANGE).then_some((range, hint.term))
             })
             .collect();
-        let every_ms = pass_every_ms(node.shared.wishes());
+        let every_ms = pass_every_ms(node.shared.subscriptions());
         swept.retain(|id, _| led.iter().any(|(range, _)| range.id == *id));
         for (range, term) in led {
             let Some(cell) = node.shared.cell(range.id) else {

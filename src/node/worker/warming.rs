@@ -4,7 +4,7 @@
 //! threads read by themselves, and note how long they wait for the disk ([`DiskWaits`]). Beyond a twentieth of the time,
 //! the store counts as *cold*. A request whose records are not in memory then waits while another thread reads them.
 //!
-//! That thread [rehearses](LocalReader::warm) the command, so it also reads the elements of large collections. It stops after
+//! That thread [prefetches](LocalReader::prefetch) by a dry run of the command, so it also reads the elements of large collections. It stops after
 //! some milliseconds, as the worker does: a longer evaluation leaves the worker anyway.
 //!
 //! Invariant: requests for one range reach the worker in the order in which they came.
@@ -16,8 +16,8 @@ use rangekv_net::frame::request_bytes;
 use rangekv_proto::{RangeId, Request};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
+use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
-use rangekv_store::rehearsal::Ask;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -139,7 +139,7 @@ impl Warming {
                 // The request of a job may have gone on without it.
                 for job in jobs.iter().filter_map(|job| job.upgrade()) {
                     let began = clock::now();
-                    reader.warm(&job.ask, began);
+                    reader.prefetch(&job.ask, began);
                     waits.note(began.mono_ns, clock::mono_ns());
                     job.is_done.store(true, Ordering::Release);
                     mailbox.nudge();

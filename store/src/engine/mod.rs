@@ -11,11 +11,11 @@
 //! the process with a message, and another replica takes over. Only opening returns errors.
 
 pub mod cached;
-pub mod front;
 pub mod mem;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod stretches;
+pub mod write_buffer;
 
 use crate::bugs::{self, Bug};
 use crate::metrics::Family;

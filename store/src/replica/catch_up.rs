@@ -7,7 +7,7 @@
 
 use super::{Ctx, Replica};
 use crate::backlog::Wanted;
-use crate::event::{Aside, Now};
+use crate::event::{Now, Offloaded};
 use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
 use raft::eraftpb::Entry;
@@ -93,7 +93,7 @@ impl Replica {
                     ctx.metrics.backlog_reads.increment();
                     let others = self.raw.raft.prs().iter().count().saturating_sub(1);
                     let well = self.cell().keeping_up().len();
-                    ctx.asides.push(Aside::Read(LogRead {
+                    ctx.offloaded.push(Offloaded::Read(LogRead {
                         is_urgent: self.range == PLACEMENT_RANGE || self.lacks_majority(),
                         lagging: others.saturating_sub(well).max(1) as u64,
                         range: self.range,

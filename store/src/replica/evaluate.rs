@@ -300,7 +300,7 @@ impl Replica {
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
         let has_room = !self.is_short_of_room(ctx.full_stores);
-        let wishes = ctx.wishes();
+        let subscriptions = ctx.subscriptions();
         let latest_ms = ctx.time_ms.max(self.clock_ms);
         let may_clear = !read_only && self.may_clear();
         let lead = self.lead.as_mut().expect("only a leader evaluates");
@@ -337,9 +337,9 @@ impl Replica {
             .with_steps(ctx.config.evaluation_steps_max)
             .with_room(has_room)
             .with_micros(earlier)
-            .with_wishes(wishes);
+            .with_subscriptions(subscriptions);
         let Some(reply) = briefly(|| model.evaluate(&context, &command, &mut txn)) else {
-            return self.evaluate_aside(ctx, waiter, Work::Command(command));
+            return self.offload_evaluation(ctx, waiter, Work::Command(command));
         };
         *ctx.counter += u64::from(txn.seeds() - 1);
         let (watched, lookups) = (txn.take_watched(), txn.lookups());

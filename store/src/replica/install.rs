@@ -81,7 +81,7 @@ impl Replica {
 
     /// Hands out the installation of an accepted snapshot, unless the worker must do it. The replica then waits for
     /// [`installed`](Self::installed).
-    pub fn install_aside(&mut self, engine: &Arc<dyn StateEngine>) -> Option<Installation> {
+    pub fn offload_install(&mut self, engine: &Arc<dyn StateEngine>) -> Option<Installation> {
         let is_staged = matches!(self.arrival, Some(Arrival::Staged(..)));
         if !is_staged || self.merging().is_some() || !self.merges.absorbed_by_snapshot.is_empty() {
             return None;

@@ -35,7 +35,7 @@ use super::unwritten::Unwritten;
 use super::{Ctx, Lead, Replica, Waiter};
 use crate::config::Config;
 use crate::engine::Snapshot;
-use crate::event::{Aside, Now};
+use crate::event::{Now, Offloaded};
 use crate::locks::Attempt;
 use crate::meta::Merging;
 use crate::metrics::Refusal;
@@ -81,7 +81,7 @@ pub struct LongEvaluation {
     end: Bytes,
     cluster: ClusterVersion,
     has_room: bool,
-    wishes: u32,
+    subscriptions: u32,
     state: Snapshot,
     unwritten: Unwritten,
     overlay: Overlay,
@@ -171,7 +171,9 @@ impl LongEvaluation {
                 });
                 let txn = Txn::new(&touching).with_watches(&remembered);
                 let txn = txn.with_clearing(clearing);
-                let mut txn = txn.with_room(self.has_room).with_wishes(self.wishes);
+                let mut txn = txn
+                    .with_room(self.has_room)
+                    .with_subscriptions(self.subscriptions);
                 let reply = model.evaluate(&context, &command, &mut txn);
                 let (watched, lookups) = (txn.take_watched(), txn.lookups());
                 let (notes, author) = (txn.take_notes(), txn.author());
@@ -416,7 +418,7 @@ impl Lead {
 
 impl Replica {
     /// Starts an evaluation on another thread, because it has taken too long here.
-    pub(super) fn evaluate_aside(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, work: Work) {
+    pub(super) fn offload_evaluation(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, work: Work) {
         let (evaluator, reads) = match (&work, waiter.request.body.command()) {
             (Work::Part(task), _) => (task.evaluator, false),
             (_, Some((evaluator, read_only, _))) => (evaluator, read_only),
@@ -436,7 +438,7 @@ impl Replica {
             Work::Command(command) => self.claim_named(ctx, waiter, &*model, command, reads),
         };
         if let Some((waiter, units)) = claimed {
-            self.start_aside(ctx, waiter, work, model, reads, units);
+            self.start_offloaded(ctx, waiter, work, model, reads, units);
         }
     }
 
@@ -504,7 +506,7 @@ impl Replica {
     }
 
     /// Hands an evaluation to another thread. Until it ends, others may not write `units`, nor read them if it writes.
-    fn start_aside(
+    fn start_offloaded(
         &mut self,
         ctx: &mut Ctx<'_>,
         mut waiter: Waiter,
@@ -531,32 +533,33 @@ impl Replica {
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
-        ctx.asides.push(Aside::Evaluate(Box::new(LongEvaluation {
-            of: (self.range, lead.term, number),
-            bounds_version: descriptor.epoch.version,
-            model,
-            work,
-            now_ms: ctx.time_ms,
-            latest_ms: ctx.time_ms.max(self.clock_ms),
-            seed: (*ctx.counter - SEEDS + 1).wrapping_mul(SEED_STEP),
-            start: descriptor.start.clone(),
-            end: descriptor.end.clone(),
-            cluster: ctx.cluster,
-            has_room,
-            wishes: ctx.wishes(),
-            state: ctx.engine.snapshot(),
-            unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
-            overlay: self.overlay.clone(),
-            memory: lead.memory.clone(),
-            // The removals of a command that reads are cut when it is known which of them remain.
-            limits: if reads {
-                Limits::NONE
-            } else {
-                Limits::of(ctx.config)
-            },
-            clears_from: may_clear.then_some(ctx.config.clear_records_min),
-            locks: locks.clone(),
-        })));
+        ctx.offloaded
+            .push(Offloaded::Evaluate(Box::new(LongEvaluation {
+                of: (self.range, lead.term, number),
+                bounds_version: descriptor.epoch.version,
+                model,
+                work,
+                now_ms: ctx.time_ms,
+                latest_ms: ctx.time_ms.max(self.clock_ms),
+                seed: (*ctx.counter - SEEDS + 1).wrapping_mul(SEED_STEP),
+                start: descriptor.start.clone(),
+                end: descriptor.end.clone(),
+                cluster: ctx.cluster,
+                has_room,
+                subscriptions: ctx.subscriptions(),
+                state: ctx.engine.snapshot(),
+                unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
+                overlay: self.overlay.clone(),
+                memory: lead.memory.clone(),
+                // The removals of a command that reads are cut when it is known which of them remain.
+                limits: if reads {
+                    Limits::NONE
+                } else {
+                    Limits::of(ctx.config)
+                },
+                clears_from: may_clear.then_some(ctx.config.clear_records_min),
+                locks: locks.clone(),
+            })));
         ctx.metrics.long_evaluations.increment();
         let is_beside_older = lead.has_older_work();
         lead.long.running.push(Running {

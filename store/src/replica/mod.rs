@@ -33,7 +33,7 @@ mod unwritten;
 use crate::admin::merge::{Drive, Merges};
 use crate::config::Config;
 use crate::engine::StateEngine;
-use crate::event::{Aside, Now};
+use crate::event::{Now, Offloaded};
 use crate::meta::Applied;
 use crate::metrics::{MessageDrop, Metrics, Refusal, Role};
 use crate::moment::Marks;
@@ -211,7 +211,7 @@ pub struct Ctx<'a> {
     /// Marks of units, for readers on other threads.
     pub marks: &'a Arc<Marks>,
     /// Work for other threads.
-    pub asides: &'a mut Vec<Aside>,
+    pub offloaded: &'a mut Vec<Offloaded>,
     /// Traced requests.
     pub traces: &'a mut Traces,
     /// Who wants to know of writes.
@@ -220,8 +220,8 @@ pub struct Ctx<'a> {
 
 impl Ctx<'_> {
     /// What evaluations have to note.
-    fn wishes(&self) -> u32 {
-        self.notices.map_or(0, Notices::wishes)
+    fn subscriptions(&self) -> u32 {
+        self.notices.map_or(0, Notices::subscriptions)
     }
 
     fn wants_units(&self) -> bool {

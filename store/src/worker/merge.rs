@@ -16,7 +16,7 @@
 use super::{ctx, Worker};
 use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
-use crate::event::{Aside, Now};
+use crate::event::{Now, Offloaded};
 use crate::log::Tombstone;
 use crate::meta::{self, MergedInto, Merging};
 use crate::replica::{Ctx, Waiter};
@@ -546,8 +546,8 @@ impl Worker {
                 t.merges.absorbed_by_snapshot.push(merged);
             }
             let t = self.replicas.get_mut(&target).expect("seen above");
-            let installation = t.install_aside(&self.engine);
-            self.asides.extend(installation.map(Aside::Install));
+            let installation = t.offload_install(&self.engine);
+            self.offloaded.extend(installation.map(Offloaded::Install));
             if t.is_installing() {
                 self.installing.insert(target);
             }

@@ -33,7 +33,7 @@ use crate::bugs::{self, Bug};
 use crate::clocks::Clocks;
 use crate::config::{Config, DrawElectionTicks};
 use crate::engine::{StateEngine, WriteBatch};
-use crate::event::{Aside, Event, Now, Outbox};
+use crate::event::{Event, Now, Offloaded, Outbox};
 use crate::log::{GroupLog, SharedLog, SyncJob, Tombstone};
 use crate::meta::{MergedInto, Merging};
 use crate::metrics::{MessageDrop, Refusal, SnapshotEvent, Wake};
@@ -130,7 +130,7 @@ pub struct Worker {
     draw: DrawElectionTicks,
     engine: Arc<dyn StateEngine>,
     log: Arc<SharedLog>,
-    /// Held while a round's batch is written: marks and the front have one writer at a time.
+    /// Held while a round's batch is written: marks and the write buffer have one writer at a time.
     applying: Arc<Mutex<()>>,
     loans: Loans,
     /// When the last round ended, or that of a worker from which replicas have come.
@@ -182,7 +182,7 @@ pub struct Worker {
     /// Stores whose disks are almost full, perhaps including this one.
     full_stores: BTreeSet<StoreId>,
     /// Work for other threads. It leaves with the next outbox.
-    asides: Vec<Aside>,
+    offloaded: Vec<Offloaded>,
     /// Transactions that somebody should end.
     orphans: Vec<Orphan>,
     draining: bool,
@@ -245,7 +245,7 @@ macro_rules! ctx {
             counter: &mut $self.counter,
             answers: &mut $self.answers,
             marks: &$self.shared.marks,
-            asides: &mut $self.asides,
+            offloaded: &mut $self.offloaded,
             traces: &mut $self.traces,
             notices: $self.shared.notices.get(),
         }
@@ -414,7 +414,7 @@ impl Worker {
         self.make_way();
         self.wake_all_disturbed(now);
         out.envelopes.append(&mut self.outbox);
-        out.asides.append(&mut self.asides);
+        out.offloaded.append(&mut self.offloaded);
         out.orphans.append(&mut self.orphans);
 
         let dirty: Vec<RangeId> = std::mem::take(&mut self.dirty).into_iter().collect();
@@ -621,7 +621,7 @@ impl Worker {
         }
         self.send_synced(now, out);
         self.tell_candidates(now, out);
-        out.asides.append(&mut self.asides);
+        out.offloaded.append(&mut self.offloaded);
         self.traces.take_done(out);
         self.attend(noted);
         self.absorb_waiting(now);
@@ -636,7 +636,7 @@ impl Worker {
         !self.dirty.is_empty()
             || !self.outbox.is_empty()
             || !self.after_sync.is_empty()
-            || !self.asides.is_empty()
+            || !self.offloaded.is_empty()
             || self.poked
     }
 

@@ -106,7 +106,7 @@ impl Worker {
             ticks: 0,
             vote_ban_until_ns: 0,
             full_stores: BTreeSet::new(),
-            asides: Vec::new(),
+            offloaded: Vec::new(),
             orphans: Vec::new(),
             draining: false,
             durable_generation: None,

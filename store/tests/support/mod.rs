@@ -534,7 +534,7 @@ impl Cluster {
             worker.sync(now);
         }
         worker.finish_round(now, &mut outbox);
-        for work in outbox.asides.drain(..) {
+        for work in outbox.offloaded.drain(..) {
             worker.handle(now, work.run());
         }
         self.send(id, outbox);

@@ -13,6 +13,6 @@ pub mod shared;
 pub mod sync;
 
 mod cache;
-mod front;
 mod reads;
 mod scans;
+mod write_buffer;

@@ -80,7 +80,7 @@ pub(crate) enum Event {
         sequence: u64,
     },
     /// Another thread of a node has done its work.
-    AsideDone {
+    OffloadedDone {
         node: usize,
         incarnation: u64,
         heard: Box<StoreEvent>,
@@ -526,7 +526,7 @@ impl Cluster {
                 incarnation,
                 sequence,
             } => self.synced_later(node, incarnation, sequence)?,
-            Event::AsideDone {
+            Event::OffloadedDone {
                 node,
                 incarnation,
                 heard,
@@ -686,7 +686,7 @@ fn event_node(event: &Event) -> Option<usize> {
         | Event::Help { node, .. }
         | Event::Synced { node, .. }
         | Event::SyncedLater { node, .. }
-        | Event::AsideDone { node, .. }
+        | Event::OffloadedDone { node, .. }
         | Event::Unreachable { node, .. }
         | Event::Request { node, .. }
         | Event::Validate { node, .. }

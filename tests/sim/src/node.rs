@@ -21,9 +21,9 @@ use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, ReplySink, Response, S
 use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::config::Config;
 use rangekv_store::engine::cached::Cached;
-use rangekv_store::engine::front::{Bounds, Fronted};
 use rangekv_store::engine::mem::MemEngine;
-use rangekv_store::event::{Aside, Event, Now, Outbox};
+use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::event::{Event, Now, Offloaded, Outbox};
 use rangekv_store::log::disk::{Crash, SimDisk, Torn};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
@@ -37,8 +37,8 @@ use std::sync::{Arc, Mutex};
 
 /// Room for a few dozen records, so that records are evicted.
 const CACHE_BYTES: u64 = 12 << 10;
-/// Records in a part of the front, by seed. With one, every batch goes to the engine at once.
-const FRONT_RECORDS: [usize; 3] = [1, 6, 40];
+/// Records in a memtable of the write buffer, by seed. With one, every batch goes to the engine at once.
+const MEMTABLE_RECORDS: [usize; 3] = [1, 6, 40];
 
 /// Sizes and times for the stores of one run.
 #[derive(Clone, Copy, Debug)]
@@ -84,9 +84,9 @@ pub struct Process {
     worker: Worker,
     helpers: Vec<Arc<Helper>>,
     /// The state engine with the writes that have not reached it yet.
-    state: Arc<Fronted<MemEngine>>,
+    state: Arc<Buffered<MemEngine>>,
     /// The same, behind the record cache.
-    cached: Arc<Cached<Fronted<MemEngine>>>,
+    cached: Arc<Cached<Buffered<MemEngine>>>,
     reader: LocalReader,
     shared: Arc<StoreShared>,
     sink: Arc<Responses>,
@@ -252,11 +252,11 @@ impl Node {
         shared.raise_cluster_version(self.cluster);
         let seed = self.seed ^ self.incarnation;
         let bounds = Bounds {
-            records: FRONT_RECORDS[(self.seed / 3 % 3) as usize],
+            records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
             bytes: 8 << 10,
         };
         // The nemesis stands for the thread that moves parts.
-        let state = Arc::new(Fronted::new(self.engine.clone(), bounds, seed, || {}));
+        let state = Arc::new(Buffered::new(self.engine.clone(), bounds, seed, || {}));
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, Arc::new(PlacementModel) as _),
             (EvaluatorId::REDIS, Arc::new(RedisModel) as _),
@@ -401,8 +401,8 @@ impl Node {
 impl Process {
     /// Does work that the worker has handed over. After an installation, checks that the record cache shows what has
     /// changed (cache-never-older, I15). Clients would seldom notice: the cache is small, and the replica does not lead.
-    pub fn run_aside(&self, work: Aside) -> Result<Event, String> {
-        if !matches!(work, Aside::Install(_)) {
+    pub fn run_offloaded(&self, work: Offloaded) -> Result<Event, String> {
+        if !matches!(work, Offloaded::Install(_)) {
             return Ok(work.run());
         }
         let records = || {

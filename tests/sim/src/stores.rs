@@ -10,7 +10,7 @@ use crate::world::schedule::MS;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{RequestError, StoreId};
-use rangekv_store::event::{Aside, Event as StoreEvent, Outbox};
+use rangekv_store::event::{Event as StoreEvent, Offloaded, Outbox};
 use rangekv_store::wire;
 use std::collections::BTreeMap;
 
@@ -273,18 +273,18 @@ impl Cluster {
                 ));
             }
         }
-        for work in out.asides {
+        for work in out.offloaded {
             let mut usual = 5 * MS;
             match work {
-                Aside::Evaluate(_) => self.counts.long_evaluations += 1,
-                Aside::Read(_) => self.counts.backlog_reads += 1,
+                Offloaded::Evaluate(_) => self.counts.long_evaluations += 1,
+                Offloaded::Read(_) => self.counts.backlog_reads += 1,
                 // It waits for a flush and for syncs.
-                Aside::Install(_) => usual = 100 * MS,
+                Offloaded::Install(_) => usual = 100 * MS,
             }
-            let done = Event::AsideDone {
+            let done = Event::OffloadedDone {
                 node,
                 incarnation: self.nodes[node].incarnation,
-                heard: Box::new(self.nodes[node].process().run_aside(work)?),
+                heard: Box::new(self.nodes[node].process().run_offloaded(work)?),
             };
             let takes = exponential(&mut self.rng, usual);
             self.schedule.after(takes, done);

@@ -5,7 +5,7 @@
 use super::ast::{Comparator, Condition, Operand};
 use crate::number::Number;
 use crate::value::{Item, Value};
-use rangekv_model::patience;
+use rangekv_model::time_budget;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ const OPERAND_BYTES: usize = 16 << 10;
 /// Whether `item` (empty if there is none) fulfils `condition`.
 pub fn holds(condition: &Condition, item: &Item) -> bool {
     // A value may have 400 KiB, and a condition hundreds of operands.
-    patience::go_through(OPERAND_BYTES);
+    time_budget::go_through(OPERAND_BYTES);
     match condition {
         Condition::Compare(comparator, a, b) => {
             compare(*comparator, operand(a, item), operand(b, item))

@@ -218,7 +218,7 @@ pub(crate) fn make(call: &mut Call<'_, '_>) -> Outcome {
     let at = parse_int(at).and_then(|at| usize::try_from(at).ok());
     let key = at.and_then(|at| args.get(at)).ok_or(CommandError::Syntax)?;
     let key = keys::record_key(call.db, key);
-    let mut txn = call.txn.part();
+    let mut txn = call.txn.nested();
     let mut inner = Call::new(call.context, call.protocol, call.db, args, &mut txn);
     let outcome = crate::dispatch(&mut inner);
     (call.name, call.outside) = (inner.name, inner.outside);

@@ -228,7 +228,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let mut removed = page.doomed.len();
     for key in std::mem::take(&mut page.doomed) {
         // The own record of a key is removed for no other reason.
-        if call.txn.wishes() != 0 && keys::is_metadata(&key) {
+        if call.txn.subscriptions() != 0 && keys::is_metadata(&key) {
             events::note(call.txn, Classes::EXPIRED, "expired", &key);
         }
         call.txn.delete(key);

@@ -66,7 +66,7 @@ impl Packed {
 
     /// All elements in their order.
     pub fn elements(&self) -> Elements<'_> {
-        rangekv_model::patience::go_through(self.bytes.len());
+        rangekv_model::time_budget::go_through(self.bytes.len());
         Elements {
             kind: self.kind,
             rest: &self.bytes,

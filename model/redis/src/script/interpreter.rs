@@ -20,7 +20,7 @@ use mlua::{
 };
 use rangekv_model::eval::{give_up, is_given_up, BYTES_PER_STEP};
 use rangekv_model::intake::make;
-use rangekv_model::patience::{self, Stopwatch};
+use rangekv_model::time_budget::{self, Stopwatch};
 use sha1::{Digest, Sha1};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -116,7 +116,7 @@ struct Now {
     ending: Cell<Option<Ending>>,
     /// Runs while others wait for the thread. One instruction can take long.
     stopwatch: Cell<Stopwatch>,
-    /// Steps that are left to load a library, and the [time](patience::now_ns) at which it is too late.
+    /// Steps that are left to load a library, and the [time](time_budget::now_ns) at which it is too late.
     loading: Cell<Option<(u64, u64)>>,
     /// See [`Start::long`].
     long: Cell<Option<Since>>,
@@ -343,7 +343,7 @@ impl Now {
         if let Some((left, until_ns)) = self.loading.get() {
             let left = left.checked_sub(steps);
             self.loading.set(left.map(|left| (left, until_ns)));
-            if left.is_none() || patience::now_ns() > until_ns {
+            if left.is_none() || time_budget::now_ns() > until_ns {
                 self.end(Ending::Late);
             }
         }
@@ -466,7 +466,7 @@ impl Interpreter {
             Ok(library) => library,
             Err(reply) => return Ok(Err(reply)),
         };
-        let until_ns = patience::now_ns() + LOADING_NS;
+        let until_ns = time_budget::now_ns() + LOADING_NS;
         self.now.loading.set(Some((LOADING_STEPS, until_ns)));
         let (ok, value) = self.load.call::<(bool, Value)>(library)?;
         self.now.loading.set(None);

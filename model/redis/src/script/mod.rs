@@ -549,7 +549,7 @@ impl Host for InRange<'_, '_> {
             db: self.own.db,
             args: Args::from(args),
         };
-        let mut part = self.txn.part();
+        let mut part = self.txn.nested();
         let ran = super::run(&context, &command, &mut part);
         let super::Ran::Done(reply) = ran else {
             self.is_outside = true;
@@ -578,7 +578,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
     let steps = call.txn.steps_left();
     let context = call.context;
     let is_read_only = call.name.ends_with("_ro") || asked.source.is_read_only;
-    let is_monitored = call.txn.wishes() & CALLS != 0;
+    let is_monitored = call.txn.subscriptions() & CALLS != 0;
     let mut host = InRange {
         own: Own::new(
             call.args,

@@ -149,7 +149,7 @@ fn those_who_monitor_see_what_a_script_calls() {
     };
     let mut keyspace = Keyspace::new();
     assert_eq!(shown(eval(&mut keyspace, &["EVAL", script, "0", "v"])), "");
-    keyspace.wishes = CALLS;
+    keyspace.subscriptions = CALLS;
     assert_eq!(
         shown(eval(&mut keyspace, &["EVAL", script, "0", "v"])),
         "2 select 2, 2 set a v, 2 lpush a 1, 2 publish c m, 2 get a"

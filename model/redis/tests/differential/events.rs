@@ -57,7 +57,7 @@ fn compare(server: &mut Server, seed: u64, mut commands: Vec<Command>) -> Option
 fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<String> {
     let setting = Setting::of(seed);
     let mut model = Model::new(&setting);
-    model.wishes = Classes::parse(ALL)?.wishes();
+    model.subscriptions = Classes::parse(ALL)?.subscriptions();
     server.reset(setting.protocol.version(), setting.db);
     let set = words(&[b"CONFIG", b"SET", b"notify-keyspace-events", ALL]);
     server.run(&[set]);

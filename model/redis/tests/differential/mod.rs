@@ -115,7 +115,7 @@ struct Model {
     /// Whether collections may have their elements in another order than in Redis.
     is_unordered: bool,
     /// The classes of events that are noted, and the notes of the last command.
-    wishes: u32,
+    subscriptions: u32,
     notes: Vec<u8>,
 }
 
@@ -127,7 +127,7 @@ impl Model {
             protocol: setting.protocol,
             db: setting.db,
             is_unordered: false,
-            wishes: 0,
+            subscriptions: 0,
             notes: Vec::new(),
         }
     }
@@ -144,7 +144,7 @@ impl Model {
             cluster: ClusterVersion::CURRENT,
         };
         let command = encode_command(self.protocol, self.db, args);
-        let mut txn = Txn::new(&self.records).with_wishes(self.wishes);
+        let mut txn = Txn::new(&self.records).with_subscriptions(self.subscriptions);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
         self.notes = txn.take_notes();
         let writes = txn.into_writes();

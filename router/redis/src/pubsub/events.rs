@@ -8,7 +8,7 @@
 //! answers its client, and each node that listens repeats it every second.
 //!
 //! Invariants:
-//! - While nobody listens and the setting is empty, [`wishes`](News::wishes) are 0, and stores do nothing for all this.
+//! - While nobody listens and the setting is empty, [`subscriptions`](News::subscriptions) are 0, and stores do nothing for all this.
 //! - A listener that may have missed a written key is told so by the answer to its next greeting, and then empties its
 //!   clients' caches (missed-means-flushed).
 
@@ -65,10 +65,10 @@ impl Greeting {
     }
 }
 
-/// What a node knows of the others' wishes.
+/// What a node knows of the others' subscriptions.
 #[derive(Default)]
 pub struct News {
-    wishes: Arc<AtomicU32>,
+    subscriptions: Arc<AtomicU32>,
     is_monitored: AtomicBool,
     known: Mutex<Known>,
 }
@@ -79,7 +79,7 @@ struct Known {
     boot: u64,
     classes: Classes,
     listeners: BTreeMap<StoreId, Listener>,
-    /// Nodes that have confirmed that they know this one's wishes.
+    /// Nodes that have confirmed that they know this one's subscriptions.
     confirmed: BTreeMap<StoreId, bool>,
 }
 
@@ -93,9 +93,9 @@ struct Listener {
 }
 
 impl News {
-    /// What evaluations on this store have to [note](rangekv_model::eval::Txn::with_wishes), kept up to date.
-    pub fn wishes(&self) -> Arc<AtomicU32> {
-        self.wishes.clone()
+    /// What evaluations on this store have to [note](rangekv_model::eval::Txn::with_subscriptions), kept up to date.
+    pub fn subscriptions(&self) -> Arc<AtomicU32> {
+        self.subscriptions.clone()
     }
 
     /// Says who this node is. `boot` is greater than that of all earlier processes of this store.
@@ -191,8 +191,10 @@ impl News {
         let all = all.fold(0, |all, listener| all | listener.listens);
         let units = if all & CACHES != 0 { UNITS } else { 0 };
         let calls = if all & COMMANDS != 0 { CALLS } else { 0 };
-        self.wishes
-            .store(known.classes.wishes() | units | calls, Ordering::Relaxed);
+        self.subscriptions.store(
+            known.classes.subscriptions() | units | calls,
+            Ordering::Relaxed,
+        );
         self.is_monitored
             .store(all & COMMANDS != 0, Ordering::Relaxed);
     }
@@ -325,18 +327,18 @@ mod tests {
     }
 
     #[test]
-    fn wishes_follow_the_setting_and_the_listeners() {
+    fn the_subscription_mask_follows_the_setting_and_the_listeners() {
         let news = News::default();
-        let wishes = news.wishes();
+        let subscriptions = news.subscriptions();
         news.set_classes(Classes::parse(b"Kg").expect("classes"));
-        assert_eq!(wishes.load(Ordering::Relaxed), 4);
+        assert_eq!(subscriptions.load(Ordering::Relaxed), 4);
         news.greeted(&greeting(2, CACHES));
-        assert_eq!(wishes.load(Ordering::Relaxed), 4 | UNITS);
+        assert_eq!(subscriptions.load(Ordering::Relaxed), 4 | UNITS);
         news.set_classes(Classes::parse(b"El").expect("classes"));
         for _ in 0..=SILENT_MAX {
             news.tick();
         }
-        assert_eq!(wishes.load(Ordering::Relaxed), 16);
+        assert_eq!(subscriptions.load(Ordering::Relaxed), 16);
     }
 
     #[test]

@@ -101,8 +101,8 @@ pub(in crate::replica) struct Task {
     prepare: Option<Prepare>,
     /// Whether the disk has room, see [`Txn::with_room`].
     has_room: bool,
-    /// See [`Txn::with_wishes`].
-    wishes: u32,
+    /// See [`Txn::with_subscriptions`].
+    subscriptions: u32,
 }
 
 /// The result of a [`Task`].
@@ -165,7 +165,7 @@ impl Task {
         let mut all = Txn::new(&own)
             .with_steps(steps_max)
             .with_room(self.has_room)
-            .with_wishes(self.wishes);
+            .with_subscriptions(self.subscriptions);
         let mut replies = Vec::with_capacity(self.commands.len());
         let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
         for command in &self.commands {
@@ -174,7 +174,7 @@ impl Task {
                 seed: context.seed.wrapping_add(SEED_STEP.wrapping_mul(seeds)),
                 ..*context
             };
-            let mut txn = all.part().with_watches(watches);
+            let mut txn = all.nested().with_watches(watches);
             replies.push(model.evaluate(&context, command, &mut txn));
             seeds += u64::from(txn.seeds());
             watched.append(&mut txn.take_watched());
@@ -397,7 +397,7 @@ impl Replica {
             before: workspace.map_or_else(Steps::default, |workspace| workspace.steps.clone()),
             prepare,
             has_room: !self.is_short_of_room(ctx.full_stores),
-            wishes: ctx.wishes(),
+            subscriptions: ctx.subscriptions(),
         };
         self.evaluate_part(ctx, waiter, &*model, task);
     }
@@ -429,7 +429,7 @@ impl Replica {
                 *ctx.counter += outcome.seeds - 1;
                 self.take_outcome(ctx, waiter, task, outcome, latest_ms);
             }
-            None => self.evaluate_aside(ctx, waiter, Work::Part(Box::new(task))),
+            None => self.offload_evaluation(ctx, waiter, Work::Part(Box::new(task))),
         }
     }
 

@@ -1,7 +1,7 @@
-//! Brings the records of a command into memory, before the worker evaluates it.
+//! Prefetch: brings the records of a command into memory, before the worker evaluates it.
 //!
-//! A command names its units, but only its evaluation finds the elements that it needs. So it is *rehearsed*: evaluated as
-//! a local read is, and the result dropped. An evaluation is a pure function, so that changes no data. A script's
+//! A command names its units, but only its evaluation finds the elements that it needs. So it gets a dry run: it is evaluated as
+//! a local read is, and the result is dropped. An evaluation is a pure function, so that changes no data. A script's
 //! `redis.log` may repeat its line.
 
 use crate::engine::StateEngine;
@@ -13,13 +13,13 @@ use rangekv_model::intake::briefly;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::cell::Cell;
 
-/// Longer commands are not looked at twice, bytes.
+/// Larger commands are not looked at twice, bytes.
 const COMMAND_BYTES_MAX: usize = 1 << 20;
 /// So many of the units that a command names are looked at.
 const UNITS_MAX: usize = 100;
-/// Steps of a rehearsal on a thread that others wait for, see [`Txn::with_steps`].
+/// Steps of a dry run on a thread that others wait for, see [`Txn::with_steps`].
 const PROBE_STEPS: u64 = 100;
-/// Steps of a rehearsal that may wait for the disk.
+/// Steps of a dry run that may wait for the disk.
 const STEPS: u64 = 1_000;
 
 /// A command, and the range that is to evaluate it.
@@ -43,17 +43,17 @@ impl LocalReader {
         };
         let needs_disk = Cell::new(units.iter().any(|unit| !self.engine.is_in_memory(unit)));
         if !needs_disk.get() {
-            self.rehearse(ask, now, Some(&needs_disk));
+            self.dry_run(ask, now, Some(&needs_disk));
         }
         needs_disk.get()
     }
 
     /// Brings the records of `ask` into the caches, or the first of them if they are many. Waits for the disk.
-    pub fn warm(&self, ask: &Ask, now: Now) {
+    pub fn prefetch(&self, ask: &Ask, now: Now) {
         for unit in self.named(ask).unwrap_or_default() {
             self.engine.get(&unit);
         }
-        self.rehearse(ask, now, None);
+        self.dry_run(ask, now, None);
     }
 
     /// `None` if the command is not looked at. The placement driver's commands wait for no other thread.
@@ -66,8 +66,8 @@ impl LocalReader {
         Some(units)
     }
 
-    /// With `needs_disk`, the rehearsal ends where it would read a file, and sets that flag.
-    fn rehearse(&self, ask: &Ask, now: Now, needs_disk: Option<&Cell<bool>>) {
+    /// With `needs_disk`, the dry run ends where it would read a file, and sets that flag.
+    fn dry_run(&self, ask: &Ask, now: Now, needs_disk: Option<&Cell<bool>>) {
         let (place, engine) = ((ask.range, ask.version), &*self.engine);
         self.at_a_moment(place, ask.evaluator, now, |context, model, view, _| {
             let in_memory = needs_disk.map(|needs_disk| InMemory {

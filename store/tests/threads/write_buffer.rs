@@ -1,31 +1,31 @@
-//! The front: a writer, the thread that moves parts, and a reader.
+//! The write buffer: a writer, the thread that moves memtables, and a reader.
 
-#[path = "../../src/engine/front.rs"]
-mod fronted;
+#[path = "../../src/engine/write_buffer.rs"]
+mod buffered;
 
 use crate::engine::mem::MemEngine;
 use crate::engine::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::halting::Halting;
 use crate::sync::{explore, AtomicU64};
-use fronted::{Bounds, Fronted};
+use buffered::{Bounds, Buffered};
 use rangekv_model::eval::View;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 
 const KEYS: [&[u8]; 2] = [b"k", b"l"];
 
-/// A front before an engine whose operations loom puts in every order.
-fn front() -> Arc<Fronted<impl StateEngine>> {
+/// A write buffer before an engine whose operations loom puts in every order.
+fn buffer() -> Arc<Buffered<impl StateEngine>> {
     let operations = AtomicU64::new(0);
     let halt = move || {
         operations.fetch_add(1, Ordering::AcqRel);
     };
     let engine = Arc::new(Halting(MemEngine::new(), halt));
-    let front = Fronted::new(engine, Bounds::default(), 7, || {});
+    let buffer = Buffered::new(engine, Bounds::default(), 7, || {});
     // Uses the locks and atomics that all threads share.
-    front.write(&batch(0));
-    front.settle();
-    Arc::new(front)
+    buffer.write(&batch(0));
+    buffer.settle();
+    Arc::new(buffer)
 }
 
 fn batch(value: u8) -> WriteBatch {
@@ -42,27 +42,27 @@ fn values(view: &dyn View) -> [u8; 2] {
 
 #[test]
 fn nobody_sees_an_older_value_again_nor_half_of_a_batch() {
-    // A batch that clears a span passes the front by.
+    // A batch that clears a span passes the write buffer by.
     let mut clearing = batch(2);
     clearing.delete_ranges.push(("x".into(), "z".into()));
     for last in [batch(2), clearing] {
         explore(move || {
-            let front = front();
-            front.write(&batch(1));
-            let (mover, worker, last) = (front.clone(), front.clone(), last.clone());
+            let buffer = buffer();
+            buffer.write(&batch(1));
+            let (mover, worker, last) = (buffer.clone(), buffer.clone(), last.clone());
             let mover = loom::thread::spawn(move || _ = mover.settle());
             let worker = loom::thread::spawn(move || {
                 worker.write(&last);
                 assert_eq!(values(&*worker), [2, 2]);
             });
-            let before = values(&*front);
-            let at_once = values(&*front.snapshot());
+            let before = values(&*buffer);
+            let at_once = values(&*buffer.snapshot());
             assert_eq!(at_once[0], at_once[1]);
-            let seen = [[1, 1], before, at_once, values(&*front)].concat();
+            let seen = [[1, 1], before, at_once, values(&*buffer)].concat();
             assert!(seen.is_sorted(), "{seen:?}");
             mover.join().unwrap();
             worker.join().unwrap();
-            assert_eq!(values(front.settle()), [2, 2]);
+            assert_eq!(values(buffer.settle()), [2, 2]);
         });
     }
 }

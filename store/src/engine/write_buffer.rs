@@ -1,17 +1,19 @@
-//! The front: applied writes wait in a hash table, and reach the engine sorted and in bulk.
+//! The write buffer: applied writes wait in a hash table, and reach the engine sorted and in bulk.
+//!
+//! It has an active and an immutable memtable, as an LSM tree has. Unlike the engine's own memtables, they are not ordered.
 //!
 //! A small batch costs RocksDB several times as much for each record as a large, sorted one. And of a key that is
 //! written again and again, such as a range's applied index, only the last value has to go there.
 //!
-//! The front answers for single records. Whatever needs records in order, or durable, first *settles* it: the caller
-//! moves the front to the engine, and then asks the engine. So scans are never merged, and a store that scans all the
-//! time does what it would do without a front. Nobody moves more than [`Bounds`] allow.
+//! The buffer answers for single records. Whatever needs records in order, or durable, first *settles* it: the caller
+//! moves the buffer to the engine, and then asks the engine. So scans are never merged, and a store that scans all the
+//! time does what it would do without the buffer. Nobody moves more than [`Bounds`] allow.
 //!
 //! Invariants:
-//! - The engine gets each part as one batch, and parts in their order (parts-whole). Overwritten values are missing from
-//!   a part, so half of it would be a state that never was. A crash therefore still leaves a prefix of the batches.
-//! - A reader looks at the live part, the sealed part and the engine, in this order. The sealed part is dropped only
-//!   when the engine shows all of it.
+//! - The engine gets each memtable as one batch, and in their order (memtables-whole). Overwritten values are missing from
+//!   a memtable, so half of it would be a state that never was. A crash therefore still leaves a prefix of the batches.
+//! - A reader looks at the active memtable, the immutable one and the engine, in this order. The immutable one is dropped
+//!   only when the engine shows all of it.
 //! - Records are copies: they pin no raft log entry and no frame.
 //!
 //! One thread at a time writes a key. Any thread may read and settle.
@@ -30,7 +32,7 @@ use std::sync::Arc;
 /// Records are copied into blocks of this size, bytes.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// When a part is full. The writer itself settles a part of twice this size.
+/// When a memtable is full. The writer itself settles a memtable of twice this size.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Different keys.
@@ -40,7 +42,7 @@ pub struct Bounds {
 }
 
 impl Default for Bounds {
-    /// A scan waits a few milliseconds for such a part.
+    /// A scan waits a few milliseconds for such a memtable.
     fn default() -> Self {
         Bounds {
             records: 4096,
@@ -50,58 +52,58 @@ impl Default for Bounds {
 }
 
 impl Bounds {
-    /// How many full parts so many records and bytes are, rounded down.
-    fn parts(&self, records: usize, bytes: usize) -> usize {
+    /// How many full memtables so many records and bytes are, rounded down.
+    fn memtables_in(&self, records: usize, bytes: usize) -> usize {
         (records / self.records).max(bytes / self.bytes)
     }
 }
 
 /// The last value of each key; `None` = removed.
-type Part = HashMap<Bytes, Option<Bytes>, FixedState>;
+type Memtable = HashMap<Bytes, Option<Bytes>, FixedState>;
 
 #[derive(Default)]
-struct Parts {
+struct Memtables {
     /// Takes the writes.
-    live: Part,
-    live_bytes: usize,
+    active: Memtable,
+    active_bytes: usize,
     /// On its way to the engine.
-    sealed: Option<Arc<Part>>,
-    /// Room for the next records.
+    immutable: Option<Arc<Memtable>>,
+    /// Space for the next records.
     block: BytesMut,
 }
 
-impl Parts {
+impl Memtables {
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if self.block.capacity() < bytes.len() {
             self.block = BytesMut::with_capacity(bytes.len().max(BLOCK_BYTES));
         }
-        self.live_bytes += bytes.len();
+        self.active_bytes += bytes.len();
         self.block.extend_from_slice(bytes);
         self.block.split().freeze()
     }
 
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        let sealed = || self.sealed.as_ref()?.get(key);
-        self.live.get(key).or_else(sealed)
+        let immutable = || self.immutable.as_ref()?.get(key);
+        self.active.get(key).or_else(immutable)
     }
 }
 
-/// A state engine with a front; see the module's documentation.
-pub struct Fronted<E> {
+/// A state engine with a write buffer; see the module's documentation.
+pub struct Buffered<E> {
     engine: Arc<E>,
     bounds: Bounds,
-    /// Held while a part moves. Taken before `parts`.
+    /// Held while a memtable moves. Taken before `memtables`.
     moving: Mutex<()>,
     /// Held for one batch or one lookup, never while the engine works.
-    parts: Mutex<Parts>,
-    /// 0 = both parts are empty, and readers need no lock. Changes under the lock of `parts`.
+    memtables: Mutex<Memtables>,
+    /// 0 = both memtables are empty, and readers need no lock. Changes under the lock of `memtables`.
     has_records: AtomicU64,
     on_full: Box<dyn Fn() + Send + Sync>,
 }
 
-impl<E: StateEngine> Fronted<E> {
-    /// Puts a front before `engine`. All writes to `engine` must go through it. `seed` should be secret: it decides which
-    /// keys collide. The writer calls `on_full` when the live part has become full. Another thread should then
+impl<E: StateEngine> Buffered<E> {
+    /// Puts a write buffer before `engine`. All writes to `engine` must go through it. `seed` should be secret: it decides which
+    /// keys collide. The writer calls `on_full` when the active memtable has become full. Another thread should then
     /// [`settle`](Self::settle) it.
     pub fn new(
         engine: Arc<E>,
@@ -109,28 +111,28 @@ impl<E: StateEngine> Fronted<E> {
         seed: u64,
         on_full: impl Fn() + Send + Sync + 'static,
     ) -> Self {
-        let parts = Mutex::<Parts>::default();
-        parts.lock().live = Part::with_hasher(FixedState::with_seed(seed));
-        Fronted {
+        let memtables = Mutex::<Memtables>::default();
+        memtables.lock().active = Memtable::with_hasher(FixedState::with_seed(seed));
+        Buffered {
             engine,
             bounds,
             moving: Mutex::default(),
-            parts,
+            memtables,
             has_records: AtomicU64::new(0),
             on_full: Box::new(on_full),
         }
     }
 
     /// Moves all that was written before this call to the engine, and returns the engine. Blocks for as long as the engine
-    /// needs for that, and for a part that another thread is moving.
+    /// needs for that, and for a memtable that another thread is moving.
     pub fn settle(&self) -> &E {
         if self.has_records.load(Ordering::Acquire) != 0 {
             let _moving = self.moving.lock();
-            if let Some(part) = self.seal() {
-                self.move_part(&part);
-                let mut parts = self.parts.lock();
-                parts.sealed = None;
-                let has_records = u64::from(!parts.live.is_empty());
+            if let Some(memtable) = self.seal() {
+                self.move_memtable(&memtable);
+                let mut memtables = self.memtables.lock();
+                memtables.immutable = None;
+                let has_records = u64::from(!memtables.active.is_empty());
                 self.has_records.store(has_records, Ordering::Release);
             }
         }
@@ -138,25 +140,30 @@ impl<E: StateEngine> Fronted<E> {
     }
 
     /// Needs the lock of `moving`.
-    fn seal(&self) -> Option<Arc<Part>> {
-        let mut parts = self.parts.lock();
-        if parts.live.is_empty() {
+    fn seal(&self) -> Option<Arc<Memtable>> {
+        let mut memtables = self.memtables.lock();
+        if memtables.active.is_empty() {
             return None;
         }
-        let next = Part::with_capacity_and_hasher(parts.live.len(), parts.live.hasher().clone());
-        let part = Arc::new(std::mem::replace(&mut parts.live, next));
-        parts.live_bytes = 0;
-        parts.sealed = Some(part.clone());
-        Some(part)
+        let next = Memtable::with_capacity_and_hasher(
+            memtables.active.len(),
+            memtables.active.hasher().clone(),
+        );
+        let memtable = Arc::new(std::mem::replace(&mut memtables.active, next));
+        memtables.active_bytes = 0;
+        memtables.immutable = Some(memtable.clone());
+        Some(memtable)
     }
 
-    // parts-whole
-    fn move_part(&self, part: &Part) {
+    // memtables-whole
+    fn move_memtable(&self, memtable: &Memtable) {
         let mut batch = WriteBatch::default();
-        let records = part.iter().map(|(key, value)| (key.clone(), value.clone()));
+        let records = memtable
+            .iter()
+            .map(|(key, value)| (key.clone(), value.clone()));
         batch.puts.extend(records);
         batch.puts.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        if bugs::active(Bug::PartInHalves) {
+        if bugs::active(Bug::MemtableInHalves) {
             let puts = batch.puts.drain(..batch.puts.len() / 2).collect();
             self.engine.write(&WriteBatch {
                 puts,
@@ -167,10 +174,10 @@ impl<E: StateEngine> Fronted<E> {
     }
 }
 
-impl<E: StateEngine> View for Fronted<E> {
+impl<E: StateEngine> View for Buffered<E> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         if self.has_records.load(Ordering::Acquire) != 0 {
-            if let Some(value) = self.parts.lock().get(key) {
+            if let Some(value) = self.memtables.lock().get(key) {
                 return value.as_deref().map(Bytes::copy_from_slice);
             }
         }
@@ -186,25 +193,29 @@ impl<E: StateEngine> View for Fronted<E> {
     }
 }
 
-impl<E: StateEngine> StateEngine for Fronted<E> {
+impl<E: StateEngine> StateEngine for Buffered<E> {
     fn write(&self, batch: &WriteBatch) {
-        let is_large = self.bounds.parts(batch.puts.len(), batch.bytes()) > 0;
+        let is_large = self.bounds.memtables_in(batch.puts.len(), batch.bytes()) > 0;
         if is_large || !batch.delete_ranges.is_empty() {
             return self.settle().write(batch);
         }
         if batch.is_empty() {
             return;
         }
-        let mut parts = self.parts.lock();
-        let before = self.bounds.parts(parts.live.len(), parts.live_bytes);
+        let mut memtables = self.memtables.lock();
+        let before = self
+            .bounds
+            .memtables_in(memtables.active.len(), memtables.active_bytes);
         for (key, value) in &batch.puts {
-            let key = parts.copy(key);
-            let value = value.as_ref().map(|value| parts.copy(value));
-            parts.live.insert(key, value);
+            let key = memtables.copy(key);
+            let value = value.as_ref().map(|value| memtables.copy(value));
+            memtables.active.insert(key, value);
         }
         self.has_records.store(1, Ordering::Release);
-        let after = self.bounds.parts(parts.live.len(), parts.live_bytes);
-        drop(parts);
+        let after = self
+            .bounds
+            .memtables_in(memtables.active.len(), memtables.active_bytes);
+        drop(memtables);
         if after > 1 {
             self.settle();
         } else if after > before {
@@ -213,7 +224,7 @@ impl<E: StateEngine> StateEngine for Fronted<E> {
     }
 
     fn is_in_memory(&self, key: &[u8]) -> bool {
-        let is_here = self.parts.lock().get(key).is_some();
+        let is_here = self.memtables.lock().get(key).is_some();
         is_here || self.engine.is_in_memory(key)
     }
 

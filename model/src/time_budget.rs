@@ -1,4 +1,4 @@
-//! Gives an evaluation up if it keeps a thread that others wait for too long.
+//! The time budget: gives an evaluation up if it keeps a thread that others wait for too long.
 //!
 //! [Steps](crate::eval::Txn::with_steps) bound most work, and do so alike in each run. They miss work whose cost nobody
 //! has counted, such as Lua's own functions, or reads that wait for the disk. So a process also sets a clock. The clock
@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::sync::OnceLock;
 
 /// The time that an evaluation may take, ns.
-const PATIENCE_NS: u64 = 5_000_000;
+const BUDGET_NS: u64 = 5_000_000;
 /// The most that counts of the time between two looks, ns. The thread may only have waited for a processor.
 const GAP_MAX_NS: u64 = 2_000_000;
 /// Bytes that are compared or copied between two looks.
@@ -49,7 +49,7 @@ impl Stopwatch {
         let gap_ns = now_ns.saturating_sub(self.looked_ns.unwrap_or(now_ns));
         let used_ns = self.used_ns + gap_ns.min(GAP_MAX_NS);
         let looked_ns = Some(now_ns);
-        (used_ns < PATIENCE_NS).then_some(Stopwatch { looked_ns, used_ns })
+        (used_ns < BUDGET_NS).then_some(Stopwatch { looked_ns, used_ns })
     }
 }
 

@@ -40,6 +40,6 @@ fn assert_contains(file: &Path, expected: &str) {
     // A frame names its file if the binary has line tables, and else its module.
     assert!(
         text.replace("::", "/").contains(expected),
-        "no {expected:?} in {name}:\n{text}"
+        "{text}\nno {expected:?} in {name}"
     );
 }

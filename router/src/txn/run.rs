@@ -657,14 +657,15 @@ impl Run {
         match replies.and_then(|replies| self.compute_here(replies, io)) {
             Some(Next::Reply(reply)) => Flow::End(Ok(reply)),
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
-            None => Flow::End(self.work.without_replies().ok_or_else(|| {
-                let why = if is_lost {
-                    "a leader was lost"
-                } else {
-                    "this node has too little memory for it"
-                };
-                Failure::Door(DoorError::ReplyLost(why.into()))
-            })),
+            None => match self.work.without_replies() {
+                Some(reply) => Flow::End(Ok(reply)),
+                None if is_lost => self.without_answer(DoorError::ReplyLost, "a leader was lost"),
+                None if self.work.is_read_only() => Flow::End(Err(room::no_memory())),
+                None => {
+                    let why = "this node has too little memory for it";
+                    Flow::End(Err(Failure::Door(DoorError::ReplyLost(why.into()))))
+                }
+            },
         }
     }
 
@@ -694,7 +695,7 @@ impl Run {
                 count(&self.shared.metrics.unknown);
                 self.parts.clear();
                 let why = "this process has stood still";
-                Flow::End(Err(Failure::Door(DoorError::OutcomeUnknown(why.into()))))
+                self.without_answer(DoorError::OutcomeUnknown, why)
             }
             Some(AttemptOutcome::Aborted) => {
                 self.parts.clear();
@@ -708,7 +709,7 @@ impl Run {
                 self.shared.finisher.lose_interest(id);
                 self.parts.clear();
                 let why = "a range that has a part in the transaction does not answer";
-                Flow::End(Err(Failure::Door(DoorError::OutcomeUnknown(why.into()))))
+                self.without_answer(DoorError::OutcomeUnknown, why)
             }
             None => {
                 self.timer_ms = io.now_ms + POLL_MS;

@@ -31,6 +31,8 @@ pub struct Sources {
 }
 
 /// Runs a worker until its mailbox is closed, and all syncs have ended. It has all its replicas then.
+// Without line tables, only this frame tells the reader of a stack where the worker is.
+#[inline(never)]
 pub fn run(
     worker: &mut Worker,
     sources: Sources,

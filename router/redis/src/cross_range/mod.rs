@@ -171,12 +171,11 @@ impl Commands {
         is_exec: bool,
         author: u64,
     ) -> Self {
-        let reads = |one: &One| one.spec.is_none_or(Spec::is_readonly);
         Commands {
             door,
             protocol,
             watched,
-            reads: commands.iter().all(reads),
+            reads: commands.iter().all(One::reads),
             commands,
             is_exec,
             author,
@@ -421,6 +420,11 @@ fn same_stamp(units: &[(Bytes, Bytes)]) -> bool {
 }
 
 impl One {
+    /// Whether it writes nothing in a range.
+    fn reads(&self) -> bool {
+        self.spec.is_none_or(Spec::is_readonly)
+    }
+
     fn new(
         protocol: Protocol,
         db: u8,
@@ -508,6 +512,10 @@ impl Work for Commands {
             Answer::NeedsOtherRanges => Next::Again,
             answer => self.refusal(answer.into_reply().1),
         }
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.commands.iter().all(One::reads)
     }
 
     fn without_replies(&self) -> Option<Bytes> {

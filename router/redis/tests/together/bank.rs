@@ -35,6 +35,8 @@ struct Client {
     session: Session,
     inbox: Arc<Inbox>,
     began: u64,
+    /// What it has begun only reads.
+    reads: bool,
     longest: u64,
     done: u64,
 }
@@ -90,6 +92,7 @@ impl Bank {
             session: Session::new(self.door.clone(), client, inbox.clone(), seed),
             inbox,
             began: self.now,
+            reads: false,
             longest: 0,
             done: 0,
         }
@@ -106,7 +109,9 @@ impl Bank {
         self.clients[client].began = self.now;
         let account = |n: u64| format!("account:{n}");
         let all: Vec<String> = (0..ACCOUNTS as u64).map(account).collect();
-        match self.rng.below(10) {
+        let drawn = self.rng.below(10);
+        self.clients[client].reads = drawn <= 2;
+        match drawn {
             0..=1 => self.send(client, &format!("MGET {}", all.join(" "))),
             2 => {
                 self.send(client, "MULTI");
@@ -136,6 +141,7 @@ impl Bank {
         let Some(elements) = parse::array(last) else {
             let text = String::from_utf8_lossy(last);
             let known = ["-UNKNOWN ", "-CLUSTERDOWN ", "-TRYAGAIN "];
+            let known = &known[usize::from(of.reads)..];
             assert!(known.iter().any(|k| text.starts_with(k)), "{text}");
             return;
         };

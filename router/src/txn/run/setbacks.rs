@@ -150,6 +150,16 @@ impl Run {
         }
     }
 
+    /// The attempt has committed, or may have, and its replies are missing. A write ends with `error`. A read is tried again.
+    pub(super) fn without_answer(&mut self, error: fn(String) -> DoorError, why: &str) -> Flow {
+        if !self.work.is_read_only() {
+            return Flow::End(Err(Failure::Door(error(why.into()))));
+        }
+        self.why = Failure::Door(DoorError::Unavailable(why.into()));
+        self.disturbed += 1;
+        Flow::Again(self.pause(true))
+    }
+
     /// Some stores have not answered in time.
     pub(super) fn silent(&mut self, io: Io<'_>) -> Flow {
         let mut flow = Flow::Wait;

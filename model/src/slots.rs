@@ -73,7 +73,7 @@ pub fn slot_start(slot: u16) -> Bytes {
 }
 
 /// The slot in which `key` lies or, for a key outside the Redis keyspace, 0 before it and
-/// [`SLOTS`] after it. Unlike [`slot_and_database`] this also holds for bounds of ranges,
+/// [`SLOTS`] after it. This also holds for bounds of ranges,
 /// which may be shorter than a record key.
 pub fn slot_at(key: &[u8]) -> u16 {
     match key {

@@ -16,7 +16,7 @@
 //!   per element beside its [metadata](layout::meta), so using one element costs the same whatever their number
 //!   ([`collection`](layout::collection)).
 //! - A [transaction](exec) is one evaluation: all of it takes effect, or nothing.
-//! - Deleting or replacing a collection or long string is one write. [`sweep`] removes its other records
+//! - Deleting or replacing a collection or long string is one write. [`sweep`](internal::sweep) removes its other records
 //!   later.
 //!
 //! Left out on purpose: memory limits and eviction, and recording when a key was last used.

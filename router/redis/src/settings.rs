@@ -1,6 +1,6 @@
 //! The parameters that `CONFIG SET` changes. They hold for all nodes, and take the place of `redis.conf`.
 //!
-//! Each parameter that was set is a record beside those of the [users](crate::users), and is replicated as they are. So one
+//! Each parameter that was set is a record beside those of the [users], and is replicated as they are. So one
 //! `CONFIG SET` changes all its parameters and `requirepass` in one write. A parameter without a record has its default.
 
 use crate::users::{self, Records};

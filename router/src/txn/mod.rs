@@ -1,7 +1,7 @@
 //! Transactions across ranges: the door's part of `docs/design/transactions.md`.
 //!
 //! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`finisher`] makes its
-//! outcome known to all ranges afterwards, also when the connection is gone. [`redis`](rangekv_router_redis::cross_range) is the work of Redis commands.
+//! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
 //! Both doors of a process share one [`Transactions`].
 //!
 //! Invariants:

@@ -33,7 +33,7 @@ pub enum Next {
     Again,
     /// The next step takes long. Another thread asks for it, without replies.
     Aside,
-    /// Put this [question](rangekv_router_redis::pubsub::Ask) to all other nodes. The replies are the answers that come in time.
+    /// Put this question to all other nodes. The replies are the answers that come in time.
     /// Without a question, only let the thread's other connections have a turn.
     Inquire(Option<Bytes>),
 }

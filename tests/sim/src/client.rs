@@ -254,12 +254,10 @@ impl Client {
             _ => None,
         };
         if let Some(request) = for_door {
-            let try_until = now + self.policy.read_try_ms * MS;
-            return op.leave(request, &route, token, try_until);
+            return op.leave(request, &route, token, now + self.policy.read_try_ms * MS);
         }
-        let astray = op.read_only && self.rng.random_bool(self.astray);
         let (store, term) = match route.leader {
-            _ if astray => {
+            _ if op.read_only && self.rng.random_bool(self.astray) => {
                 let member = members.choose(&mut self.rng).expect("a range has members");
                 (member.store, 0)
             }

@@ -1,7 +1,7 @@
 //! Geospatial indexes: `GEOADD GEODIST GEOHASH GEOPOS GEOSEARCH GEOSEARCHSTORE`, and the older `GEORADIUS`,
 //! `GEORADIUSBYMEMBER` with their `_RO` forms.
 //!
-//! An index is a sorted set whose scores are places ([`geohash`]). A search visits the members of at
+//! An index is a sorted set whose scores are places ([`mod@geohash`]). A search visits the members of at
 //! most nine ranges of scores, so its cost follows the area that it covers.
 
 pub(crate) mod geohash;

@@ -47,7 +47,7 @@ pub fn follow_command(
 /// The arguments of an `XREAD` or `XREADGROUP` with `BLOCK`, as far as waiting needs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Follow {
-    /// What [`FOLLOW`] gets as its group.
+    /// What [`Internal::Follow`] gets as its group.
     pub group: Bytes,
     /// Indexes of the keys among the arguments.
     pub keys: std::ops::Range<usize>,

@@ -1,4 +1,4 @@
-//! `CONFIG`: the cluster's [settings](crate::settings), and fixed values that clients look up.
+//! `CONFIG`: the cluster's [settings], and fixed values that clients look up.
 //!
 //! `CONFIG SET` is an errand: it is answered when the change is replicated. `requirepass` changes the user `default`.
 //! Errors are those of Redis.

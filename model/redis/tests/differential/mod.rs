@@ -226,6 +226,9 @@ fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Opti
         let same = same_reply(command, &ours, &theirs)
             && (!is_ordered || same_order(&ours, &theirs))
             || sorted() && same_but_for_zeros(command, &ours, &theirs);
+        if !same && is_later_by_the_clock(command, &commands[..index], &theirs) {
+            return None;
+        }
         if !same {
             return Some(format!(
                 "command {index}: {}\n  ours   {:?}\n  theirs {theirs:?}",
@@ -236,6 +239,18 @@ fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Opti
     }
     let sorted = sorts(commands.iter().map(|c| &c[..]));
     compare_what_is_left(server, &mut model, sorted)
+}
+
+/// Whether Redis may have taken an `EXPIRE … GT` only because its clock has moved since an earlier command set the same time.
+fn is_later_by_the_clock(command: &[Bytes], earlier: &[Command], theirs: &[u8]) -> bool {
+    let [name, _, time, options @ ..] = command else {
+        return false;
+    };
+    let is = |word: &Bytes, wanted: &str| word.eq_ignore_ascii_case(wanted.as_bytes());
+    (is(name, "expire") || is(name, "pexpire"))
+        && options.iter().any(|option| is(option, "gt"))
+        && theirs == b":1\r\n"
+        && earlier.iter().any(|command| command.contains(time))
 }
 
 /// Compares all keys and what they hold.

@@ -208,7 +208,7 @@ impl Op {
 }
 
 /// A part of an encoded request.
-enum Part {
+enum Segment {
     /// Bytes to copy.
     Bytes(Vec<u8>),
     /// A key or element as [`KEY_DIGITS`] digits.
@@ -223,43 +223,43 @@ enum Part {
     Value,
 }
 
-fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<Part> {
+fn template(op: Op, key_prefix: &str, value_bytes: usize) -> Vec<Segment> {
     let words = op.words();
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    let mut parts = Vec::new();
+    let mut segments = Vec::new();
     for word in words {
-        let (prefix, length, part) = match word {
+        let (prefix, length, segment) = match word {
             Word::Text(text) => (*text, text.len(), None),
             Word::Key => (
                 key_prefix,
                 key_prefix.len() + KEY_DIGITS,
-                Some(Part::KeyDigits),
+                Some(Segment::KeyDigits),
             ),
             Word::Other => {
-                let part = Part::OtherDigits;
-                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(part))
+                let segment = Segment::OtherDigits;
+                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(segment))
             }
             Word::Collection => {
-                let part = Part::CollectionDigits;
-                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(part))
+                let segment = Segment::CollectionDigits;
+                (key_prefix, key_prefix.len() + KEY_DIGITS, Some(segment))
             }
-            Word::Element => ("e", 1 + KEY_DIGITS, Some(Part::KeyDigits)),
-            Word::Value => ("", value_bytes, Some(Part::Value)),
+            Word::Element => ("e", 1 + KEY_DIGITS, Some(Segment::KeyDigits)),
+            Word::Value => ("", value_bytes, Some(Segment::Value)),
             Word::Number => {
-                parts.push(Part::Bytes(std::mem::take(&mut bytes)));
-                parts.push(Part::Number);
+                segments.push(Segment::Bytes(std::mem::take(&mut bytes)));
+                segments.push(Segment::Number);
                 continue;
             }
         };
         bytes.extend(format!("${length}\r\n{prefix}").into_bytes());
-        if let Some(part) = part {
-            parts.push(Part::Bytes(std::mem::take(&mut bytes)));
-            parts.push(part);
+        if let Some(segment) = segment {
+            segments.push(Segment::Bytes(std::mem::take(&mut bytes)));
+            segments.push(segment);
         }
         bytes.extend(b"\r\n");
     }
-    parts.push(Part::Bytes(bytes));
-    parts
+    segments.push(Segment::Bytes(bytes));
+    segments
 }
 
 /// A request whose value has not been drawn yet.
@@ -283,7 +283,7 @@ pub struct Requests {
     values: Bytes,
     value_bytes: usize,
     /// Encoded requests in RESP, indexed by [`Op`].
-    templates: Vec<Vec<Part>>,
+    templates: Vec<Vec<Segment>>,
 }
 
 impl Requests {
@@ -324,21 +324,21 @@ impl Requests {
 
     /// Appends a request to `out`, encoded in RESP.
     pub fn encode_resp(&mut self, Drawn { op, n }: Drawn, out: &mut Vec<u8>) {
-        for part in &self.templates[op as usize] {
-            match part {
-                Part::Bytes(bytes) => out.extend_from_slice(bytes),
-                Part::KeyDigits => out.extend_from_slice(&digits(n)),
-                Part::OtherDigits => {
+        for segment in &self.templates[op as usize] {
+            match segment {
+                Segment::Bytes(bytes) => out.extend_from_slice(bytes),
+                Segment::KeyDigits => out.extend_from_slice(&digits(n)),
+                Segment::OtherDigits => {
                     let others = self.key_count.max(2) - 1;
                     let away = 1 + self.rng.random_range(0..others);
                     out.extend_from_slice(&digits((n + away) % self.key_count));
                 }
-                Part::CollectionDigits => out.extend_from_slice(&digits(n % self.collections)),
-                Part::Value => {
+                Segment::CollectionDigits => out.extend_from_slice(&digits(n % self.collections)),
+                Segment::Value => {
                     let at = self.rng.random_range(0..VALUE_BLOCK_BYTES);
                     out.extend_from_slice(&self.values[at..at + self.value_bytes]);
                 }
-                Part::Number => {
+                Segment::Number => {
                     let length = n.checked_ilog10().unwrap_or(0) + 1;
                     write!(out, "${length}\r\n{n}\r\n").expect("a vector takes all");
                 }

@@ -18,7 +18,7 @@ pub use cancel::{attempt, give_up, is_given_up};
 pub use merge::{merge_records, merge_scan};
 
 use crate::footprint::Footprint;
-use crate::intake::{make, RECORD_BYTES};
+use crate::memory::{make, RECORD_BYTES};
 use crate::time_budget;
 use bytes::Bytes;
 use rangekv_proto::ClusterVersion;
@@ -242,7 +242,7 @@ pub struct Txn<'a> {
     footprint: Footprint,
     messages: Vec<Bytes>,
     parking: Option<Parking>,
-    has_room: bool,
+    has_disk_space: bool,
     subscriptions: u32,
     /// See [`with_micros`](Self::with_micros).
     micros: u16,
@@ -272,7 +272,7 @@ impl<'a> Txn<'a> {
             footprint: Footprint::default(),
             messages: Vec::new(),
             parking: None,
-            has_room: true,
+            has_disk_space: true,
             subscriptions: 0,
             micros: 0,
             notes: Vec::new(),
@@ -287,7 +287,7 @@ impl<'a> Txn<'a> {
     pub fn nested(&self) -> Txn<'_> {
         Txn {
             whole: Some(self.whole.unwrap_or(&self.steps)),
-            has_room: self.has_room,
+            has_disk_space: self.has_disk_space,
             subscriptions: self.subscriptions,
             micros: self.micros,
             size_max: self.size_max,
@@ -379,13 +379,16 @@ impl<'a> Txn<'a> {
 
     /// Says whether the disk has room. If not, a command that calls others may only call those that
     /// [may not grow](Evaluator::may_grow).
-    pub fn with_room(self, has_room: bool) -> Self {
-        Txn { has_room, ..self }
+    pub fn with_disk_space(self, has_disk_space: bool) -> Self {
+        Txn {
+            has_disk_space,
+            ..self
+        }
     }
 
     /// Whether the disk has room.
-    pub fn has_room(&self) -> bool {
-        self.has_room
+    pub fn has_disk_space(&self) -> bool {
+        self.has_disk_space
     }
 
     /// Lets the evaluation [clear](Self::clear_span) whole spans. Nested ones may not.
@@ -772,13 +775,13 @@ pub trait Evaluator: Send + Sync {
 
     /// Whether a command scans all records of its range. In a transaction, it then has the range to itself while it
     /// is a slow command.
-    fn walks(&self, command: &Bytes) -> bool {
+    fn scans_keyspace(&self, command: &Bytes) -> bool {
         let _ = command;
         false
     }
 
     /// Whether a command may make the data larger. All other commands run even if the disk is almost full, because
-    /// they make room. Commands that call others, such as scripts, ask [`Txn::has_room`] instead.
+    /// they make room. Commands that call others, such as scripts, ask [`Txn::has_disk_space`] instead.
     fn may_grow(&self, command: &Bytes) -> bool {
         let _ = command;
         true

@@ -4,8 +4,8 @@
 
 pub mod eval;
 pub mod footprint;
-pub mod intake;
 pub mod keyspace;
+pub mod memory;
 pub mod quarantine;
 pub mod slots;
 pub mod time_budget;

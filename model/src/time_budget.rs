@@ -54,7 +54,7 @@ impl Stopwatch {
 }
 
 thread_local! {
-    /// `None` unless the thread evaluates [briefly](crate::intake::briefly).
+    /// `None` unless the thread evaluates [briefly](crate::memory::briefly).
     static RUNNING: Cell<Option<Stopwatch>> = const { Cell::new(None) };
     static UNSEEN_BYTES: Cell<usize> = const { Cell::new(0) };
 }

@@ -1,7 +1,7 @@
 //! Opens connections to stores, with TLS if this process has it.
 
 use super::frame::{FRAME_BYTES, MESSAGE_BYTES_MAX};
-use crate::gate::lobby::Watched;
+use crate::gate::pre_auth::Watched;
 use crate::stream::Stream;
 use crate::tls::{Principal, Protocol, Tls, HTTP2};
 use hyper_util::rt::TokioIo;

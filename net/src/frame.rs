@@ -6,7 +6,7 @@
 //! frame    = raft:u32 | requests:u32 | responses:u32 | bytes of each
 //! ```
 //! The integers are lengths, little-endian. The text of a refusal is its reason. Any other answer's text
-//! lists, between commas, the optional features that the store has. `store/src/wire.rs` encodes Raft envelopes, and
+//! lists, between commas, the optional features that the store has. `store/src/wire/mod.rs` encodes Raft envelopes, and
 //! `proto/src/frame.rs` requests and responses. An empty frame is a sign of life.
 //!
 //! Links share the port with gRPC. Without TLS, `MAGIC` tells them apart: a gRPC connection begins with the `P` of
@@ -118,14 +118,14 @@ impl Messages {
 }
 
 /// A frame on its way into the socket.
-pub struct Parts(VecDeque<Bytes>);
+pub struct Buffers(VecDeque<Bytes>);
 
-impl Parts {
+impl Buffers {
     /// A frame of these messages; the buffers of each kind follow one another.
     pub fn new(raft: Vec<Bytes>, requests: Bytes, responses: Bytes) -> Self {
         let raft_bytes = raft.iter().map(Bytes::len).sum();
         let lengths = [raft_bytes, requests.len(), responses.len()];
-        Parts::of(lengths, raft.into_iter().chain([requests, responses]))
+        Buffers::of(lengths, raft.into_iter().chain([requests, responses]))
     }
 
     /// A frame of one response. It shares the memory of `reply`, and the receiver may [skip](crate::reader) it.
@@ -133,7 +133,7 @@ impl Parts {
         let mut head = BytesMut::new();
         put_reply_head(&mut head, token, reply.len());
         let lengths = [0, 0, head.len() + reply.len()];
-        Parts::of(lengths, [head.freeze(), reply].into_iter())
+        Buffers::of(lengths, [head.freeze(), reply].into_iter())
     }
 
     fn of(lengths: [usize; 3], buffers: impl Iterator<Item = Bytes>) -> Self {
@@ -141,12 +141,12 @@ impl Parts {
         let header = lengths.map(|bytes| (bytes as u32).to_le_bytes());
         let header = Bytes::copy_from_slice(header.as_flattened());
         let parts = std::iter::once(header).chain(buffers);
-        Parts(parts.filter(|part| !part.is_empty()).collect())
+        Buffers(parts.filter(|part| !part.is_empty()).collect())
     }
 
     /// A frame of nothing.
     pub fn sign_of_life() -> Self {
-        Parts::new(Vec::new(), Bytes::new(), Bytes::new())
+        Buffers::new(Vec::new(), Bytes::new(), Bytes::new())
     }
 
     /// Bytes not yet written.
@@ -232,9 +232,9 @@ mod tests {
         let (sent, sent_large) = (raft.clone(), large.clone());
         let writing = std::thread::spawn(move || {
             let requests = Bytes::from_static(b"rq");
-            let mut parts = Parts::new(sent, requests, sent_large);
+            let mut parts = Buffers::new(sent, requests, sent_large);
             assert!(parts.write(&sender).unwrap());
-            assert!(Parts::sign_of_life().write(&sender).unwrap());
+            assert!(Buffers::sign_of_life().write(&sender).unwrap());
         });
         let (mut reader, mut frames) = (Reader::default(), Vec::new());
         let mut piece = vec![0; 100_003];

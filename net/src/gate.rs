@@ -1,16 +1,16 @@
 //! Accepts the connections of a port, and shakes hands with those that begin with TLS.
 //!
-//! A connection comes out as a stranger, with the limits of the `lobby`, unless its certificate has rights. Its door
+//! A connection comes out as a stranger, with the limits of the `pre_auth`, unless its certificate has rights. Its door
 //! must call [`Visitor::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
 //! so that the door can say why in the client's own protocol.
 
 pub(crate) mod http2;
-pub(crate) mod lobby;
+pub(crate) mod pre_auth;
 
 use crate::audit::{self, Entry, Outcome};
 use crate::stream::Stream;
 use crate::tls::{Principal, Protocol, Role, Tls};
-use lobby::{Lobby, Ticket, Watched};
+use pre_auth::{PreAuthLimit, Ticket, Watched};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,9 +36,9 @@ pub struct Rules {
     /// A client with TLS must show a certificate.
     pub needs_certificate: bool,
     /// Strangers at the same time.
-    pub strangers_max: usize,
+    pub unauthenticated_max: usize,
     /// How long a connection may stay a stranger.
-    pub stranger_time_max: Duration,
+    pub unauthenticated_time_max: Duration,
 }
 
 impl Default for Rules {
@@ -48,8 +48,8 @@ impl Default for Rules {
             tls: None,
             protocols: &[],
             needs_certificate: false,
-            strangers_max: 1024,
-            stranger_time_max: Duration::from_secs(10),
+            unauthenticated_max: 1024,
+            unauthenticated_time_max: Duration::from_secs(10),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Default for Rules {
 pub struct Gate {
     listener: TcpListener,
     rules: Arc<Rules>,
-    lobby: Arc<Lobby>,
+    pre_auth: Arc<PreAuthLimit>,
     handshakes: JoinSet<Option<(Stream, Arc<Visitor>)>>,
 }
 
@@ -87,7 +87,7 @@ impl Gate {
         Gate {
             listener,
             rules: Arc::new(rules),
-            lobby: Arc::default(),
+            pre_auth: Arc::default(),
             handshakes: JoinSet::new(),
         }
     }
@@ -108,10 +108,12 @@ impl Gate {
                     // The failure, or the panic, is in the log.
                     Ok(None) | Err(_) => continue,
                 },
-                accepted = accept(&self.listener, &self.lobby, &self.rules) => accepted,
+                accepted = accept(&self.listener, &self.pre_auth, &self.rules) => accepted,
             };
             let rules = self.rules.clone();
-            let (tcp, ticket) = self.lobby.enter(tcp, address.ip(), rules.stranger_time_max);
+            let (tcp, ticket) =
+                self.pre_auth
+                    .enter(tcp, address.ip(), rules.unauthenticated_time_max);
             let visitor = Visitor {
                 address,
                 principal: None,
@@ -128,10 +130,14 @@ impl Gate {
     }
 }
 
-async fn accept(listener: &TcpListener, lobby: &Lobby, rules: &Rules) -> (TcpStream, SocketAddr) {
+async fn accept(
+    listener: &TcpListener,
+    pre_auth: &PreAuthLimit,
+    rules: &Rules,
+) -> (TcpStream, SocketAddr) {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     loop {
-        if lobby.make_room(rules.strangers_max) {
+        if pre_auth.make_room(rules.unauthenticated_max) {
             match listener.accept().await {
                 Ok((tcp, address)) => {
                     if let Err(error) = tcp.set_nodelay(true) {

@@ -9,7 +9,7 @@
 //! - Envelopes of one sender leave in order, and so do requests. Everything that is queued when the link is
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
-use super::frame::{call_bytes, Messages, Parts, FRAME_BYTES, MESSAGE_BYTES_MAX};
+use super::frame::{call_bytes, Buffers, Messages, FRAME_BYTES, MESSAGE_BYTES_MAX};
 use super::link::{Sending, Understood};
 use super::outlet::{Outlet, Source};
 use super::tokens::{Tokens, Waiting};
@@ -294,7 +294,7 @@ impl Sending for Lane {
 }
 
 impl Source for LaneQueue {
-    fn take(&mut self) -> Option<Parts> {
+    fn take(&mut self) -> Option<Buffers> {
         let nothing_else = self.raft.is_empty() && self.requests.is_empty();
         if (nothing_else || self.pubsub_turn) && !self.pubsub.is_empty() {
             self.pubsub_turn = false;
@@ -302,7 +302,7 @@ impl Source for LaneQueue {
             for token in self.pubsub_unsent.drain(..count) {
                 self.tokens.mark_sent(token);
             }
-            return Some(Parts::new(Vec::new(), messages, Bytes::new()));
+            return Some(Buffers::new(Vec::new(), messages, Bytes::new()));
         }
         if nothing_else {
             return None;
@@ -326,7 +326,7 @@ impl Source for LaneQueue {
             }
             requests = taken;
         }
-        Some(Parts::new(raft, requests, Bytes::new()))
+        Some(Buffers::new(raft, requests, Bytes::new()))
     }
 }
 

@@ -43,9 +43,6 @@ pub mod audit;
 use rangekv_proto::{PeerCall, ReplySink};
 use std::sync::Arc;
 
-/// Memory that the process keeps free for one piece of work, until this is dropped.
-pub type Claim = Box<dyn Send + Sync>;
-
 /// What is asked, who gets the response, and their name for it.
 pub type Sent<T> = (T, Arc<dyn ReplySink>, u64);
 

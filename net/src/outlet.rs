@@ -7,7 +7,7 @@
 //! Invariants: at most one thread writes at a time. Frames leave in the order in which they were taken.
 //! Nothing of one connection is written to its successor.
 
-use super::frame::Parts;
+use super::frame::Buffers;
 use crate::socket::Socket;
 use parking_lot::{Mutex, MutexGuard};
 use std::net::Shutdown;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// What frames are made of.
 pub trait Source {
     /// The next frame, if there is anything to send.
-    fn take(&mut self) -> Option<Parts>;
+    fn take(&mut self) -> Option<Buffers>;
 }
 
 /// See the module's documentation.
@@ -35,7 +35,7 @@ pub struct OutletState<S> {
     /// Somebody writes, and will look for more when it has.
     writing: bool,
     /// What the full socket has not taken yet.
-    rest: Option<Parts>,
+    rest: Option<Buffers>,
     /// How often the socket has become writable.
     writable: u64,
     /// The other side is to hear something.
@@ -61,10 +61,10 @@ impl<S: Source> OutletState<S> {
         self.link.is_some()
     }
 
-    fn next(&mut self) -> Option<Parts> {
+    fn next(&mut self) -> Option<Buffers> {
         let sign_of_life = std::mem::take(&mut self.sign_of_life);
         let next = self.source.take();
-        next.or_else(|| sign_of_life.then(Parts::sign_of_life))
+        next.or_else(|| sign_of_life.then(Buffers::sign_of_life))
     }
 }
 
@@ -109,7 +109,7 @@ impl<S: Source> Outlet<S> {
         &'a self,
         mut state: MutexGuard<'a, OutletState<S>>,
         link: &Socket,
-        mut parts: Parts,
+        mut parts: Buffers,
     ) {
         let session = state.session;
         loop {
@@ -193,9 +193,9 @@ mod tests {
     struct Numbers(std::collections::VecDeque<Bytes>);
 
     impl Source for Numbers {
-        fn take(&mut self) -> Option<Parts> {
+        fn take(&mut self) -> Option<Buffers> {
             let next = self.0.pop_front()?;
-            Some(Parts::new(Vec::new(), next, Bytes::new()))
+            Some(Buffers::new(Vec::new(), next, Bytes::new()))
         }
     }
 

@@ -1,12 +1,12 @@
 //! Cuts [frames](crate::frame) out of the bytes that a link brings.
 //!
 //! The store that makes a reply does not know how much memory the asking store has. So a long reply travels in a frame
-//! of its own, and the reader claims memory for it first. Without memory it skips the reply, and the link goes on.
+//! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
 use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX, HEADER_BYTES};
-use crate::Claim;
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_proto::frame::{get_reply_head, REPLY_HEAD_BYTES_MAX};
+use rangekv_proto::reservation::Reservation;
 use std::io;
 
 /// Frames are received into blocks of this size, one behind the other. A slice of a frame keeps its block alive.
@@ -14,25 +14,25 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// A block grows by at least this much for a frame that is larger.
 const GROW_BYTES: usize = 1 << 20;
 
-/// Claims so many bytes; `None` = the process has too little memory.
-pub type Claiming = Box<dyn Fn(usize) -> Option<Claim> + Send>;
+/// Reserves so many bytes; `None` = the process has too little memory.
+pub type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send>;
 
 /// See the module's documentation. The default reader takes replies of any length.
 #[derive(Default)]
 pub struct Reader {
     buffer: BytesMut,
-    claiming: Option<Claiming>,
+    reserve: Option<Reserve>,
     /// For the long reply that is arriving.
-    claim: Option<Claim>,
+    reservation: Option<Reservation>,
     /// Bytes of a skipped reply that have yet to arrive.
     to_skip: usize,
 }
 
 impl Reader {
-    /// A reader that asks `claiming` before it takes a long reply.
-    pub fn new(claiming: Claiming) -> Self {
+    /// A reader that asks `reserve` before it takes a long reply.
+    pub fn new(reserve: Reserve) -> Self {
         Reader {
-            claiming: Some(claiming),
+            reserve: Some(reserve),
             ..Reader::default()
         }
     }
@@ -68,12 +68,12 @@ impl Reader {
         }
         if self.buffer.len() < all {
             let is_long = raft + requests == 0 && responses > FRAME_BYTES;
-            return Ok(is_long.then(|| self.claim_or_skip(all)).flatten());
+            return Ok(is_long.then(|| self.reserve_or_skip(all)).flatten());
         }
         let mut bytes = self.buffer.split_to(all).freeze();
         if all > GROW_BYTES {
             // Later frames must not keep the large block alive.
-            (self.buffer, self.claim) = (BytesMut::from(&self.buffer[..]), None);
+            (self.buffer, self.reservation) = (BytesMut::from(&self.buffer[..]), None);
         }
         bytes.advance(HEADER_BYTES);
         Ok(Some(Frame {
@@ -91,8 +91,11 @@ impl Reader {
 
     /// Makes room for the frame of `all` bytes that has begun, if it is one reply. Returns the frame if it is skipped.
     #[cold]
-    fn claim_or_skip(&mut self, all: usize) -> Option<Frame> {
-        let claiming = self.claiming.as_ref().filter(|_| self.claim.is_none())?;
+    fn reserve_or_skip(&mut self, all: usize) -> Option<Frame> {
+        let reserve = self
+            .reserve
+            .as_ref()
+            .filter(|_| self.reservation.is_none())?;
         let head_end = HEADER_BYTES + REPLY_HEAD_BYTES_MAX;
         let mut head = Bytes::copy_from_slice(self.buffer.get(HEADER_BYTES..head_end)?);
         let (token, length) = get_reply_head(&mut head)?;
@@ -101,8 +104,8 @@ impl Reader {
             return None;
         }
         let missing = all - self.buffer.len();
-        self.claim = claiming(reply_bytes);
-        if self.claim.is_some() {
+        self.reservation = reserve(reply_bytes);
+        if self.reservation.is_some() {
             // The last read may bring the next frames, too.
             self.buffer.reserve(missing + GROW_BYTES);
             return None;
@@ -119,9 +122,9 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Parts;
+    use crate::frame::Buffers;
     use rangekv_proto::frame::{get_response, put_response};
-    use std::sync::Arc;
+    use rangekv_proto::reservation::FixedPool;
 
     #[test]
     fn what_is_no_frame_is_refused_and_what_is_cut_short_waits() {
@@ -145,18 +148,18 @@ mod tests {
         put_response(&mut two, 5, &Ok(reply(too_long)));
         let mut sent = Vec::new();
         for mut parts in [
-            Parts::of_reply(1, reply(fits)),
-            Parts::of_reply(u64::MAX, reply(too_long)),
-            Parts::of_reply(3, reply(2)),
-            Parts::new(Vec::new(), Bytes::new(), two.freeze()),
+            Buffers::of_reply(1, reply(fits)),
+            Buffers::of_reply(u64::MAX, reply(too_long)),
+            Buffers::of_reply(3, reply(2)),
+            Buffers::new(Vec::new(), Bytes::new(), two.freeze()),
         ] {
             assert!(parts.write(&mut sent).unwrap());
         }
         for piece_bytes in [13, 65_536, 100_003] {
-            let claims = Arc::new(());
-            let of = Arc::downgrade(&claims);
-            let claiming = move |bytes| (bytes <= fits).then(|| Box::new(of.upgrade()) as Claim);
-            let (mut reader, mut heard) = (Reader::new(Box::new(claiming)), Vec::new());
+            let pool = FixedPool::new(usize::MAX);
+            let of = pool.clone();
+            let reserve = move |bytes| Reservation::of(of.clone(), bytes).filter(|_| bytes <= fits);
+            let (mut reader, mut heard) = (Reader::new(Box::new(reserve)), Vec::new());
             for piece in sent.chunks(piece_bytes) {
                 reader.push(piece);
                 while let Some(mut frame) = reader.next_frame().unwrap() {
@@ -173,7 +176,7 @@ mod tests {
                 [(1, Ok(fits)), skipped, (3, Ok(2)), (4, Ok(1)), last]
             );
             assert!(!reader.is_cut_short());
-            assert_eq!(Arc::strong_count(&claims), 1, "no claim is left");
+            assert_eq!(pool.granted_bytes(), 0, "no reservation is left");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Responses on their way back to the store that sent the requests.
 
-use super::frame::{Messages, Parts, MESSAGE_BYTES_MAX};
+use super::frame::{Buffers, Messages, MESSAGE_BYTES_MAX};
 use super::link::Sending;
 use super::outlet::{Outlet, Source};
 use crate::socket::Socket;
@@ -23,7 +23,7 @@ pub struct Replies(Outlet<ReplyQueue>);
 #[derive(Default)]
 pub struct ReplyQueue {
     /// Frames up to the last long reply.
-    closed: VecDeque<Parts>,
+    closed: VecDeque<Buffers>,
     /// The responses behind it.
     open: Messages,
 }
@@ -35,19 +35,19 @@ impl ReplyQueue {
                 while let Some(frame) = self.close_frame() {
                     self.closed.push_back(frame);
                 }
-                self.closed.push_back(Parts::of_reply(token, reply));
+                self.closed.push_back(Buffers::of_reply(token, reply));
             }
             _ => self.open.push(|out| put_response(out, token, &response)),
         }
     }
 
-    fn close_frame(&mut self) -> Option<Parts> {
-        (!self.open.is_empty()).then(|| Parts::new(Vec::new(), Bytes::new(), self.open.take().0))
+    fn close_frame(&mut self) -> Option<Buffers> {
+        (!self.open.is_empty()).then(|| Buffers::new(Vec::new(), Bytes::new(), self.open.take().0))
     }
 }
 
 impl Source for ReplyQueue {
-    fn take(&mut self) -> Option<Parts> {
+    fn take(&mut self) -> Option<Buffers> {
         self.closed.pop_front().or_else(|| self.close_frame())
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::frame::MAGIC;
 use crate::gate::http2::Frames;
-use crate::gate::lobby::Watched;
+use crate::gate::pre_auth::Watched;
 use crate::gate::Visitor;
 use crate::socket::Socket;
 use crate::tls::{Principal, LINK};
@@ -16,7 +16,7 @@ use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
 /// Most bytes of one read from a stranger. An HTTP server enlarges its buffer after each read that fills it.
-const STRANGER_READ_BYTES: usize = 8 << 10;
+const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 
 /// See the module's documentation.
 pub struct Stream {
@@ -97,12 +97,12 @@ impl Stream {
 
     /// Reads from a stranger. Fails before the server sees more requests than the port has room for.
     #[cold]
-    fn poll_stranger(
+    fn poll_unauthenticated(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let room = buffer.remaining().min(STRANGER_READ_BYTES);
+        let room = buffer.remaining().min(UNAUTHENTICATED_READ_BYTES);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         ready!(self.as_mut().io().poll_read(context, &mut part))?;
         let (count, requests) = (part.filled().len(), self.frames.requests_in(part.filled()));
@@ -139,7 +139,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &self.visitor {
-            Some(visitor) if !visitor.is_trusted() => self.poll_stranger(context, buffer),
+            Some(visitor) if !visitor.is_trusted() => self.poll_unauthenticated(context, buffer),
             _ => self.io().poll_read(context, buffer),
         }
     }

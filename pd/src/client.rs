@@ -377,5 +377,4 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
 }
 
 #[cfg(test)]
-#[path = "client_test.rs"]
 mod tests;

@@ -355,7 +355,7 @@ impl Leader {
                 live,
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
                 draining: StoreState::of(s) == StoreState::Draining,
-                room_bytes: status.map_or(u64::MAX, StoreStatus::room_bytes),
+                spare_bytes: status.map_or(u64::MAX, StoreStatus::spare_bytes),
                 busy_percent: status.map_or(0, |s| s.busy_percent),
                 placement: StoreRole::of(s) == StoreRole::Placement,
                 slow: self.slow.of(id).map(|s| s.why.clone()),
@@ -379,7 +379,7 @@ impl Leader {
             live: false,
             lost: now_ms.saturating_sub(self.began_ms) >= config.max_store_down_ms,
             draining: false,
-            room_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
             busy_percent: 0,
             placement: any_placement && !data.contains(&id),
             slow: None,
@@ -710,7 +710,7 @@ pub(crate) fn present(state: &PlacementState) -> impl Iterator<Item = &StoreReco
 
 impl StoreStatus {
     /// Bytes that the disk can take before it is nearly full. With less free space, even compaction could fail.
-    fn room_bytes(&self) -> u64 {
+    fn spare_bytes(&self) -> u64 {
         match self.disk_used_bytes + self.disk_free_bytes {
             0 => u64::MAX,
             all => self
@@ -738,5 +738,4 @@ fn check_sender(heartbeat: &Heartbeat, state: &PlacementState) -> Result<(), Str
 }
 
 #[cfg(test)]
-#[path = "leader_test.rs"]
 mod tests;

@@ -120,7 +120,7 @@ mod tests {
             live: true,
             lost: false,
             draining: false,
-            room_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
             busy_percent: 0,
             placement: false,
             slow: None,

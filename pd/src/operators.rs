@@ -177,11 +177,11 @@ impl Operators {
     /// Ends operators that have made no progress for too long. `size_bytes` gives the size of a range.
     pub fn time_out(&mut self, now_ms: u64, size_bytes: impl Fn(RangeId) -> u64) {
         let late = |o: &&Operator| {
-            let patience = match o.goal {
+            let time_budget = match o.goal {
                 Goal::Place { .. } => LONG_MS + size_bytes(o.range) / COPIED_BYTES_PER_MS,
                 _ => BRIEF_MS,
             };
-            now_ms.saturating_sub(o.moved_ms) >= patience
+            now_ms.saturating_sub(o.moved_ms) >= time_budget
         };
         let late: Vec<(RangeId, String)> = self
             .running

@@ -229,5 +229,4 @@ impl ReportedRoutes {
 }
 
 #[cfg(test)]
-#[path = "routes_test.rs"]
 mod tests;

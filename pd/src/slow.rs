@@ -221,5 +221,4 @@ fn ms(us: u64) -> String {
 }
 
 #[cfg(test)]
-#[path = "slow_test.rs"]
 mod tests;

@@ -492,5 +492,4 @@ pub(crate) fn write_counter(txn: &mut Txn<'_>, key: &'static [u8], value: u64) {
 }
 
 #[cfg(test)]
-#[path = "state_test.rs"]
 pub(crate) mod tests;

@@ -218,5 +218,4 @@ impl Leader {
 }
 
 #[cfg(test)]
-#[path = "version_test.rs"]
 mod tests;

@@ -43,7 +43,7 @@ pub struct StoreView {
     /// The store is being emptied.
     pub draining: bool,
     /// How many bytes of further replicas the store's disk can take; 0 = it is too full for any.
-    pub room_bytes: u64,
+    pub spare_bytes: u64,
     /// The part of a core that the store's busiest worker takes.
     pub busy_percent: u64,
     /// The store is a placement node: it may hold range 1 and nothing else.

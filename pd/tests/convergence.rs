@@ -44,7 +44,7 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
                 live: !(trouble && kind < 2),
                 lost: trouble && kind < 2,
                 draining: trouble && kind == 2,
-                room_bytes: u64::MAX,
+                spare_bytes: u64::MAX,
                 busy_percent: 0,
                 placement: false,
                 slow: None,

@@ -21,7 +21,10 @@ impl ClusterVersion {
     /// The oldest version that this program supports. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(8);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(8);
+    pub const CURRENT: ClusterVersion = ClusterVersion(9);
+
+    /// Leaders know the internal Redis command `\0PIECE`.
+    pub const PIECES: ClusterVersion = ClusterVersion(9);
 }
 
 impl Default for ClusterVersion {

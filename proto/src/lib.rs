@@ -2,12 +2,13 @@
 //! that all nodes understand ([`cluster_version`]), and the generated protobuf code ([`internal`]).
 //!
 //! Only [`convert`] and [`frame`] convert domain types to and from their wire form. All hand-written formats share one
-//! encoding of numbers ([`varint`]).
+//! encoding of numbers ([`varint`]). All crates reserve memory by one type ([`reservation`]).
 
 pub mod cluster_version;
 pub mod convert;
 pub mod frame;
 pub mod outcome;
+pub mod reservation;
 pub mod types;
 pub mod varint;
 

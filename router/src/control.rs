@@ -78,23 +78,15 @@ impl ControlCall {
             now_ms,
             deadline_ms: self.deadline_ms,
             tries: self.tries,
-            at_once: self.at_once,
             read_only: self.is_repeatable,
             asked: self.asked.unwrap_or(NOBODY),
             news: self
                 .asked
                 .is_some_and(|asked| cache.on_error(&asked, error)),
         };
-        match Policy::without_pipeline().next(error, &attempt) {
+        match Policy::without_pipeline().next(error, &attempt, &mut self.at_once) {
             Action::GiveUp(error) => Err(error),
-            Action::RetryAt { when_ms, .. } => {
-                self.at_once = if when_ms <= now_ms {
-                    self.at_once + 1
-                } else {
-                    0
-                };
-                Ok(when_ms)
-            }
+            Action::RetryAt { when_ms, .. } => Ok(when_ms),
         }
     }
 

@@ -537,20 +537,17 @@ impl Dispatcher {
             } else {
                 call.attempts.tries
             },
-            at_once: call.attempts.at_once,
             read_only: call.read_only,
             asked,
             news: news || moved_on,
         };
-        match self.policy.next(&error, &attempt) {
+        match self
+            .policy
+            .next(&error, &attempt, &mut call.attempts.at_once)
+        {
             Action::GiveUp(error) => Some(self.end(call, Err(error))),
             Action::RetryAt { when_ms, ask } => {
                 call.attempts.another = ask == Ask::Another;
-                call.attempts.at_once = if when_ms <= now_ms {
-                    call.attempts.at_once + 1
-                } else {
-                    0
-                };
                 self.start_over(call, error, when_ms)
             }
         }

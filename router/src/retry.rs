@@ -64,8 +64,6 @@ pub struct Attempt {
     pub deadline_ms: u64,
     /// How often the request has been sent, this time included: at least 1.
     pub tries: u32,
-    /// Retries without a wait since the last wait.
-    pub at_once: u32,
     /// Whether the request has no effect.
     pub read_only: bool,
     /// Where the request was sent.
@@ -148,15 +146,24 @@ impl Policy {
         }
     }
 
-    /// Decides what to do with a request that came back with `error`.
-    pub fn next(&self, error: &RequestError, attempt: &Attempt) -> Action {
+    /// Decides what to do with a request that came back with `error`. `at_once` counts the request's retries without a wait
+    /// since its last wait. It starts at 0, and this function keeps it up to date.
+    pub fn next(&self, error: &RequestError, attempt: &Attempt, at_once: &mut u32) -> Action {
+        let action = self.decide(error, attempt, *at_once < self.immediate_max);
+        let is_immediate =
+            matches!(action, Action::RetryAt { when_ms, .. } if when_ms <= attempt.now_ms);
+        *at_once = if is_immediate { *at_once + 1 } else { 0 };
+        action
+    }
+
+    fn decide(&self, error: &RequestError, attempt: &Attempt, may_skip_wait: bool) -> Action {
         let now = attempt.now_ms;
         match error {
             RequestError::NotLeader {
                 leader: Some(hint), ..
             } => {
                 let elsewhere = hint.store != attempt.asked.store || hint.term > attempt.asked.term;
-                if elsewhere && attempt.at_once < self.immediate_max {
+                if elsewhere && may_skip_wait {
                     self.at(now, Ask::Route, error, attempt)
                 } else {
                     self.at(
@@ -168,7 +175,7 @@ impl Policy {
                 }
             }
             RequestError::EpochNotMatch { .. } => {
-                if attempt.news && attempt.at_once < self.immediate_max {
+                if attempt.news && may_skip_wait {
                     self.at(now, Ask::Route, error, attempt)
                 } else {
                     self.at(

@@ -94,7 +94,6 @@ fn each_error_has_its_remedy() {
             now_ms: words[2].parse().unwrap(),
             deadline_ms: 5000,
             tries,
-            at_once: at_once.parse().unwrap_or(tries - 1),
             read_only: words[0] == "r",
             asked: SentTo {
                 range: RangeId(7),
@@ -104,7 +103,11 @@ fn each_error_has_its_remedy() {
             },
             news,
         };
-        let action = match Policy::default().next(&error, &attempt) {
+        let action = match Policy::default().next(
+            &error,
+            &attempt,
+            &mut at_once.parse().unwrap_or(tries - 1),
+        ) {
             Action::RetryAt {
                 when_ms,
                 ask: Ask::Route,

@@ -2,13 +2,14 @@
 //! streams, the simulation with its network.
 
 use bytes::Bytes;
-use rangekv_model::intake::Guard;
+use rangekv_model::memory::Guard;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
 };
 use std::sync::Arc;
 
-pub use rangekv_net::{Claim, SentCall};
+pub use rangekv_net::SentCall;
+pub use rangekv_proto::reservation::Reservation;
 
 /// Sends requests towards stores.
 pub trait Stores: Send + Sync {
@@ -58,17 +59,17 @@ pub trait Stores: Send + Sync {
     }
 
     /// Does what takes long on another thread. An implementation that has no other threads does it at once.
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) {
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
         job();
     }
 
     /// Keeps so many bytes free for the caller; `None` if the process has too little memory. An implementation that does
     /// not watch its memory always agrees.
-    fn claim_memory(&self, _bytes: usize) -> Option<Claim> {
-        Some(Box::new(()))
+    fn reserve_memory(&self, _bytes: usize) -> Option<Reservation> {
+        Some(Reservation::default())
     }
 
-    /// Claims memory for one computation while it asks, and holds it until the guard is dropped.
+    /// Reserves memory for one computation while it asks, and holds it until the guard is dropped.
     fn memory_guard(&self) -> Guard {
         Arc::new(|_| true)
     }

@@ -3,7 +3,7 @@
 
 use crate::hex::unhex;
 use crate::operator::failure::Failure;
-use crate::operator::members::Wish;
+use crate::operator::members::MembershipChange;
 use crate::operator::wire::CtlCommand;
 use crate::operator::Cluster;
 use crate::secure::access::{Caller, Refusal};
@@ -73,8 +73,8 @@ async fn carry_out(cluster: Cluster<'_>, command: CtlCommand) -> Result<String, 
         CtlCommand::RangeMove { range, from, to } => {
             let from = cluster.find(&from, "").await?;
             let to = cluster.find(&to, "").await?;
-            let wish = Wish::Moved(from, to);
-            encode(cluster.change(RangeId(range), wish).await)
+            let wanted_change = MembershipChange::Moved(from, to);
+            encode(cluster.change(RangeId(range), wanted_change).await)
         }
         CtlCommand::RangeChange { range, change } => {
             encode(cluster.order(RangeId(range), change).await)
@@ -82,16 +82,20 @@ async fn carry_out(cluster: Cluster<'_>, command: CtlCommand) -> Result<String, 
 
         CtlCommand::PlacementAdd { store, learner } => {
             let store = cluster.find(&store, "").await?;
-            let wish = if learner {
-                Wish::Learner(store)
+            let wanted_change = if learner {
+                MembershipChange::Learner(store)
             } else {
-                Wish::Voter(store)
+                MembershipChange::Voter(store)
             };
-            encode(cluster.change(PLACEMENT_RANGE, wish).await)
+            encode(cluster.change(PLACEMENT_RANGE, wanted_change).await)
         }
         CtlCommand::PlacementRemove { store } => {
             let store = cluster.find(&store, "").await?;
-            encode(cluster.change(PLACEMENT_RANGE, Wish::Gone(store)).await)
+            encode(
+                cluster
+                    .change(PLACEMENT_RANGE, MembershipChange::Gone(store))
+                    .await,
+            )
         }
 
         CtlCommand::OperatorList => encode(cluster.operators().await),

@@ -114,7 +114,8 @@ impl Credentials {
             if let Err(error) = this.read(&node, PERIOD).await {
                 tracing::debug!(%error, "range 1 does not tell the credentials");
                 if this.spread(&node).await {
-                    this.adopt_aside(CredentialSet::default(), true).await;
+                    this.adopt_in_background(CredentialSet::default(), true)
+                        .await;
                 }
             }
         }
@@ -139,7 +140,7 @@ impl Credentials {
             let set = CredentialSet::clone(&mine);
             self.write(node, stored.revision, set, within).await?;
         } else {
-            self.adopt_aside(stored, true).await;
+            self.adopt_in_background(stored, true).await;
         }
         Ok(self.known().set)
     }
@@ -159,7 +160,7 @@ impl Credentials {
         let reply = node.calls.placement_once(write, within).await?;
         let stored = reply.credentials.ok_or(DoorError::Invalid(reply.error))?;
         let is_written = stored == set;
-        self.adopt_aside(stored, true).await;
+        self.adopt_in_background(stored, true).await;
         Ok(is_written)
     }
 
@@ -182,7 +183,7 @@ impl Credentials {
             let set = copy.set.unwrap_or_default();
             newest = std::cmp::max_by_key(newest, set, |set| set.revision);
         }
-        self.adopt_aside(newest, confirms).await;
+        self.adopt_in_background(newest, confirms).await;
         holders.extend(self.known().is_on_disk.then_some(node.stores.me));
         // Placement nodes have no address for clients. They don't count: stores are to serve without them.
         let mut stores = node.book.all();
@@ -217,7 +218,7 @@ impl Credentials {
     }
 
     /// As [`adopt`](Self::adopt), on a thread that may wait for the disk.
-    async fn adopt_aside(self: &Arc<Self>, set: CredentialSet, confirms: bool) {
+    async fn adopt_in_background(self: &Arc<Self>, set: CredentialSet, confirms: bool) {
         let this = self.clone();
         if let Err(error) = tokio::task::spawn_blocking(move || this.adopt(set, confirms)).await {
             tracing::debug!(%error, "new credentials were not taken over");

@@ -9,7 +9,7 @@
 //! whole. When memory is short, the store refuses clients' requests, before the kernel would end the process.
 //!
 //! Work that has begun can still grow. So it asks first. A connection with large buffers asks before each step
-//! ([`MemoryWatch::has_room_for`]). Work that runs beside other work holds a [`Claim`], so that no two count on the same
+//! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
 //! free bytes: a long evaluation, a long reply on a link, a transaction across ranges, a [request] over HTTP.
 
 pub mod request;
@@ -18,10 +18,11 @@ use super::options::CACHE_BYTES_MIN;
 use crate::clock;
 use crate::procfs;
 use prost::Message;
-use rangekv_model::intake::{Guard, Intake};
+use rangekv_model::memory::{Guard, Usage};
 use rangekv_model_redis::reply;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::TxnRequest;
+use rangekv_proto::reservation::{copies, Pool, Reservation};
 use rangekv_proto::{Body, EvaluatorId, ReplySink, Request, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
 use std::cell::Cell;
@@ -114,8 +115,6 @@ const LOOK: Duration = Duration::from_millis(50);
 const GROWTH_MAX: u64 = 4;
 /// The oldest measurement that counts for work that is growing, ns.
 const FRESH_NS: u64 = 1_000_000;
-/// How often the result of a command is copied on its way to a client, or to the log and the state engine.
-const COPIES: u64 = 3;
 /// Requests are refused when the process uses more than this part of the usable memory,
 const SHORT_PERCENT: u64 = 85;
 /// and accepted again when it uses less than this part,
@@ -124,8 +123,8 @@ const ENOUGH_PERCENT: u64 = 75;
 const SETTLED_NS: u64 = 2_000_000_000;
 /// Beyond this part, connections that make the process grow are closed.
 const SAFE_PERCENT: u64 = 88;
-/// Claims end at this part. So one greedy command leaves room for the buffers of other connections.
-const CLAIMS_PERCENT: u64 = 80;
+/// Reservations end at this part. So one greedy command leaves room for the buffers of other connections.
+const RESERVATIONS_PERCENT: u64 = 80;
 
 /// Whether a request is refused while memory is short. Clients' commands are, alone and in transactions across ranges; the
 /// cluster needs the others. Messages that end a transaction make room.
@@ -154,8 +153,8 @@ pub struct MemoryWatch {
     measured_ns: AtomicU64,
     /// When [`is_short_at`](Self::is_short_at) measures again, monotonic ns.
     due_ns: AtomicU64,
-    /// The sum of all [`Claim`]s.
-    claimed_bytes: AtomicU64,
+    /// The sum of all [`Reservation`]s.
+    reserved_bytes: AtomicU64,
     short: AtomicBool,
     /// When the process was last seen above [`SHORT_PERCENT`], monotonic ns.
     above_ns: AtomicU64,
@@ -185,11 +184,11 @@ impl MemoryWatch {
     }
 
     /// Whether the process can take `bytes` more without running short of memory.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    pub fn has_memory_for(&self, bytes: u64) -> bool {
         self.stays_below(SHORT_PERCENT, bytes)
     }
 
-    /// See [`rangekv_model::intake::is_safe`]. Measures only if the process could have grown that far.
+    /// See [`rangekv_model::memory::is_safe`]. Measures only if the process could have grown that far.
     pub fn is_safe(&self, bytes: u64) -> bool {
         let fits = |used: u64| used.saturating_add(bytes) <= self.part(SAFE_PERCENT);
         let age_ns = clock::mono_ns().saturating_sub(self.measured_ns.load(Ordering::Relaxed));
@@ -212,28 +211,15 @@ impl MemoryWatch {
         }
     }
 
-    /// A claim of no bytes yet.
-    pub fn claim(self: &Arc<Self>) -> Claim {
-        Claim {
-            watch: self.clone(),
-            bytes: AtomicU64::new(0),
-        }
-    }
-
-    /// A claim of so many bytes for the crates that know no `MemoryWatch`; `None` if they don't fit.
-    pub fn claim_of(self: &Arc<Self>, bytes: usize) -> Option<rangekv_net::Claim> {
-        let claim = self.claim();
-        claim.add(bytes as u64).then(|| Box::new(claim) as _)
-    }
-
     /// Decides whether an evaluation that begins now may go on. It may while the copies of its result would fit.
     pub fn guard(self: &Arc<Self>) -> Guard {
-        let (before, claim) = (OnceLock::new(), self.claim());
-        Arc::new(move |intake| {
+        let (watch, before) = (self.clone(), OnceLock::new());
+        let reservation = Reservation::new(self.clone());
+        Arc::new(move |usage| {
             // Most evaluations never ask, so nothing is measured until the first question.
-            let used = claim.watch.used_now();
+            let used = watch.used_now();
             let growth = used.saturating_sub(*before.get_or_init(|| used));
-            claim.raise_to(COPIES * result_bytes(intake, growth))
+            reservation.raise_to(copies::RESULT * result_bytes(usage, growth) as usize)
         })
     }
 
@@ -241,11 +227,11 @@ impl MemoryWatch {
         self.usable_bytes / 100 * percent
     }
 
-    /// Whether what is used, all claims and `more` bytes are at most this part of the usable memory.
+    /// Whether what is used, all reservations and `more` bytes are at most this part of the usable memory.
     fn stays_below(&self, percent: u64, more: u64) -> bool {
         let fits = |used: u64| {
-            let claimed = self.claimed_bytes.load(Ordering::Relaxed);
-            !self.is_short() && (used + claimed).saturating_add(more) <= self.part(percent)
+            let reserved = self.reserved_bytes.load(Ordering::Relaxed);
+            !self.is_short() && (used + reserved).saturating_add(more) <= self.part(percent)
         };
         fits(self.used_now()) || {
             give_back();
@@ -341,43 +327,21 @@ impl MemoryWatch {
     }
 }
 
-/// Memory that some work may yet take. It counts as used until the claim is dropped. One thread at a time raises it.
-pub struct Claim {
-    watch: Arc<MemoryWatch>,
-    bytes: AtomicU64,
-}
-
-impl Claim {
-    /// Claims `more` bytes. Returns whether they fit; if not, the claim stays as it was.
-    pub fn add(&self, more: u64) -> bool {
+impl Pool for MemoryWatch {
+    fn take(&self, bytes: usize) -> bool {
         // Added first: of two threads that ask at once, at least one sees the other's bytes.
-        let all = &self.watch.claimed_bytes;
-        all.fetch_add(more, Ordering::Relaxed);
-        let fits = self.watch.stays_below(CLAIMS_PERCENT, 0);
-        if fits {
-            self.bytes.fetch_add(more, Ordering::Relaxed);
-        } else {
-            all.fetch_sub(more, Ordering::Relaxed);
+        self.reserved_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        let fits = self.stays_below(RESERVATIONS_PERCENT, 0);
+        if !fits {
+            self.give_back(bytes);
         }
         fits
     }
 
-    /// As [`add`](Self::add), for the bytes that the claim lacks to have `bytes`.
-    fn raise_to(&self, bytes: u64) -> bool {
-        self.add(bytes.saturating_sub(self.bytes.load(Ordering::Relaxed)))
-    }
-
-    fn release(&self) {
-        let bytes = self.bytes.swap(0, Ordering::Relaxed);
-        if bytes > 0 {
-            self.watch.claimed_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        self.release();
+    fn give_back(&self, bytes: usize) {
+        self.reserved_bytes
+            .fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -398,10 +362,10 @@ fn give_back() {
 /// A scan may only count or search, and what was made may be freed, so both count as far as the process has grown.
 /// Records that are fetched by key may be shared with the cache until the reply is made, so they count in full, up to the
 /// longest reply.
-fn result_bytes(intake: Intake, growth: u64) -> u64 {
-    let kept = growth.min(intake.scanned_bytes + intake.fetched_bytes + intake.made_bytes);
-    let shared = intake.fetched_bytes.min(reply::BYTES_MAX as u64);
-    kept.max(shared).max(intake.next_bytes)
+fn result_bytes(usage: Usage, growth: u64) -> u64 {
+    let kept = growth.min(usage.scanned_bytes + usage.fetched_bytes + usage.made_bytes);
+    let shared = usage.fetched_bytes.min(reply::BYTES_MAX as u64);
+    kept.max(shared).max(usage.next_bytes)
 }
 
 #[cfg(test)]
@@ -421,13 +385,13 @@ mod tests {
             (0, 0, 90, 1, 80, 80),
             (0, 0, 400, 400, 0, 400),
         ] {
-            let intake = Intake {
+            let memory = Usage {
                 scanned_bytes: scanned * MIB,
                 fetched_bytes: fetched * MIB,
                 made_bytes: made * MIB,
                 next_bytes: next * MIB,
             };
-            assert_eq!(result_bytes(intake, growth * MIB), expected * MIB);
+            assert_eq!(result_bytes(memory, growth * MIB), expected * MIB);
         }
     }
 
@@ -457,8 +421,8 @@ mod tests {
     }
 
     #[test]
-    fn threads_never_claim_the_same_bytes() {
-        // Far more than the tests use. Two claims of a third fit, and three don't.
+    fn threads_never_reserve_the_same_bytes() {
+        // Far more than the tests use. Two reservations of a third fit, and three don't.
         const THIRD: u64 = 1 << 40;
         let watch = Arc::new(MemoryWatch {
             usable_bytes: 3 * THIRD,
@@ -466,21 +430,27 @@ mod tests {
         });
         let (held, granted) = (AtomicU64::new(0), AtomicU64::new(0));
         let ask = || {
-            for claim in (0..200).filter_map(|_| watch.claim_of(THIRD as usize)) {
+            for reservation in
+                (0..200).filter_map(|_| Reservation::of(watch.clone(), THIRD as usize))
+            {
                 assert!(held.fetch_add(1, Ordering::SeqCst) < 2);
                 granted.fetch_add(1, Ordering::Relaxed);
                 std::thread::yield_now();
                 held.fetch_sub(1, Ordering::SeqCst);
-                drop(claim);
+                drop(reservation);
             }
         };
         std::thread::scope(|threads| (0..6).for_each(|_| drop(threads.spawn(ask))));
         assert!(granted.into_inner() > 0);
-        let claim = watch.claim();
-        assert!(claim.raise_to(THIRD) && claim.raise_to(2 * THIRD) && !claim.add(THIRD));
-        assert!(!watch.has_room_for(THIRD));
-        drop(claim);
-        assert!(watch.has_room_for(2 * THIRD));
+        let (reservation, third) = (Reservation::new(watch.clone()), THIRD as usize);
+        assert!(
+            reservation.raise_to(third)
+                && reservation.raise_to(2 * third)
+                && !reservation.add(third)
+        );
+        assert!(!watch.has_memory_for(THIRD));
+        drop(reservation);
+        assert!(watch.has_memory_for(2 * THIRD));
     }
 
     #[test]

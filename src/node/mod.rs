@@ -17,13 +17,13 @@ pub mod snapshots;
 
 pub mod placement;
 
-mod allowance;
 pub mod calls;
 pub mod credentials;
 pub mod notices;
 pub mod once;
 pub mod pubsub;
 pub mod quarantine;
+mod rate_limiter;
 pub mod stores;
 pub mod transactions;
 pub mod transport;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Most bytes of waiting notices.
 const WAITING_MAX: usize = 64 << 20;
 /// Notices of one kind are sent together until they have so many bytes.
-const TOGETHER_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 /// How often this node greets the others.
 const GREET_EVERY: Duration = Duration::from_secs(1);
 
@@ -124,9 +124,7 @@ fn take_in(herald: &Herald, load: &Load, all: impl Iterator<Item = Heard>) {
             }
         };
         match &mut together {
-            Some((of, bytes))
-                if *of == kind && kind != TAKEN_OVER && bytes.len() < TOGETHER_BYTES =>
-            {
+            Some((of, bytes)) if *of == kind && kind != TAKEN_OVER && bytes.len() < BATCH_BYTES => {
                 bytes.extend_from_slice(&notice);
             }
             _ => {

@@ -1,14 +1,13 @@
 //! Builds a store that has its seat: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::allowance::{Allowance, RATE_MAX, RATE_MIN};
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
 use super::identity::bootstrap;
 use super::identity::join;
+use super::identity::membership::Membership;
 use super::identity::reunion;
-use super::identity::seat::Seat;
 use super::identity::Versions;
 use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
 use super::notices;
@@ -16,21 +15,22 @@ use super::options::NodeOptions;
 use super::placement::heartbeat::{Heartbeats, Standing};
 use super::placement::Placement;
 use super::pubsub::Inbound;
+use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
+use super::snapshots::disk_budget::DiskBudget;
 use super::snapshots::receive::SnapshotReceiver;
-use super::snapshots::room::Room;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
 use super::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
 use super::worker::catch_up::CatchUp;
-use super::worker::crew::Crew;
 use super::worker::disk::{self, DiskWatch};
 use super::worker::driver::{self, Sources};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::{mailbox, Inbox, Limits, Mailbox};
 use super::worker::pace;
+use super::worker::pool::WorkerPool;
 use super::worker::round::{Post, Rounds};
 use super::worker::storage::{self, Opened};
 use super::worker::syncers::Syncers;
@@ -124,10 +124,10 @@ impl Prepared {
             };
             std::thread::scope(|scope| {
                 let busy = stores.mailbox.busy_percent.clone();
-                let crew = Crew::start(scope, &mut worker, workers, (&rounds, &pulse), busy);
-                let crew =
-                    crew.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
-                driver::run(&mut worker, sources, &rounds, crew, &pulse);
+                let pool = WorkerPool::start(scope, &mut worker, workers, (&rounds, &pulse), busy);
+                let pool =
+                    pool.unwrap_or_else(|e| rangekv_store::fatal("starting the workers", &e));
+                driver::run(&mut worker, sources, &rounds, pool, &pulse);
             });
             worker
         };
@@ -138,20 +138,20 @@ impl Prepared {
 
 /// Opens the data and starts everything that a store with a seat has, save its worker.
 pub async fn prepare(
-    seat: &Arc<Seat>,
+    membership: &Arc<Membership>,
     options: &NodeOptions,
     book: &Arc<AddressBook>,
     started: Instant,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<Prepared> {
-    let (opening, memory) = (seat.clone(), options.memory());
+    let (opening, memory) = (membership.clone(), options.memory());
     warn_of_small_cache(options.cache_bytes, memory.cache);
     rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
     rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
     let reserve = options.disk_reserve_bytes;
     let opened = tokio::task::spawn_blocking(move || open(&opening, memory, reserve)).await??;
     let (engine, shared) = (opened.engine, opened.shared);
-    let identity = seat.identity().context("a store without a seat")?;
+    let identity = membership.identity().context("a store without a seat")?;
     let trace = options.trace.as_ref();
     let tracer = trace.map(|trace| Tracer::start(trace, &identity));
     let tracer = tracer.transpose()?;
@@ -174,11 +174,11 @@ pub async fn prepare(
         Calls::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
     };
     let (calls, reports) = (calls_by(stores.clone()), calls_by(reports));
-    let disk = DiskWatch::new(seat.path()).context("the free space of the disk")?;
+    let disk = DiskWatch::new(membership.path()).context("the free space of the disk")?;
     let (rejected, rejections) = mpsc::channel(1);
     let state = HeartbeatState::new(identity.store_id(), identity.incarnation);
     let heartbeats = Arc::new(Heartbeats {
-        seat: seat.clone(),
+        membership: membership.clone(),
         stores: stores.clone(),
         calls: calls.clone(),
         reports,
@@ -196,7 +196,7 @@ pub async fn prepare(
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let (post, snapshots) = bulk_work(options, &identity, &heartbeats, orphanage)?;
     report(&heartbeats, options, rejections, background);
-    let credentials = Credentials::open(seat.path())?;
+    let credentials = Credentials::open(membership.path())?;
     let (hub, pubsub) = publish(&stores, &shared, &credentials)?;
     let running = Running {
         hub,
@@ -204,7 +204,7 @@ pub async fn prepare(
         has_own_keys: options.dynamo_credentials_file.is_some(),
         pubsub,
         identity,
-        seat: seat.clone(),
+        membership: membership.clone(),
         mailbox,
         worker: ports.entrance().clone(),
         shared,
@@ -255,42 +255,42 @@ fn bulk_work(
     orphanage: Orphanage,
 ) -> anyhow::Result<(StorePost, SnapshotReceiver)> {
     let Heartbeats {
-        seat,
+        membership,
         stores,
         engine,
         tracer,
         ..
     } = parts;
-    let compactions = Allowance::new(RATE_MIN..=RATE_MAX, stores.mailbox.clone());
+    let compactions = RateLimiter::new(RATE_MIN..=RATE_MAX, stores.mailbox.clone());
     engine.throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
-    let allowance = Allowance::new(
+    let rate_limiter = RateLimiter::new(
         RATE_MIN..=options.snapshot_bytes_per_second,
         stores.mailbox.clone(),
     );
-    let path = seat.path().to_path_buf();
-    let room = Room::new(move || disk::free_bytes(&path), options.disk_reserve_bytes);
+    let path = membership.path().to_path_buf();
+    let disk_budget = DiskBudget::new(move || disk::free_bytes(&path), options.disk_reserve_bytes);
     let receiver = SnapshotReceiver::new(
         engine.clone(),
         stores.mailbox.clone(),
         stores.shared.metrics.clone(),
         tracer.clone(),
-        allowance.clone(),
-        room,
+        rate_limiter.clone(),
+        disk_budget,
         options.snapshots_max,
     );
-    let post = StorePost::start(options, me, parts, orphanage, allowance)?;
+    let post = StorePost::start(options, me, parts, orphanage, rate_limiter)?;
     Ok((post, receiver))
 }
 
 /// Opens the data. A store that has stopped for want of room is to start, so that it can be emptied: its ballast
 /// gives way.
-fn open(seat: &Seat, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
-    let ballast = Ballast::of(seat.path(), reserve);
-    let balanced = disk::free_bytes(seat.path()).and_then(|f| ballast.balance(f, reserve));
+fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
+    let ballast = Ballast::of(membership.path(), reserve);
+    let balanced = disk::free_bytes(membership.path()).and_then(|f| ballast.balance(f, reserve));
     if let Err(error) = balanced {
         tracing::warn!(%error, "no room can be kept for deletions");
     }
-    storage::open(seat, memory)
+    storage::open(membership, memory)
 }
 
 /// The worker's epoll, and both ends of its mailbox.
@@ -359,7 +359,7 @@ fn ways(
     let readers = readers.map(|ports| ports.entrance().clone()).collect();
     let memory = MemoryWatch::new();
     let safety = memory.clone();
-    rangekv_model::intake::set_safety(move |bytes| safety.is_safe(bytes as u64));
+    rangekv_model::memory::set_safety(move |bytes| safety.is_safe(bytes as u64));
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
     let evaluations = Evaluations::start(memory.clone(), job_bytes);
@@ -413,17 +413,17 @@ fn report(
     rejections: mpsc::Receiver<String>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) {
-    let seat = heartbeats.seat.clone();
+    let membership = heartbeats.membership.clone();
     background.spawn(keep_registered(
         heartbeats.clone(),
-        seat.clone(),
+        membership.clone(),
         rejections,
     ));
     background.spawn(heartbeats.clone().run());
     background.spawn(forever(heartbeats.clone().measure_trips()));
     background.spawn(forever(reunion::run(
         heartbeats.clone(),
-        seat.clone(),
+        membership.clone(),
         options.contacts.clone(),
     )));
     background.spawn(forever(heartbeats.stores.memory.clone().run()));
@@ -434,7 +434,7 @@ fn report(
         options.log_history_bytes,
     )));
     background.spawn(async move {
-        bootstrap::seat_members(seat).await?;
+        bootstrap::register_members(membership).await?;
         std::future::pending().await
     });
 }
@@ -462,11 +462,11 @@ async fn meet_others(node: &Running) {
 /// Registers, and again whenever the placement driver says that it does not know this store.
 async fn keep_registered(
     heartbeats: Arc<Heartbeats>,
-    seat: Arc<Seat>,
+    membership: Arc<Membership>,
     mut rejections: mpsc::Receiver<String>,
 ) -> anyhow::Result<()> {
     loop {
-        let cluster = join::register(&heartbeats.calls, &seat)
+        let cluster = join::register(&heartbeats.calls, &membership)
             .await
             .map_err(|why| anyhow::anyhow!("the cluster refuses this store: {why}"))?;
         heartbeats.learn_versions(Versions {
@@ -507,7 +507,7 @@ impl StorePost {
         me: &Identity,
         parts: &Heartbeats,
         orphanage: Orphanage,
-        allowance: Arc<Allowance>,
+        rate_limiter: Arc<RateLimiter>,
     ) -> anyhow::Result<Self> {
         let Heartbeats { stores, tracer, .. } = parts;
         let (mailbox, metrics) = (&stores.mailbox, &stores.shared.metrics);
@@ -515,7 +515,7 @@ impl StorePost {
             transport: stores.transport.clone(),
             snapshots: SnapshotSender::spawn(
                 options.snapshots_max,
-                allowance,
+                rate_limiter,
                 me.clone(),
                 parts,
                 Handle::current(),

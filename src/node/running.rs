@@ -3,7 +3,7 @@
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
-use super::identity::seat::Seat;
+use super::identity::membership::Membership;
 use super::placement::heartbeat::Heartbeats;
 use super::placement::Placement;
 use super::pubsub::Inbound;
@@ -29,7 +29,7 @@ pub struct Running {
     /// The store's name and ids.
     pub identity: Identity,
     /// How it got its seat.
-    pub seat: Arc<Seat>,
+    pub membership: Arc<Membership>,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,
     /// Links that the worker reads.
@@ -74,7 +74,7 @@ pub struct Running {
 #[derive(Clone)]
 pub struct Here {
     /// What it has or will have.
-    pub seat: Arc<Seat>,
+    pub membership: Arc<Membership>,
     /// The permissions at the node's ports.
     pub access: Arc<Access>,
     /// Set once it runs.
@@ -85,10 +85,10 @@ impl Here {
     /// The running store, or the answer to whoever needs one.
     pub fn running(&self) -> Result<&Arc<Running>, Status> {
         self.running.get().ok_or_else(|| {
-            let notice = self.seat.notice().map(|n| format!(": {n}"));
+            let notice = self.membership.notice().map(|n| format!(": {n}"));
             Status::unavailable(format!(
                 "{} waits to be initialised{}",
-                self.seat.name(),
+                self.membership.name(),
                 notice.unwrap_or_default()
             ))
         })

@@ -8,7 +8,8 @@ use super::worker::mailbox::Mailbox;
 use super::worker::warming::DiskWaits;
 use crate::clock;
 use bytes::Bytes;
-use rangekv_model::intake::Guard;
+use rangekv_model::memory::Guard;
+use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
 };
@@ -104,12 +105,12 @@ impl Stores for NodeStores {
         read.validate(Now { mono_ns, ..now })
     }
 
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) {
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
         self.evaluations.submit(job);
     }
 
-    fn claim_memory(&self, bytes: usize) -> Option<rangekv_net::Claim> {
-        self.memory.claim_of(bytes)
+    fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {
+        Reservation::of(self.memory.clone(), bytes)
     }
 
     fn memory_guard(&self) -> Guard {

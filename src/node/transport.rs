@@ -22,6 +22,7 @@ use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
 use rangekv_net::reader::Reader;
 use rangekv_net::SentCall;
+use rangekv_proto::reservation::{copies, Reservation};
 use rangekv_proto::{PeerCall, RequestError, StoreId};
 use rangekv_store::event::Event;
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,7 +271,9 @@ impl Transport {
         };
         let memory = self.memory.clone();
         // The door needs room for a second copy, in case the client's buffer grows.
-        let reader = Reader::new(Box::new(move |bytes| memory.claim_of(2 * bytes)));
+        let reader = Reader::new(Box::new(move |bytes| {
+            Reservation::of(memory.clone(), copies::MESSAGE * bytes)
+        }));
         let take = move |frame: Frame| match frame.skipped {
             Some((token, bytes)) => lane.complete_skipped(token, bytes),
             None => lane.complete(frame.responses),

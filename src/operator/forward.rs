@@ -66,11 +66,11 @@ pub fn passed_on<T>(message: T) -> Request<T> {
 
 impl Cluster<'_> {
     /// The leader's answer: that of `here` if this store is the leader, else that of `there`, over a
-    /// connection to it. Looks for the leader for as long as `patience` lasts, at least once.
+    /// connection to it. Looks for the leader for as long as `time_budget` lasts, at least once.
     /// [`Failure::Unavailable`] from `there` says that nothing was done: the leader is asked again.
     pub async fn forward<T, H, R>(
         self,
-        patience: Duration,
+        time_budget: Duration,
         here: impl Fn() -> H,
         there: impl Fn(Channel) -> R,
     ) -> Result<T, Failure>
@@ -78,7 +78,7 @@ impl Cluster<'_> {
         H: Future<Output = Result<T, NotHere>>,
         R: Future<Output = Result<T, Failure>>,
     {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + time_budget;
         loop {
             let why = match here().await {
                 Ok(answer) => return Ok(answer),

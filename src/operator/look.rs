@@ -22,7 +22,7 @@ use crate::node::running::Running;
 use rangekv_pd::affinity::Load;
 use rangekv_pd::config::Config;
 use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
-use rangekv_pd::schedule::split_ranges::Unsplit;
+use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
 use rangekv_pd::view::ClusterView;
@@ -35,7 +35,7 @@ use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 /// A range without a leader is shown as it was last heard of, after this long.
-const LEADER_PATIENCE: Duration = Duration::from_millis(500);
+const LEADER_TIME_BUDGET: Duration = Duration::from_millis(500);
 
 /// A removed store stays in the status for this long.
 const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
@@ -112,7 +112,7 @@ impl Cluster<'_> {
             .route(Target::Range(range))
             .ok_or_else(|| no_range(range))?;
         // What the leader says is newer than what was last heard.
-        let descriptor = match leader_status(node, range, LEADER_PATIENCE).await {
+        let descriptor = match leader_status(node, range, LEADER_TIME_BUDGET).await {
             Ok((_, descriptor)) => descriptor,
             Err(_) => route.range.clone(),
         };
@@ -220,7 +220,7 @@ fn add_transactions(overview: &mut Overview, view: &ClusterView) {
     for (info, range) in overview.ranges.iter_mut().zip(&view.ranges) {
         (info.multi_key, info.cross_range) = (range.multi_key_qps(), range.transactions.parts);
         info.split_bytes = view.split_bytes(range);
-        info.not_split = Unsplit::of(view, range).map(|why| why.text(view, range));
+        info.not_split = SplitVeto::of(view, range).map(|why| why.text(view, range));
     }
 }
 

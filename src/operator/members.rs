@@ -13,13 +13,13 @@ use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use std::time::{Duration, Instant};
 
 /// One call follows a change for so long; then it goes on by itself.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(2);
+const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(2);
 /// An operator that failed may have been given up for a reason that is past, but not often.
 const TRIES_MAX: u32 = 3;
 
 /// What somebody wants of a range's members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wish {
+pub enum MembershipChange {
     /// A voter there, which is a learner until it has caught up.
     Voter(StoreId),
     /// A learner there, where there is nothing yet.
@@ -47,7 +47,7 @@ pub enum Outlook {
     Vain(String),
 }
 
-impl Wish {
+impl MembershipChange {
     /// How it stands with `range` as it is.
     pub fn outlook(self, range: &RangeDescriptor) -> Outlook {
         use Outlook::{Between, Met, Order, Vain};
@@ -125,8 +125,15 @@ pub enum Pursuit {
 
 impl Cluster<'_> {
     /// Begins a change of a range's members, or looks how far it is; to be called again until it is done.
-    pub async fn change(self, range: RangeId, wish: Wish) -> Result<Change, Failure> {
-        let (range, waits_for) = match self.pursue(range, wish, CHANGE_PATIENCE).await? {
+    pub async fn change(
+        self,
+        range: RangeId,
+        wanted_change: MembershipChange,
+    ) -> Result<Change, Failure> {
+        let (range, waits_for) = match self
+            .pursue(range, wanted_change, CHANGE_TIME_BUDGET)
+            .await?
+        {
             Pursuit::Met(range) => (range, String::new()),
             Pursuit::UnderWay(what) => {
                 let (_, now) = leader_status(self.node, range, CALL_TIME_MAX).await?;
@@ -141,20 +148,20 @@ impl Cluster<'_> {
         })
     }
 
-    /// Sees to it that `wish` is met, for as long as `patience` lasts. May be called again.
+    /// Sees to it that `wanted_change` is met, for as long as `time_budget` lasts. May be called again.
     pub async fn pursue(
         self,
         range: RangeId,
-        wish: Wish,
-        patience: Duration,
+        wanted_change: MembershipChange,
+        time_budget: Duration,
     ) -> Result<Pursuit, Failure> {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + time_budget;
         let mut following: Option<OperatorInfo> = None;
         let mut given = 0;
         loop {
-            let status = leader_status(self.node, range, CALL_TIME_MAX.min(patience)).await;
+            let status = leader_status(self.node, range, CALL_TIME_MAX.min(time_budget)).await;
             let problem = match status {
-                Ok((_, descriptor)) => match (wish.outlook(&descriptor), &following) {
+                Ok((_, descriptor)) => match (wanted_change.outlook(&descriptor), &following) {
                     (Outlook::Met, _) => return Ok(Pursuit::Met(descriptor)),
                     (Outlook::Vain(why), _) => return Err(Failure::Refused(why)),
                     (Outlook::Between, _) => "a membership change is half done".into(),
@@ -224,60 +231,63 @@ mod tests {
         let joint = range(&[Voter, DemotingVoter]);
         let s = StoreId;
         let order = Outlook::Order;
-        for (range, wish, outlook) in [
-            (&two, Wish::Voter(s(1)), Outlook::Met),
+        for (range, wanted_change, outlook) in [
+            (&two, MembershipChange::Voter(s(1)), Outlook::Met),
             (
                 &two,
-                Wish::Voter(s(2)),
+                MembershipChange::Voter(s(2)),
                 order(ManualChange::Promote { store: 2 }),
             ),
             (
                 &two,
-                Wish::Voter(s(3)),
+                MembershipChange::Voter(s(3)),
                 order(ManualChange::Add {
                     store: 3,
                     voter: true,
                 }),
             ),
-            (&two, Wish::Learner(s(2)), Outlook::Met),
+            (&two, MembershipChange::Learner(s(2)), Outlook::Met),
             (
                 &two,
-                Wish::Learner(s(3)),
+                MembershipChange::Learner(s(3)),
                 order(ManualChange::Add {
                     store: 3,
                     voter: false,
                 }),
             ),
-            (&two, Wish::Promoted(s(1)), Outlook::Met),
+            (&two, MembershipChange::Promoted(s(1)), Outlook::Met),
             (
                 &two,
-                Wish::Demoted(s(1)),
+                MembershipChange::Demoted(s(1)),
                 order(ManualChange::Demote { store: 1 }),
             ),
-            (&two, Wish::Demoted(s(2)), Outlook::Met),
+            (&two, MembershipChange::Demoted(s(2)), Outlook::Met),
             (
                 &two,
-                Wish::Gone(s(1)),
+                MembershipChange::Gone(s(1)),
                 order(ManualChange::Remove { store: 1 }),
             ),
-            (&two, Wish::Gone(s(3)), Outlook::Met),
+            (&two, MembershipChange::Gone(s(3)), Outlook::Met),
             (
                 &two,
-                Wish::Moved(s(1), s(3)),
+                MembershipChange::Moved(s(1), s(3)),
                 order(ManualChange::Move { from: 1, to: 3 }),
             ),
-            (&two, Wish::Moved(s(3), s(1)), Outlook::Met),
-            (&joint, Wish::Gone(s(3)), Outlook::Between),
+            (&two, MembershipChange::Moved(s(3), s(1)), Outlook::Met),
+            (&joint, MembershipChange::Gone(s(3)), Outlook::Between),
         ] {
-            assert_eq!(wish.outlook(range), outlook, "{wish:?}");
+            assert_eq!(wanted_change.outlook(range), outlook, "{wanted_change:?}");
         }
-        for wish in [
-            Wish::Learner(s(1)),
-            Wish::Promoted(s(3)),
-            Wish::Demoted(s(3)),
-            Wish::Moved(s(3), s(4)),
+        for wanted_change in [
+            MembershipChange::Learner(s(1)),
+            MembershipChange::Promoted(s(3)),
+            MembershipChange::Demoted(s(3)),
+            MembershipChange::Moved(s(3), s(4)),
         ] {
-            assert!(matches!(wish.outlook(&two), Outlook::Vain(_)), "{wish:?}");
+            assert!(
+                matches!(wanted_change.outlook(&two), Outlook::Vain(_)),
+                "{wanted_change:?}"
+            );
         }
     }
 

@@ -129,10 +129,10 @@ enum Outlook<T> {
 /// Has the placement driver, whose leader this store is, do what `outlook` says, and waits until that is met.
 async fn see_to<T>(
     node: &Running,
-    patience: Duration,
+    time_budget: Duration,
     outlook: impl Fn(&Leader, &PlacementState) -> Result<Outlook<T>, Failure>,
 ) -> Result<T, NotHere> {
-    let until = Instant::now() + patience;
+    let until = Instant::now() + time_budget;
     let mut begun: Option<OperatorId> = None;
     loop {
         let seen = inspect(node, |leader, state| {

@@ -7,7 +7,7 @@
 use super::catalog::{Catalog, Entry, Table};
 use super::failure::Failure;
 use super::forward::NotHere;
-use super::members::{Pursuit, Wish};
+use super::members::{MembershipChange, Pursuit};
 use super::ranges::cut_at;
 use super::Cluster;
 use crate::hex::hex;
@@ -16,7 +16,7 @@ use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use std::time::Duration;
 
 /// A call waits so long for a replica to move, and then says that the move goes on.
-const MOVE_PATIENCE: Duration = Duration::from_secs(60);
+const MOVE_TIME_BUDGET: Duration = Duration::from_secs(60);
 
 /// Cuts range `id` in two before `key`; the table, and the ids of the left and the right range.
 pub async fn split(
@@ -88,8 +88,8 @@ pub async fn move_replica(
     let to = cluster.find(to, "").await?;
     let check = |table: &Table| table.range(id).map(drop);
     catalog.claim(node, version, check).await?;
-    let wish = Wish::Moved(from, to);
-    let moved = match cluster.pursue(id, wish, MOVE_PATIENCE).await? {
+    let wanted_change = MembershipChange::Moved(from, to);
+    let moved = match cluster.pursue(id, wanted_change, MOVE_TIME_BUDGET).await? {
         Pursuit::Met(moved) => moved,
         Pursuit::UnderWay(what) => {
             let why = format!("the move goes on: {what}; ListRoutes shows when it is done");

@@ -189,9 +189,9 @@ async fn sockets_with_tls_lose_nothing_while_threads_read_and_write() {
 
 #[tokio::test]
 async fn a_stranger_has_few_bytes_and_little_time() {
-    let stranger_time_max = Duration::from_millis(100);
+    let unauthenticated_time_max = Duration::from_millis(100);
     let mut gate = gate(Rules {
-        stranger_time_max,
+        unauthenticated_time_max,
         ..Rules::default()
     })
     .await;
@@ -202,7 +202,7 @@ async fn a_stranger_has_few_bytes_and_little_time() {
         let (mut stream, visitor) = gate.next().await;
         if trusted {
             visitor.trust();
-            tokio::time::sleep(stranger_time_max * 2).await;
+            tokio::time::sleep(unauthenticated_time_max * 2).await;
         }
         let mut read = Vec::new();
         let ended = stream.read_to_end(&mut read).await.map_err(|e| e.kind());
@@ -214,8 +214,8 @@ async fn a_stranger_has_few_bytes_and_little_time() {
 #[tokio::test]
 async fn the_host_with_the_most_strangers_makes_room() {
     let mut gate = gate(Rules {
-        strangers_max: 3,
-        stranger_time_max: DAY,
+        unauthenticated_max: 3,
+        unauthenticated_time_max: DAY,
         ..Rules::default()
     })
     .await;

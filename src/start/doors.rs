@@ -47,10 +47,12 @@ impl Doors {
         site: &Site,
     ) -> Self {
         let dynamo = dynamo.map(|(listener, pages, verifier)| {
-            let (seat, node) = (here.seat.clone(), here.running.clone());
+            let (membership, node) = (here.membership.clone(), here.running.clone());
             let counters = site.dynamo.clone();
             OpenDoor::open("the DynamoDB port", |closing| {
-                dynamo::run(listener, seat, node, counters, pages, verifier, closing)
+                dynamo::run(
+                    listener, membership, node, counters, pages, verifier, closing,
+                )
             })
         });
         let kv = kv.map(|(listener, has_password)| {

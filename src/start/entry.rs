@@ -78,12 +78,12 @@ fn block_on(options: NodeOptions) -> anyhow::Result<()> {
         });
         let (stop, stopped) = watch::channel(Stop::No);
         tokio::spawn(async move {
-            for wish in [Stop::Gracefully, Stop::AtOnce] {
+            for wanted_change in [Stop::Gracefully, Stop::AtOnce] {
                 tokio::select! {
                     _ = term.recv() => {}
                     _ = int.recv() => {}
                 }
-                stop.send_replace(wish);
+                stop.send_replace(wanted_change);
             }
         });
         run(options, stopped).await

@@ -1,8 +1,8 @@
 //! The ports of a node, opened before anything else, and the addresses that others are told.
 
 use super::files;
-use crate::doors::http::door::STATUS_STRANGERS_MAX;
-use crate::node::identity::seat::Addresses;
+use crate::doors::http::door::STATUS_UNAUTHENTICATED_MAX;
+use crate::node::identity::membership::Addresses;
 use crate::node::options::NodeOptions;
 use crate::terminal::with_causes;
 use rangekv_net::gate::{Gate, Rules};
@@ -106,7 +106,8 @@ impl OpenPorts {
 /// The rules of the ports, in the order of [`OpenPorts`].
 fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
     // The strangers of all ports together leave most file descriptors to others.
-    let strangers_max = (files::clients_possible() / 16).clamp(1, Rules::default().strangers_max);
+    let unauthenticated_max =
+        (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
     let needs_certificate = options
         .secure
         .as_ref()
@@ -115,7 +116,7 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
         door,
         tls: tls.clone(),
         protocols: &[HTTP1, HTTP2],
-        strangers_max,
+        unauthenticated_max,
         ..Rules::default()
     };
     [
@@ -129,7 +130,7 @@ fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
             ..usual("redis")
         },
         Rules {
-            strangers_max: strangers_max.min(STATUS_STRANGERS_MAX),
+            unauthenticated_max: unauthenticated_max.min(STATUS_UNAUTHENTICATED_MAX),
             ..usual("http")
         },
         Rules {

@@ -15,7 +15,7 @@ use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
 use crate::node::credentials::Credentials;
 use crate::node::identity::book::AddressBook;
-use crate::node::identity::seat::{Addresses, Seat};
+use crate::node::identity::membership::{Addresses, Membership};
 use crate::node::identity::{bootstrap, join, peers};
 use crate::node::identity::{DataDir, Identity};
 use crate::node::options::{FirstStart, Member, NodeOptions};
@@ -85,12 +85,13 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
     let here = Here {
-        seat: seat(data, &options, &ports, &book),
+        membership: membership(data, &options, &ports, &book),
         access,
         running: Arc::default(),
     };
-    let seat = &here.seat;
-    let (health, serving) = port::serve(ports.grpc, here.clone(), &seat.addresses().http).await?;
+    let membership = &here.membership;
+    let (health, serving) =
+        port::serve(ports.grpc, here.clone(), &membership.addresses().http).await?;
     background.spawn(serving);
     let site = Site::new(&here, started);
     if let Some(listener) = ports.http.take() {
@@ -107,17 +108,17 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         &site,
     );
 
-    if seat.identity().is_none() {
+    if membership.identity().is_none() {
         tokio::select! {
             () = &mut shutdown => return Ok(()),
-            seated = take_seat(seat, &options) => seated?,
+            seated = await_membership(membership, &options) => seated?,
             // Returns when the seat is taken.
-            () = wait(ports.redis.as_mut(), seat) => {}
+            () = wait(ports.redis.as_mut(), membership) => {}
             ended = background.join_next() => return Err(failed(ended)),
         }
     }
 
-    let mut prepared = prepare(seat, &options, &book, started, &mut background).await?;
+    let mut prepared = prepare(membership, &options, &book, started, &mut background).await?;
     let node = prepared.running.clone();
     if here.running.set(node.clone()).is_err() {
         unreachable!("a store starts once");
@@ -132,7 +133,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         let config = super::doors::redis_config(&options, replies_bytes);
         doors.open_redis(listener, &node, &site, places, config, password);
     }
-    background.spawn(forever(dynamo::chores(node.clone())));
+    background.spawn(forever(dynamo::background_jobs(node.clone())));
     background.spawn(forever(Credentials::run(node.clone())));
     background.spawn(forever(sweep::run(node.clone())));
     announce(&node, &here.access, ports.kv_address.as_deref());
@@ -171,18 +172,18 @@ fn open_directory(options: &NodeOptions) -> anyhow::Result<(DataDir, AddressBook
     Ok((data, book))
 }
 
-fn seat(
+fn membership(
     data: DataDir,
     options: &NodeOptions,
     ports: &OpenPorts,
     book: &Arc<AddressBook>,
-) -> Arc<Seat> {
+) -> Arc<Membership> {
     let default_name = match options.first_start {
         FirstStart::Single => SINGLE_NAME.to_string(),
         _ => ports.addresses.grpc.clone(),
     };
     let (name, addresses) = (options.name.clone(), ports.addresses.clone());
-    Seat::new(
+    Membership::new(
         data,
         name,
         default_name,
@@ -193,26 +194,29 @@ fn seat(
 }
 
 /// Waits for a wish. A process without anybody who could have one runs for ever.
-async fn asked(stop: &mut watch::Receiver<Stop>, wish: impl Fn(Stop) -> bool) {
-    if stop.wait_for(|stop| wish(*stop)).await.is_err() {
+async fn asked(stop: &mut watch::Receiver<Stop>, wanted_change: impl Fn(Stop) -> bool) {
+    if stop.wait_for(|stop| wanted_change(*stop)).await.is_err() {
         std::future::pending().await
     }
 }
 
 /// Waits until the seat is taken, with answers for those who come too early.
-async fn wait(redis: Option<&mut Gate>, seat: &Arc<Seat>) {
+async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
     match redis {
-        Some(listener) => waiting::serve(listener, seat).await,
-        None => drop(seat.taken().await),
+        Some(listener) => waiting::serve(listener, membership).await,
+        None => drop(membership.taken().await),
     }
 }
 
 /// Gets this empty store a seat, as it was told to.
-async fn take_seat(seat: &Arc<Seat>, options: &NodeOptions) -> anyhow::Result<()> {
+async fn await_membership(
+    membership: &Arc<Membership>,
+    options: &NodeOptions,
+) -> anyhow::Result<()> {
     tracing::info!(
-        node = seat.name(),
-        grpc = seat.addresses().grpc,
-        redis = seat.addresses().redis,
+        node = membership.name(),
+        grpc = membership.addresses().grpc,
+        redis = membership.addresses().redis,
         role = options.role.name(),
         first_start = ?options.first_start,
         "the data directory is empty"
@@ -220,21 +224,21 @@ async fn take_seat(seat: &Arc<Seat>, options: &NodeOptions) -> anyhow::Result<()
     match &options.first_start {
         FirstStart::Single => {
             let me = Member {
-                name: seat.name(),
-                address: seat.addresses().grpc.clone(),
+                name: membership.name(),
+                address: membership.addresses().grpc.clone(),
             };
-            bootstrap::found(seat, &[me], options.data_ranges).await?;
+            bootstrap::found(membership, &[me], options.data_ranges).await?;
         }
         FirstStart::Bootstrap(members) => {
-            bootstrap::found(seat, members, options.data_ranges).await?;
+            bootstrap::found(membership, members, options.data_ranges).await?;
         }
         FirstStart::Join(addresses) => {
-            join::join(seat, addresses, options.data_ranges)
+            join::join(membership, addresses, options.data_ranges)
                 .await
                 .map_err(anyhow::Error::msg)?;
         }
-        FirstStart::Peers(peers) => peers::meet(seat, peers).await?,
-        FirstStart::Wait => drop(seat.taken().await),
+        FirstStart::Peers(peers) => peers::meet(membership, peers).await?,
+        FirstStart::Wait => drop(membership.taken().await),
     }
     Ok(())
 }
@@ -313,7 +317,7 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         redis,
         dynamo,
         http,
-    } = node.seat.addresses();
+    } = node.membership.addresses();
     tracing::info!(
         node = node.identity.name,
         store = node.identity.store,

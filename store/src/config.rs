@@ -35,9 +35,9 @@ pub struct Config {
     /// [`Txn::with_steps`](rangekv_model::eval::Txn::with_steps).
     pub evaluation_steps_max: u64,
     /// Records that one command may write in one entry. More travel in parts.
-    pub part_records_max: usize,
+    pub chunk_records_max: usize,
     /// Bytes of keys and values that one command may write in one entry. More travel in parts.
-    pub part_bytes_max: usize,
+    pub chunk_bytes_max: usize,
     /// A command that removes all records of a span does so at once from this many on. It removes fewer one by one.
     pub clear_records_min: usize,
     /// Batch size at which a round proposes an entry early, bytes.
@@ -71,8 +71,8 @@ impl Config {
             waiting_max: 8192,
             reserved_ms: 6_000,
             evaluation_steps_max: 4_000,
-            part_records_max: 1_000,
-            part_bytes_max: 256 << 10,
+            chunk_records_max: 1_000,
+            chunk_bytes_max: 256 << 10,
             clear_records_min: 100,
             entry_bytes_max: 1 << 20,
             outcome_bytes_max: 1 << 20,

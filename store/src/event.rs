@@ -5,13 +5,13 @@ use crate::engine::{Snapshot, Staged};
 use crate::meta;
 use crate::replica::catch_up::{EntriesRead, LogRead};
 use crate::replica::install::{Installation, Installed};
-use crate::replica::long::{Evaluated, LongEvaluation};
+use crate::replica::slow::{Evaluated, SlowEvaluation};
 use crate::replica::txn::Orphan;
 use crate::trace::{Election, Traced};
 use crate::wire::Envelope;
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
-use rangekv_model::intake::Guard;
+use rangekv_model::memory::Guard;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId};
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ pub enum Event {
     },
     /// What a helper hears of an [`Event::Synced`]: the job's sequence.
     Durable(u64),
-    /// A [`LongEvaluation`] has ended.
+    /// A [`SlowEvaluation`] has ended.
     Evaluated(Evaluated),
     /// A [`LogRead`] has ended.
     EntriesRead(EntriesRead),
@@ -107,7 +107,7 @@ pub enum Event {
 /// Work of a round for another thread.
 pub enum Offloaded {
     /// A request that takes long.
-    Evaluate(Box<LongEvaluation>),
+    Evaluate(Box<SlowEvaluation>),
     /// Entries for a replica that lags.
     Read(LogRead),
     /// A snapshot that a replica has accepted.

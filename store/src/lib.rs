@@ -23,7 +23,6 @@ pub mod meta;
 pub mod meter;
 pub mod metrics;
 pub mod moment;
-mod nesting;
 pub mod notices;
 pub mod overlay;
 pub mod payload;

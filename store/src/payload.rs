@@ -45,8 +45,8 @@ impl Limits {
     /// The configured limits.
     pub fn of(config: &Config) -> Self {
         Limits {
-            records_max: config.part_records_max,
-            bytes_max: config.part_bytes_max,
+            records_max: config.chunk_records_max,
+            bytes_max: config.chunk_bytes_max,
         }
     }
 }
@@ -73,7 +73,7 @@ pub enum Payload {
         outcomes: Bytes,
     },
     /// One part of a large write. All parts take effect together.
-    Part(WritePart),
+    Chunk(WriteChunk),
     /// A split of the range.
     Split(pb::admin_command::Split),
     /// A step of a merge, except for the commit.
@@ -84,7 +84,7 @@ pub enum Payload {
 
 /// One part of the writes of a command.
 #[derive(Debug, Clone, PartialEq)]
-pub struct WritePart {
+pub struct WriteChunk {
     /// As in [`Payload::Data`].
     pub clock_ms: u64,
     /// Number of the part, from 0.
@@ -101,7 +101,7 @@ const DATA: u8 = 0;
 const SPLIT: u8 = 1;
 const MERGE: u8 = 2;
 const MERGE_COMMIT: u8 = 3;
-const PART: u8 = 4;
+const CHUNK: u8 = 4;
 const CLEAR: u8 = 5;
 
 /// Encodes the writes of commands, and the range's clock in ms since the Unix epoch. The caller will append up to `more`
@@ -144,9 +144,9 @@ pub fn encode_pieces(writes: &[(&Bytes, &Option<Bytes>)], limits: Limits) -> Vec
 }
 
 /// Encodes a part. `writes` are already encoded.
-pub fn encode_part(clock_ms: u64, number: u64, is_last: bool, writes: &[u8]) -> Vec<u8> {
+pub fn encode_chunk(clock_ms: u64, number: u64, is_last: bool, writes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(writes.len() + 16);
-    out.push(PART);
+    out.push(CHUNK);
     put_varint(&mut out, clock_ms);
     put_varint(&mut out, number);
     out.push(u8::from(is_last));
@@ -252,7 +252,7 @@ pub fn is_plain(entry: &Entry) -> bool {
 pub fn clock_ms(entry: &Entry) -> Option<u64> {
     let mut data = entry.data.clone();
     let writes = entry.get_entry_type() == EntryType::EntryNormal
-        && matches!(data.first(), Some(&(DATA | PART | CLEAR)));
+        && matches!(data.first(), Some(&(DATA | CHUNK | CLEAR)));
     writes.then(|| data.advance(1))?;
     get_varint(&mut data).ok()
 }
@@ -272,12 +272,12 @@ pub fn decode(mut bytes: Bytes) -> Result<Payload, Corrupt> {
                 outcomes: bytes,
             })
         }
-        PART => {
+        CHUNK => {
             let (clock_ms, number) = (get_varint(&mut bytes)?, get_varint(&mut bytes)?);
             if bytes.is_empty() {
                 return Err(Corrupt("entry: ends early"));
             }
-            Ok(Payload::Part(WritePart {
+            Ok(Payload::Chunk(WriteChunk {
                 clock_ms,
                 number,
                 is_last: bytes.get_u8() == 1,

@@ -9,7 +9,7 @@ use crate::event::Now;
 use crate::reader::LocalReader;
 use bytes::Bytes;
 use rangekv_model::eval::{give_up, Txn, View, Visitor};
-use rangekv_model::intake::briefly;
+use rangekv_model::memory::briefly;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::cell::Cell;
 

@@ -15,7 +15,7 @@ use crate::sync::AtomicU64;
 use crate::worker::Evaluators;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Lookups, Txn};
-use rangekv_model::intake::briefly;
+use rangekv_model::memory::briefly;
 use rangekv_proto::{EvaluatorId, RangeId};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;

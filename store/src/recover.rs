@@ -172,7 +172,7 @@ impl Survivor {
                 Some(
                     Payload::Data { .. }
                     | Payload::Clear { .. }
-                    | Payload::Part(_)
+                    | Payload::Chunk(_)
                     | Payload::Split(_),
                 )
                 | None => {}

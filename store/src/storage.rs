@@ -116,7 +116,7 @@ pub struct GroupStorage {
     pub snapshots_allowed: bool,
     /// The applied state before the first part of a large write, while the engine lacks parts at or below `applied`. A
     /// snapshot then carries this index, as its receiver has to apply the parts again.
-    pub before_parts: Option<Applied>,
+    pub before_chunks: Option<Applied>,
     prepared: RefCell<Vec<PreparedSnapshot>>,
     /// Receivers of snapshots that are under way.
     in_flight: RefCell<BTreeSet<ReplicaId>>,
@@ -143,7 +143,7 @@ impl GroupStorage {
             merging: None,
             engine,
             snapshots_allowed: true,
-            before_parts: None,
+            before_chunks: None,
             prepared: RefCell::default(),
             in_flight: RefCell::default(),
         }
@@ -390,7 +390,7 @@ impl Storage for GroupStorage {
         let Some(descriptor) = &self.descriptor else {
             return Err(unavailable);
         };
-        let shown = self.before_parts.unwrap_or(self.applied);
+        let shown = self.before_chunks.unwrap_or(self.applied);
         if !self.snapshots_allowed
             || self.in_flight.borrow().contains(&to)
             || shown.index < request_index

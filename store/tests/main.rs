@@ -1,19 +1,19 @@
 //! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
 
-mod loans;
-mod long_writes;
+mod assignments;
 mod moments;
 mod noting;
 mod prefetch;
 mod priorities;
 mod record_cache;
 mod scripts;
+mod slow_writes;
 mod storage_disk;
 mod storage_engine;
 mod storage_log_model;
 mod storage_scripts;
-mod stretches;
 mod threads;
+mod tombstone_spans;
 mod transactions;
 
 // Shared by the tests.

@@ -11,7 +11,7 @@ use rangekv_model_redis::events::{self, Classes};
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_request::{Commands, Commit, Kind, Prepare};
-use rangekv_proto::internal::{PartAddress, TxnRequest};
+use rangekv_proto::internal::{ParticipantAddress, TxnRequest};
 use rangekv_proto::*;
 use rangekv_store::config::Config;
 use rangekv_store::engine::mem::MemEngine;
@@ -196,7 +196,7 @@ fn writes_of_a_transaction_have_their_author() {
     let leader = store.shared.routes().pop().and_then(|route| route.leader);
     let term = leader.expect("a leader").term;
     let anchor = keys::record_key(0, b"k");
-    let address = PartAddress {
+    let address = ParticipantAddress {
         anchor: anchor.clone(),
         range: RANGE.0,
         version: 1,
@@ -210,7 +210,7 @@ fn writes_of_a_transaction_have_their_author() {
         commands: Some(commands),
         anchor: anchor.clone(),
         head: Some(address.clone()),
-        parts: vec![address],
+        participants: vec![address],
         steps: 0,
     };
     store.tell(term, Kind::Prepare(prepare));

@@ -12,16 +12,17 @@ impl Subject for support::Cluster {
 }
 
 macro_rules! scripts {
-    ($($name:ident),* $(,)?) => {$(
+    ($folder:literal: $($name:ident),* $(,)?) => {$(
         #[test]
         fn $name() {
-            let name = concat!(stringify!($name), ".txt");
+            let name = concat!($folder, stringify!($name), ".txt");
             script::run(name, &mut [&mut support::Cluster::new()]);
         }
     )*};
 }
 
 scripts!(
+    "":
     write_and_read,
     clocks_differ,
     disk_is_almost_full,
@@ -33,11 +34,7 @@ scripts!(
     lost_replies_are_found_out,
     split_at_a_key,
     split_child_keeps_its_vote,
-    laggard_gets_a_snapshot,
-    laggard_gets_what_it_missed,
     newcomer_wakes_its_leader,
-    snapshot_before_a_split,
-    snapshots_on_both_sides_of_a_split,
     replaced_before_it_has_replayed_a_split,
     log_is_lost,
     replace_a_replica,
@@ -49,6 +46,10 @@ scripts!(
     all_stop_at_once,
     barrier_and_proof,
     read_over_a_slow_network,
+);
+
+scripts!(
+    "merge/":
     merge_two_ranges,
     merge_is_given_up,
     merge_leader_crashes_before_the_commit,
@@ -56,10 +57,10 @@ scripts!(
     merge_is_replayed_by_one_alone,
     merge_by_a_snapshot,
     merge_needs_what_it_says,
-    recover_two_of_five,
-    recover_keeps_the_tail,
-    recover_in_a_joint_configuration,
-    recover_a_learner,
+);
+
+scripts!(
+    "transaction/":
     transaction_over_two_ranges,
     transaction_that_must_not_happen,
     transaction_outlives_its_leader,
@@ -70,6 +71,22 @@ scripts!(
     transaction_with_odd_messages,
     transaction_in_a_snapshot,
     transaction_without_a_door,
+);
+
+scripts!(
+    "recovery/":
+    recover_two_of_five,
+    recover_keeps_the_tail,
+    recover_in_a_joint_configuration,
+    recover_a_learner,
+);
+
+scripts!(
+    "snapshot/":
+    laggard_gets_a_snapshot,
+    laggard_gets_what_it_missed,
+    snapshot_before_a_split,
+    snapshots_on_both_sides_of_a_split,
 );
 
 /// Too long for a script's file.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
-use rangekv_model::intake::briefly;
+use rangekv_model::memory::briefly;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::{script, RedisModel};
 use rangekv_proto::ClusterVersion;

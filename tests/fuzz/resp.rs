@@ -11,7 +11,7 @@ use rangekv_router_redis::users::{PasswordHash, Records, Users};
 pub fn check(input: &[u8]) -> bool {
     let whole = commands(input, usize::MAX);
     assert_eq!(whole, commands(input, 1 + input.len() % 7));
-    as_stranger(input);
+    as_unauthenticated(input);
     as_rules(&whole);
     !whole.is_empty()
 }
@@ -19,7 +19,7 @@ pub fn check(input: &[u8]) -> bool {
 /// The commands before the first error.
 fn commands(input: &[u8], piece_bytes: usize) -> Vec<Vec<Bytes>> {
     let mut parser = Parser::new(Limits {
-        long_bytes_min: 16,
+        large_bytes_min: 16,
         inline_bytes_max: 200,
         ..Limits::default()
     });
@@ -37,7 +37,7 @@ fn commands(input: &[u8], piece_bytes: usize) -> Vec<Vec<Bytes>> {
     all
 }
 
-fn as_stranger(input: &[u8]) {
+fn as_unauthenticated(input: &[u8]) {
     let mut world = World::new(1, 1, Faults::default());
     // The password is longer than the input, so the input can't hold it.
     let password = PasswordHash::of(&[input, b"+"].concat());
@@ -53,7 +53,7 @@ fn as_stranger(input: &[u8]) {
         0,
         &*world.fake,
     );
-    assert!(world.session.is_idle() && world.session.is_stranger());
+    assert!(world.session.is_idle() && world.session.is_unauthenticated());
     let mut replies = world.replies();
     // The reply to QUIT.
     replies.pop_if(|last| world.session.is_finished() && *last == "+OK\r\n");

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for anything that must happen eventually. Generous, because no test measures speed.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIME_BUDGET: Duration = Duration::from_secs(120);
 
 /// How much of the end of a node's log is shown when a test fails.
 const LOG_BYTES_SHOWN: usize = 6000;
@@ -293,7 +293,7 @@ impl Node {
         }
     }
 
-    /// Sends SIGTERM. Fails unless the process exits with status 0 within [`PATIENCE`].
+    /// Sends SIGTERM. Fails unless the process exits with status 0 within [`TIME_BUDGET`].
     pub fn stop(&mut self) {
         let started = Instant::now();
         self.process().signal(libc::SIGTERM);
@@ -301,12 +301,12 @@ impl Node {
         println!("{} exited {:?} after SIGTERM", self.name, started.elapsed());
     }
 
-    /// Fails unless the process exits with status 0 within [`PATIENCE`]. A process that hangs stays
+    /// Fails unless the process exits with status 0 within [`TIME_BUDGET`]. A process that hangs stays
     /// with the node, so that the cluster can take its stacks.
     pub fn wait_for_exit(&mut self) {
-        let status = self.process().wait(PATIENCE);
+        let status = self.process().wait(TIME_BUDGET);
         let status =
-            status.unwrap_or_else(|| panic!("{} still runs after {PATIENCE:?}", self.name));
+            status.unwrap_or_else(|| panic!("{} still runs after {TIME_BUDGET:?}", self.name));
         self.process = None;
         assert!(status.success(), "{}: {status}", self.name);
     }
@@ -335,7 +335,7 @@ impl Node {
 
     /// A client of the node's Redis port, not yet connected.
     pub fn door(&self) -> Door {
-        Door::new(self.redis, PATIENCE)
+        Door::new(self.redis, TIME_BUDGET)
     }
 
     /// Everything that the node has printed, over all its runs.
@@ -412,13 +412,13 @@ pub fn rangekv() -> Command {
     command
 }
 
-/// Repeats `attempt` until it succeeds. Panics with its last error after [`PATIENCE`].
+/// Repeats `attempt` until it succeeds. Panics with its last error after [`TIME_BUDGET`].
 pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIME_BUDGET;
     loop {
         match attempt() {
             Ok(done) => return done,
-            Err(why) if Instant::now() >= deadline => panic!("{what}: {why} after {PATIENCE:?}"),
+            Err(why) if Instant::now() >= deadline => panic!("{what}: {why} after {TIME_BUDGET:?}"),
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }

@@ -1,6 +1,6 @@
 //! Ranges and transactions: plain SETs split a keyspace, a queue gets it merged again, and then keeps it whole.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::gauge;
 use crate::operator::ask;
 use crate::resp::{Door, Reply};
@@ -84,7 +84,7 @@ fn under_load<T>(
         let _stop = Stop(is_over);
         for address in cluster.doors() {
             scope.spawn(move || {
-                let mut door = Door::new(address, PATIENCE);
+                let mut door = Door::new(address, TIME_BUDGET);
                 let rounds = (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
                 rounds.for_each(|round| work(&mut door, round));
             });

@@ -6,7 +6,7 @@
 //!
 //! A refused write must never become visible: the server has promised that nothing was written.
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIME_BUDGET;
 use crate::resp::{describe, CallError, Door, Reply};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -151,7 +151,7 @@ impl Ledger {
     pub fn violations(&self, doors: &[SocketAddr]) -> Vec<String> {
         let mut doors: Vec<Door> = doors
             .iter()
-            .map(|address| Door::new(*address, PATIENCE))
+            .map(|address| Door::new(*address, TIME_BUDGET))
             .collect();
         let mut violations = Vec::new();
         for (n, record) in self.records.iter().enumerate() {
@@ -185,7 +185,7 @@ impl Ledger {
 
 /// Reads a key, repeating the read until it is answered.
 fn read_back(door: &mut Door, key: &str) -> Option<String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIME_BUDGET;
     loop {
         match door.call(&[b"GET", key.as_bytes()]) {
             Ok(Reply::Bulk(value)) => {

@@ -1,6 +1,6 @@
 //! SIGHUP, and a log that can't be written.
 
-use crate::cluster::{rangekv, until, Cluster, Node, PATIENCE};
+use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use crate::process::Process;
 use std::path::Path;
 
@@ -47,5 +47,5 @@ fn a_node_serves_although_its_log_takes_nothing() {
     let mut process = Process::spawn("n1", &mut command, Path::new("/dev/full"));
     node.wait_until_serving();
     process.signal(libc::SIGTERM);
-    assert!(process.wait(PATIENCE).expect("it ends").success());
+    assert!(process.wait(TIME_BUDGET).expect("it ends").success());
 }

@@ -12,7 +12,7 @@
 //! simulates power cuts, [`resp`] is a Redis client, [`writers`] write and keep a [`ledger`], and
 //! [`stale`] looks for stale reads.
 //!
-//! No test asserts speed: a test waits for an event, for up to [`cluster::PATIENCE`], and prints the time that it took.
+//! No test asserts speed: a test waits for an event, for up to [`cluster::TIME_BUDGET`], and prints the time that it took.
 //! A test that fails keeps its nodes' logs and stacks ([`diagnostics`]).
 
 #![allow(clippy::disallowed_methods, reason = "real processes take real time")]

@@ -1,7 +1,7 @@
 //! The placement driver at work: stores join, fail, are replaced and removed, and the number of
 //! replicas changes, while writers see no errors.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::operator::ask;
 use crate::writers::Writers;
 use serde_json::Value;
@@ -16,14 +16,14 @@ const WRITERS: usize = 3;
 fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     let mut cluster = Cluster::serving(3);
     let writers = Writers::start("placed", WRITERS, &cluster.doors());
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
 
     let started = Instant::now();
     cluster.join();
     cluster.join();
     all_ranges(&cluster, "five voters each", |voters| voters.len() == 5);
     println!("five stores hold all after {:?}", started.elapsed());
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     assert_eq!(writers.failed(), 0, "growing is nobody's business");
 
     // A store fails and no other store can take its place: all replicas stay where they are.
@@ -33,7 +33,7 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
         Some(state) if state == "down" => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    writers.wait_for(300, PATIENCE);
+    writers.wait_for(300, TIME_BUDGET);
     let ranges = until("the members", || members(&cluster));
     assert!(
         ranges.values().all(|voters| voters.len() == 5),
@@ -53,7 +53,7 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     until("n5 is removed", || {
         ask(&cluster, &["store", "remove", "n5"])
     });
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     assert_eq!(writers.failed(), lost, "replacing is nobody's business");
 
     // A store is stopped for good. Four stores remain, and so each range gets three replicas.
@@ -64,7 +64,7 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
     all_ranges(&cluster, "three voters of n1 to n4", |voters| {
         voters.len() == 3 && voters.iter().all(|name| name.as_str() < "n5")
     });
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     let left = writers.failed();
     assert!(
         left <= lost + WRITERS as u64,
@@ -78,7 +78,7 @@ fn stores_join_are_lost_and_replaced_and_leave_under_load() {
 fn one_node_becomes_three_and_the_first_is_lost() {
     let mut cluster = Cluster::serving(1);
     let writers = Writers::start("one", WRITERS, &cluster.doors());
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     cluster.join();
     cluster.join();
     all_ranges(&cluster, "three voters each", |voters| voters.len() == 3);
@@ -126,7 +126,7 @@ fn the_number_of_replicas_changes_while_all_runs() {
 
     // A member of the group fails. One of the two stores outside the group replaces it.
     set(&cluster, "max-store-down-time", "1s");
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     assert_eq!(writers.failed(), 0);
     let ledger = writers.finish();
     let victim = cluster
@@ -155,13 +155,13 @@ fn the_number_of_replicas_changes_while_all_runs() {
 fn small_cold_ranges_merge() {
     let cluster = Cluster::serving(3);
     let writers = Writers::start("cold", WRITERS, &cluster.doors());
-    writers.wait_for(200, PATIENCE);
+    writers.wait_for(200, TIME_BUDGET);
     for slot in ["1000", "2000", "9000", "12000"] {
         until("a split", || {
             ask(&cluster, &["range", "split", "--slot", slot])
         });
     }
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     let ledger = writers.finish();
     set(&cluster, "range-merge-after", "1s");
     set(&cluster, "range-merge", "on");

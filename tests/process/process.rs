@@ -1,6 +1,6 @@
 //! A child process that a test starts and signals.
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIME_BUDGET;
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
@@ -56,9 +56,9 @@ impl Process {
         send(self.child.id() as i32, signal).unwrap_or_else(|e| panic!("{}: {e}", self.name));
     }
 
-    /// Waits up to `patience` for the process to end. `None` = it still runs.
-    pub fn wait(&mut self, patience: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + patience;
+    /// Waits up to `time_budget` for the process to end. `None` = it still runs.
+    pub fn wait(&mut self, time_budget: Duration) -> Option<ExitStatus> {
+        let deadline = Instant::now() + time_budget;
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return Some(status);
@@ -90,7 +90,7 @@ impl Process {
     /// Sends SIGKILL and waits for the process to end. Fails if it had already ended by itself.
     pub fn kill(mut self) {
         self.signal(libc::SIGKILL);
-        let status = self.wait(PATIENCE).expect("a killed process");
+        let status = self.wait(TIME_BUDGET).expect("a killed process");
         assert_eq!(
             status.signal(),
             Some(libc::SIGKILL),

@@ -1,6 +1,6 @@
 //! Ranges split, leaderships move and Raft logs are truncated while nodes are killed.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::operator::{ask, command};
 use crate::process::Process;
 use crate::resp::{describe, Reply};
@@ -52,10 +52,10 @@ fn ranges_are_split_and_led_by_others_while_nodes_are_killed() {
         let victim = random.random_range(0..5);
         cluster.nodes[victim].kill();
         println!("round {round}: n{} is killed", victim + 1);
-        let ended = split.wait(PATIENCE);
+        let ended = split.wait(TIME_BUDGET);
         assert!(ended.is_some(), "rangekv ctl waits for ever");
-        writers.wait_for(100, PATIENCE);
-        probe.wait_for_writes(PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
+        probe.wait_for_writes(TIME_BUDGET);
         cluster.start_all();
     }
     let ledger = writers.finish();
@@ -125,7 +125,7 @@ fn a_node_that_was_away_for_long_gets_a_snapshot() {
             Err("not yet".into())
         }
     });
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     let ledger = writers.finish();
 
     // n3 leads, so reads are answered from its own data.

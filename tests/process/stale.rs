@@ -157,8 +157,8 @@ impl Probe {
     }
 
     /// Waits until each register has had a write acknowledged that was sent after this call.
-    pub fn wait_for_writes(&self, patience: Duration) {
-        let deadline = Instant::now() + patience;
+    pub fn wait_for_writes(&self, time_budget: Duration) {
+        let deadline = Instant::now() + time_budget;
         let before: Vec<(Arc<Register>, u64)> = self
             .registers()
             .into_iter()
@@ -177,7 +177,7 @@ impl Probe {
                 }
                 assert!(
                     Instant::now() < deadline,
-                    "{} was not written for {patience:?}",
+                    "{} was not written for {time_budget:?}",
                     now.key
                 );
                 std::thread::sleep(Duration::from_millis(2));

@@ -1,6 +1,6 @@
 //! Nodes start, wait for their cluster, stop, and restart.
 
-use crate::cluster::{rangekv, until, Cluster, Node, PATIENCE};
+use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
 use crate::process::{children, Process};
 use crate::resp::{describe, Door, Reply};
@@ -76,7 +76,7 @@ fn malformed_flags_are_refused_and_quoted() {
             .arg(&data_dir)
             .args(flags.split(' '));
         let mut process = Process::spawn("rangekv", &mut command, &log);
-        let status = process.wait(PATIENCE);
+        let status = process.wait(TIME_BUDGET);
         let output = process.output();
         let status = status.unwrap_or_else(|| panic!("{flags} is accepted: {output}"));
         assert!(!status.success(), "{flags}: {output}");
@@ -151,7 +151,7 @@ fn a_cluster_is_made_though_its_members_are_killed() {
         }
         cluster.wait_until_serving();
         let writers = Writers::start("made", 2, &cluster.doors());
-        writers.wait_for(50, PATIENCE);
+        writers.wait_for(50, TIME_BUDGET);
         writers.finish().verify(&cluster.doors());
     }
 }
@@ -168,7 +168,7 @@ fn a_single_node_keeps_its_data() {
     let mut ledger = crate::ledger::Ledger::default();
     for round in 0..4 {
         let writers = Writers::start(&format!("single{round}-"), 3, &doors);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         match round % 2 {
             0 => cluster.nodes[0].stop(),
             _ => cluster.nodes[0].kill(),
@@ -188,7 +188,7 @@ fn a_cluster_finds_together_when_its_addresses_change() {
     let mut ledger = crate::ledger::Ledger::default();
     let mut write = |cluster: &Cluster, what: &str| {
         let writers = Writers::start(what, 3, &cluster.doors());
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         ledger.merge(writers.finish());
         ledger.verify(&cluster.doors());
     };
@@ -250,7 +250,7 @@ fn placement_nodes_and_stores_find_together_when_their_addresses_change() {
         stores.iter().for_each(Node::wait_until_serving);
         let doors = &cluster.doors()[3..];
         let writers = Writers::start(what, 3, doors);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         writers.finish().verify(doors);
     };
     point(&mut cluster);
@@ -270,7 +270,7 @@ fn a_terminated_node_hands_over_and_exits() {
     let writers = Writers::start("terminated", 4, &cluster.doors());
     let mut handed_over = 0;
     for victims in [[3, 4], [0, 1]] {
-        writers.wait_for(50, PATIENCE);
+        writers.wait_for(50, TIME_BUDGET);
         for victim in victims {
             let node = &mut cluster.nodes[victim];
             let led = metric(node.http, "rangekv_leaders", None);
@@ -281,7 +281,7 @@ fn a_terminated_node_hands_over_and_exits() {
             let line = line.expect("the node has tried to hand over");
             println!("{} led {led} ranges: {line}", node.name);
             handed_over += usize::from(led > 0 && line.contains(" led=0 "));
-            writers.wait_for(50, PATIENCE);
+            writers.wait_for(50, TIME_BUDGET);
         }
         cluster.start_all();
         cluster.wait_until_serving();
@@ -327,7 +327,7 @@ fn a_demo_serves_until_interrupted() {
         }
     });
     for (n, address) in doors.iter().enumerate() {
-        let mut door = Door::new(*address, PATIENCE);
+        let mut door = Door::new(*address, TIME_BUDGET);
         let key = format!("demo-{n}");
         until("the demo serves", || {
             match door.call(&[b"SET", key.as_bytes(), b"x"]) {
@@ -336,7 +336,7 @@ fn a_demo_serves_until_interrupted() {
             }
         });
         for other in &doors {
-            let reply = Door::new(*other, PATIENCE).call(&[b"GET", key.as_bytes()]);
+            let reply = Door::new(*other, TIME_BUDGET).call(&[b"GET", key.as_bytes()]);
             assert!(
                 matches!(&reply, Ok(Reply::Bulk(Some(value))) if value == b"x"),
                 "{}",
@@ -347,7 +347,7 @@ fn a_demo_serves_until_interrupted() {
     let stores = children(demo.pid());
     let started = Instant::now();
     demo.signal(libc::SIGINT);
-    let status = demo.wait(PATIENCE);
+    let status = demo.wait(TIME_BUDGET);
     let status = status.unwrap_or_else(|| panic!("the demo goes on: {}", demo.output()));
     println!("the demo ended after {:?}: {status}", started.elapsed());
     let output = demo.output();
@@ -358,7 +358,7 @@ fn a_demo_serves_until_interrupted() {
         assert!(!alive, "process {pid} of the demo goes on");
     }
     for address in doors {
-        let reply = Door::new(address, PATIENCE).call(&[b"PING"]);
+        let reply = Door::new(address, TIME_BUDGET).call(&[b"PING"]);
         assert!(reply.is_err(), "{address} answers {}", describe(&reply));
     }
 }

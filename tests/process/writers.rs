@@ -47,8 +47,8 @@ impl Writers {
     }
 
     /// Waits until `more` further writes have been acknowledged, at any rate. Fails if none is
-    /// acknowledged for `patience`.
-    pub fn wait_for(&self, more: u64, patience: Duration) {
+    /// acknowledged for `time_budget`.
+    pub fn wait_for(&self, more: u64, time_budget: Duration) {
         let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
         let before = acknowledged();
         let (mut seen, mut seen_at) = (before, Instant::now());
@@ -57,8 +57,8 @@ impl Writers {
                 (seen, seen_at) = (acknowledged(), Instant::now());
             }
             assert!(
-                seen_at.elapsed() < patience,
-                "{} of {more} writes, and then none for {patience:?}",
+                seen_at.elapsed() < time_budget,
+                "{} of {more} writes, and then none for {time_budget:?}",
                 seen - before
             );
             assert!(

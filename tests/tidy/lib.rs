@@ -117,9 +117,11 @@ const IMPURE: &[&str] = &[
 /// A longer file holds more than one idea, and should be split.
 const LINES_MAX: usize = 1_000;
 
-/// Folders, and the most lines in them that may compare the name of a Redis command.
-const NAME_COMPARISONS_MAX: &[(&[&str], usize)] =
-    &[(&["model/redis/src", "router/redis/src/cross_range"], 20)];
+/// A folder with more files has parts that deserve names.
+const FILES_MAX: usize = 25;
+
+/// The most lines of the Redis model and door that may compare the name of a command.
+const NAME_COMPARISONS_MAX: usize = 35;
 
 #[test]
 fn crates_know_only_what_lies_below_them() {
@@ -264,33 +266,29 @@ fn few_lines_compare_the_name_of_a_redis_command() {
     let rows = table.lines().filter(|line| line.starts_with("    in_r"));
     let commands: BTreeSet<&str> = rows.filter_map(|row| row.split('"').nth(1)).collect();
     assert!(commands.contains("get"), "the rows have another form now");
-    for (folders, lines_max) in NAME_COMPARISONS_MAX {
-        let mut found = Vec::new();
-        for path in folders
-            .iter()
-            .flat_map(|folder| files(&root().join(folder)))
-        {
-            if !is_rust(&path) || is_test(&shown(&path)) {
-                continue;
-            }
-            let text = read(&path);
-            let code = text
-                .split("#[cfg(test)]\nmod tests {")
-                .next()
-                .unwrap_or_default();
-            let lines = code_lines(code).into_iter();
-            let lines = lines.filter(|(_, line)| compares_name(line, &commands));
-            found.extend(
-                lines.map(|(number, line)| format!("{}:{number} {}", shown(&path), line.trim())),
-            );
+    let folders = ["model/redis/src", "router/redis/src", "src/doors/redis"];
+    let mut found = Vec::new();
+    for path in folders
+        .iter()
+        .flat_map(|folder| files(&root().join(folder)))
+    {
+        if !is_rust(&path) || is_test(&shown(&path)) {
+            continue;
         }
-        assert!(
-            found.len() <= *lines_max,
-            "{} lines, of at most {lines_max}:\n{}",
-            found.len(),
-            found.join("\n")
+        let text = read(&path);
+        let code = text.split("#[cfg(test)]\nmod tests {").next();
+        let lines = code_lines(code.unwrap_or_default()).into_iter();
+        let lines = lines.filter(|(_, line)| compares_name(line, &commands));
+        found.extend(
+            lines.map(|(number, line)| format!("{}:{number} {}", shown(&path), line.trim())),
         );
     }
+    assert!(
+        found.len() <= NAME_COMPARISONS_MAX,
+        "{} lines, of at most {NAME_COMPARISONS_MAX}:\n{}",
+        found.len(),
+        found.join("\n")
+    );
 }
 
 /// Whether a line compares something with one of these names. Options such as `GET` are compared as bytes, so a literal of
@@ -362,6 +360,20 @@ fn files_are_one_idea() {
         }
     }
     assert_none(wrong);
+}
+
+#[test]
+fn folders_can_be_read_at_a_glance() {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for path in files(&root()) {
+        *counts.entry(shown(path.parent().unwrap())).or_default() += 1;
+    }
+    // Fuzzers write their corpora.
+    counts.retain(|folder, count| *count > FILES_MAX && !folder.starts_with("tests/fuzz/corpus"));
+    let wrong = counts
+        .iter()
+        .map(|(folder, count)| format!("{folder} has {count} files, more than {FILES_MAX}"));
+    assert_none(wrong.collect());
 }
 
 #[test]

@@ -9,7 +9,7 @@
 use super::number::Number;
 use super::value::{item_size, Item, Value, DEPTH_MAX};
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;

@@ -144,7 +144,7 @@ pub enum Command {
         max: u32,
     },
     /// A command that writes items, as a step of a transaction: its effects in other ranges are answered.
-    Spread(Box<Command>),
+    WithEffects(Box<Command>),
     /// Writes effects of items in other ranges.
     Apply(Vec<Effect>),
     /// Gives the range the plan of the table with this id.
@@ -240,9 +240,9 @@ pub enum Reply {
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.
     Removed(u32, Bytes),
     /// The command has effects in other ranges, and needs a transaction. Nothing was written.
-    Spreads,
-    /// To [`Command::Spread`], if it was not refused: the results, and the effects in other ranges.
-    Spread(Vec<Ended>, Vec<Effect>),
+    NeedsOtherRanges,
+    /// To [`Command::WithEffects`], if it was not refused: the results, and the effects in other ranges.
+    WithEffects(Vec<Ended>, Vec<Effect>),
     /// To [`Command::Publish`]: the end of the range or the table, whichever comes first.
     Published(Bytes),
     /// To [`Command::Seal`]: the time of the seal, in milliseconds since the Unix epoch.
@@ -562,7 +562,7 @@ impl Command {
                 put_bytes(&mut out, start);
                 put_length(&mut out, (*max).into());
             }
-            Command::Spread(command) => {
+            Command::WithEffects(command) => {
                 out.push(12);
                 out.extend(&command.encode()[1..]);
             }
@@ -637,7 +637,7 @@ impl Command {
             10 => Command::AreUnchanged(many(input, |i| Some((bytes(i)?, bytes(i)?)))?),
             11 => Command::Claim(many(input, Operation::get)?, Token::get(input)?),
             // One within another is refused, so that no input makes this recurse without a bound.
-            12 if input.0.first() != Some(&12) => Command::Spread(Box::new(Self::get(input)?)),
+            12 if input.0.first() != Some(&12) => Command::WithEffects(Box::new(Self::get(input)?)),
             13 => Command::Apply(many(input, Effect::get)?),
             14 => Command::Publish(small(input)?, Plan::get(input)?),
             15 => Command::Seal {
@@ -752,8 +752,8 @@ impl Reply {
                 out.push(10);
                 flag(&mut out, *all);
             }
-            Reply::Spreads => out.push(12),
-            Reply::Spread(all, effects) => {
+            Reply::NeedsOtherRanges => out.push(12),
+            Reply::WithEffects(all, effects) => {
                 out.push(13);
                 ended(&mut out, all);
                 list(&mut out, effects, |out, effect| effect.put(out));
@@ -801,8 +801,8 @@ impl Reply {
             8 => Reply::OtherContent,
             9 => Reply::Looked(bytes(input)?, many(input, Ended::get)?),
             10 => Reply::Unchanged(truth(input)?),
-            12 => Reply::Spreads,
-            13 => Reply::Spread(many(input, Ended::get)?, many(input, Effect::get)?),
+            12 => Reply::NeedsOtherRanges,
+            13 => Reply::WithEffects(many(input, Ended::get)?, many(input, Effect::get)?),
             14 => Reply::Published(bytes(input)?),
             15 => Reply::Sealed(input.number()?.try_into().ok()?),
             16 => Reply::Changes(

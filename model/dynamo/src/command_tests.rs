@@ -68,7 +68,7 @@ proptest! {
             Command::Claim(more.clone(), Token::of("token", &more)),
             Command::Look(more.clone()),
             Command::AreUnchanged(vec![(Bytes::from_static(b"k"), Bytes::new())]),
-            Command::Spread(Box::new(Command::Each(more.clone()))),
+            Command::WithEffects(Box::new(Command::Each(more.clone()))),
             Command::One(one),
             Command::Each(more.clone()),
             Command::All(more),

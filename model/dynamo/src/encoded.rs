@@ -5,7 +5,7 @@
 
 use super::codec::{map_of, put_length, put_map, Head, Input};
 use super::value::Item;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 
 /// Items in order.
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -7,9 +7,9 @@
 //!   neither of them.
 //! - A page never leaves its range. It says where it stopped, or how far the range reaches.
 
-use super::apart;
 use super::codec::{decode_item, encode_item};
 use super::command::{Command, Done, Ended, Operation, Page, PageFound, Reply, Table, Verb};
+use super::cross_range;
 use super::effects::{self, Effect, Effects};
 use super::encoded::measure;
 use super::expr::ast::{Condition, Update};
@@ -51,7 +51,7 @@ impl Evaluator for DynamoModel {
             txn.refuse();
             let reply = match stop {
                 Stop::OutsideRange => Reply::OutsideRange,
-                Stop::Spreads => Reply::Spreads,
+                Stop::NeedsOtherRanges => Reply::NeedsOtherRanges,
                 Stop::Failed(why) => Reply::Failed(why),
             };
             reply.encode()
@@ -136,10 +136,10 @@ impl Evaluator for DynamoModel {
 }
 
 impl Command {
-    /// The command, without a [`Command::Spread`] around it.
+    /// The command, without a [`Command::WithEffects`] around it.
     fn bare(self) -> Command {
         match self {
-            Command::Spread(command) => *command,
+            Command::WithEffects(command) => *command,
             command => command,
         }
     }
@@ -165,7 +165,7 @@ impl Operation {
 /// Why a command as a whole has no result.
 pub(super) enum Stop {
     OutsideRange,
-    Spreads,
+    NeedsOtherRanges,
     Failed(String),
 }
 
@@ -182,15 +182,15 @@ pub(super) fn evaluate_generally(
 }
 
 fn run(context: &Context<'_>, command: Command, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
-    let may_spread = matches!(command, Command::Spread(_));
+    let returns_effects = matches!(command, Command::WithEffects(_));
     let mut effects = Effects::default();
     let reply = carry_out(context, command, &mut effects, txn)?;
     let elsewhere = effects.end(context, txn)?;
     match reply {
-        Reply::Ended(ended) if may_spread => Ok(Reply::Spread(ended, elsewhere)),
+        Reply::Ended(ended) if returns_effects => Ok(Reply::WithEffects(ended, elsewhere)),
         reply if elsewhere.is_empty() => Ok(reply),
         // effects-with-the-item
-        _ => Err(Stop::Spreads),
+        _ => Err(Stop::NeedsOtherRanges),
     }
 }
 
@@ -211,7 +211,7 @@ fn carry_out(
         Command::All(all) => together(context, &all, effects, txn),
         Command::Once(all, token) => {
             let first = all.first().and_then(|one| key_of(&one.table, &one.item));
-            let first = first.ok_or_else(misfit)?;
+            let first = first.ok_or_else(invalid_key)?;
             let at = keys::token_beside(&first, &token.text);
             once(context, &all, &token, at, effects, txn)
         }
@@ -223,8 +223,8 @@ fn carry_out(
             effects,
             txn,
         ),
-        Command::Look(all) => apart::look(context, &all, txn),
-        Command::AreUnchanged(items) => apart::are_unchanged(context, &items, txn),
+        Command::Look(all) => cross_range::look(context, &all, txn),
+        Command::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
         Command::Page(page) => walk(context, &page, txn),
         Command::Drop { table, max } => drop_records(
             context,
@@ -233,7 +233,7 @@ fn carry_out(
             txn,
         ),
         Command::Sweep { table, start, max } => sweep(context, table, &start, max, txn),
-        Command::Spread(command) => carry_out(context, *command, effects, txn),
+        Command::WithEffects(command) => carry_out(context, *command, effects, txn),
         Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
         Command::Publish(table, plan) => plan::publish(context, table, &plan, txn),
         Command::Seal { shard, closes } => stream::seal(context, shard, closes, txn),
@@ -300,7 +300,7 @@ fn once(
     Ok(reply)
 }
 
-pub(super) fn misfit() -> Stop {
+pub(super) fn invalid_key() -> Stop {
     Stop::Failed("a key that does not fit its table".into())
 }
 
@@ -318,7 +318,7 @@ fn operate(
     effects: &mut Effects,
     txn: &mut Txn<'_>,
 ) -> Result<Ended, Stop> {
-    let key = key_of(&one.table, &one.item).ok_or_else(misfit)?;
+    let key = key_of(&one.table, &one.item).ok_or_else(invalid_key)?;
     if !is_inside(context, &key) {
         return Err(Stop::OutsideRange);
     }

@@ -33,7 +33,7 @@ pub struct Index {
 }
 
 /// Why a value can't be a key of an index.
-enum Misfit {
+enum InvalidKey {
     Type,
     /// `string` or `binary`.
     Empty(&'static str),
@@ -79,7 +79,7 @@ impl Index {
     /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
     pub fn check(&self, item: &Item) -> Result<(), String> {
         match self.misfits(|name| item.get(name)).next() {
-            Some((key, value, misfit)) => Err(self.refusal(key, value, &misfit)),
+            Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => self.check_sums(item),
         }
     }
@@ -95,8 +95,8 @@ impl Index {
             })
         };
         let mut misfits = self.misfits(assigned);
-        match misfits.find(|(.., misfit)| !matches!(misfit, Misfit::Empty(_))) {
-            Some((key, value, misfit)) => Err(self.refusal(key, value, &misfit)),
+        match misfits.find(|(.., invalid_key)| !matches!(invalid_key, InvalidKey::Empty(_))) {
+            Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => Ok(()),
         }
     }
@@ -110,12 +110,12 @@ impl Index {
         };
         let too_large =
             || format!("{ATTEMPTED} the secondary index key beyond allowed size limits");
-        match self.misfits(changed).next().map(|(.., misfit)| misfit) {
-            Some(Misfit::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type")),
-            Some(Misfit::Empty(what)) => Err(format!(
+        match self.misfits(changed).next().map(|(.., invalid_key)| invalid_key) {
+            Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type")),
+            Some(InvalidKey::Empty(what)) => Err(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
             )),
-            Some(Misfit::Size(_)) => Err(too_large()),
+            Some(InvalidKey::Size(_)) => Err(too_large()),
             None if self.attributes().all(|key| changed(&key.name).is_none()) => Ok(()),
             // An item with an older value that does not fit gets no entry.
             None if self.misfits(|name| item.get(name)).next().is_some() => Ok(()),
@@ -142,34 +142,34 @@ impl Index {
     fn misfits<'a>(
         &'a self,
         value_of: impl Fn(&str) -> Option<&'a Value> + 'a,
-    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a Value, Misfit)> {
+    ) -> impl Iterator<Item = (&'a KeyAttribute, &'a Value, InvalidKey)> {
         let partition = self.partition.iter().map(|a| (a, PARTITION_KEY_BYTES_MAX));
         let sort = self.sort.iter().map(|a| (a, SORT_KEY_BYTES_MAX));
         partition.chain(sort).filter_map(move |(key, bytes_max)| {
             let value = value_of(&key.name)?;
-            let misfit = match value {
-                _ if !key.kind.fits(value) => Misfit::Type,
-                Value::S(text) if text.is_empty() => Misfit::Empty("string"),
-                Value::B(bytes) if bytes.is_empty() => Misfit::Empty("binary"),
-                _ if value.size() > bytes_max => Misfit::Size(bytes_max),
+            let invalid_key = match value {
+                _ if !key.kind.fits(value) => InvalidKey::Type,
+                Value::S(text) if text.is_empty() => InvalidKey::Empty("string"),
+                Value::B(bytes) if bytes.is_empty() => InvalidKey::Empty("binary"),
+                _ if value.size() > bytes_max => InvalidKey::Size(bytes_max),
                 _ => return None,
             };
-            Some((key, value, misfit))
+            Some((key, value, invalid_key))
         })
     }
 
-    fn refusal(&self, key: &KeyAttribute, value: &Value, misfit: &Misfit) -> String {
+    fn refusal(&self, key: &KeyAttribute, value: &Value, invalid_key: &InvalidKey) -> String {
         let (index, name) = (&self.name, &key.name);
-        match misfit {
-            Misfit::Type => format!(
+        match invalid_key {
+            InvalidKey::Type => format!(
                 "One or more parameter values were invalid: Type mismatch for Index Key {name} Expected: {} Actual: {} IndexName: {index}",
                 key.kind.name(),
                 value.type_name()
             ),
-            Misfit::Empty(what) => format!(
+            InvalidKey::Empty(what) => format!(
                 "One or more parameter values are not valid. A value specified for a secondary index key is not supported. {EMPTY_KEY} {what} value. IndexName: {index}, IndexKey: {name}"
             ),
-            Misfit::Size(bytes_max) => format!(
+            InvalidKey::Size(bytes_max) => format!(
                 "One or more parameter values were invalid: Size limit exceeded for Index Key {name} Actual Size: {} bytes Max Size: {bytes_max} bytes IndexName: {index}",
                 value.size()
             ),

@@ -14,9 +14,9 @@
 //!
 //! The front door translates JSON and validates requests.
 
-mod apart;
 pub mod codec;
 pub mod command;
+mod cross_range;
 pub mod effects;
 pub mod encoded;
 mod evaluate;

@@ -10,7 +10,10 @@
 //! No RESP reply begins with the bytes 0 or 1. A script can return any error, so a reply that would be read as "needs other
 //! ranges" travels with an empty list of messages.
 //!
-//! Invariant: no reply is ever decoded as another status. Only [`Answer::decode`] looks at the bytes.
+//! Invariant: no reply is ever decoded as another status. Only [`Answer::decode`] reads a status from bytes.
+//!
+//! The router also sends commands of its own choice, such as `TYPE` before an `LMOVE` across ranges, and tries blocking commands
+//! again. [`Verdict::of`] decodes the replies to those. No script and no user's value can shape them.
 
 use crate::internal::download;
 use crate::reply;
@@ -27,11 +30,12 @@ pub enum Answer {
     /// The command uses a key outside the range, and has had no effect.
     NeedsOtherRanges,
     /// The string of a `GET` is fetched in chunks.
-    Large(download::Answer),
+    Large(download::Fetched),
 }
 
-const NEEDS_OTHER_RANGES: &[u8] =
-    b"-ERR a key of this command lies outside the range it was sent to\r\n";
+/// The reply of [`CommandError::OutsideRange`](crate::error::CommandError).
+pub(crate) const NEEDS_OTHER_RANGES: &str =
+    "-ERR a key of this command lies outside the range it was sent to\r\n";
 
 /// The same for a `SORT`. Doors of version 0.1 expect these bytes.
 const SORT_NEEDS_OTHER_RANGES: &[u8] = b"-CROSSSLOT a pattern of SORT names keys in other ranges, which can't be stored, \
@@ -73,6 +77,41 @@ impl Answer {
     }
 }
 
+/// What the reply to a command says, as far as the router acts on it. Not for the replies of scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// A null of either protocol: there was nothing.
+    Nothing,
+    /// A key holds another type.
+    WrongType,
+    /// A stream or its consumer group does not exist.
+    NoGroup,
+    /// Any other error.
+    Failed,
+    /// Any other reply.
+    Value,
+}
+
+impl Verdict {
+    /// Decodes a reply in RESP.
+    pub fn of(reply: &[u8]) -> Verdict {
+        match reply {
+            b"*-1\r\n" | b"$-1\r\n" | b"_\r\n" => Verdict::Nothing,
+            [b'-', error @ ..] => match error.split(|byte| *byte == b' ').next() {
+                Some(b"WRONGTYPE") => Verdict::WrongType,
+                Some(b"NOGROUP") => Verdict::NoGroup,
+                _ => Verdict::Failed,
+            },
+            _ => Verdict::Value,
+        }
+    }
+
+    /// Whether the reply is an error.
+    pub fn is_error(self) -> bool {
+        !matches!(self, Verdict::Nothing | Verdict::Value)
+    }
+}
+
 /// Encodes a reply with messages, each of which is [encoded](Message::encode).
 pub(crate) fn done(messages: &[Bytes], reply: Bytes) -> Bytes {
     if messages.is_empty() && !reads_as_other_ranges(&reply) {
@@ -85,13 +124,13 @@ pub(crate) fn needs_other_ranges(is_sort: bool) -> Bytes {
     Bytes::from_static(if is_sort {
         SORT_NEEDS_OTHER_RANGES
     } else {
-        NEEDS_OTHER_RANGES
+        NEEDS_OTHER_RANGES.as_bytes()
     })
 }
 
 fn reads_as_other_ranges(encoded: &[u8]) -> bool {
     encoded.first() == Some(&b'-')
-        && (encoded == NEEDS_OTHER_RANGES || encoded == SORT_NEEDS_OTHER_RANGES)
+        && (encoded == NEEDS_OTHER_RANGES.as_bytes() || encoded == SORT_NEEDS_OTHER_RANGES)
 }
 
 fn unreadable() -> Bytes {

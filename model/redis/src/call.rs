@@ -33,6 +33,8 @@ pub(crate) struct Call<'a, 'v> {
     pub writes: bool,
     /// Whether the command asked for a key outside the range.
     pub outside: bool,
+    /// Whether the command emits `keymiss` for the keys that its row says it reads.
+    pub reports_misses: bool,
     /// The record keys that get a `keymiss` event if they are missing, sorted. Empty if nobody wants that event.
     pub reported_if_missing: Vec<Bytes>,
 }
@@ -56,6 +58,7 @@ impl<'a, 'v> Call<'a, 'v> {
             txn,
             writes: false,
             outside: false,
+            reports_misses: true,
             reported_if_missing: Vec::new(),
         }
     }

@@ -162,7 +162,7 @@ pub enum CommandError {
     #[error("ERR '{0}' is not evaluated within a range")]
     NotEvaluated(&'static str),
     /// A key lies outside the range that was asked. The router hears [`NeedsOtherRanges`](crate::answer::Answer).
-    #[error("ERR a key of this command lies outside the range it was sent to")]
+    #[error("{}", crate::answer::NEEDS_OTHER_RANGES[1..].trim_end())]
     OutsideRange,
     /// The bytes of a command could not be decoded: a defect of the sender.
     #[error("ERR malformed command: {0}")]
@@ -192,11 +192,6 @@ impl CommandError {
             command,
             subcommand: printable(subcommand),
         }
-    }
-
-    /// Whether a reply is [`WrongType`](Self::WrongType).
-    pub fn is_wrong_type(reply: &[u8]) -> bool {
-        reply.starts_with(b"-WRONGTYPE ")
     }
 
     /// The reply for this error. It looks the same in both protocol versions.

@@ -52,6 +52,7 @@ use super::reply::{self, Reply};
 use super::{Ran, WRITTEN_BYTES_MAX};
 use crate::internal::Internal;
 use crate::layout::value::Value;
+use crate::table::action::{Action, Multi};
 use crate::table::key_specs::{Movable, Uses, CHANGES};
 use crate::table::plan::Plan;
 use crate::table::row;
@@ -84,7 +85,7 @@ const fn sent_as(flags: Flags) -> Spec {
         "1.2.0",
         "A transaction on its way to a range.",
     );
-    row::in_range("exec", -2, flags, keys, evaluate, docs)
+    row::in_range("exec", -2, flags, keys, evaluate, docs).with_action(Action::Multi(Multi::Exec))
 }
 
 /// Whether the router answers a queued command, rather than the range. The command has its place in

@@ -22,7 +22,7 @@ pub(crate) struct Keyspace {
     pub end: Bytes,
     pub db: u8,
     /// Whether the disk has room.
-    pub has_room: bool,
+    pub has_disk_space: bool,
     /// Steps after which a command is given up.
     pub steps: u64,
     /// What others want to know, see [`Txn::with_subscriptions`].
@@ -54,7 +54,7 @@ impl Keyspace {
             start: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
             db: 0,
-            has_room: true,
+            has_disk_space: true,
             steps: u64::MAX,
             subscriptions: 0,
             notes: Vec::new(),
@@ -87,7 +87,7 @@ impl Keyspace {
         });
         let mut txn = Txn::new(&view)
             .with_clearing(clearing)
-            .with_room(self.has_room)
+            .with_disk_space(self.has_disk_space)
             .with_steps(self.steps)
             .with_subscriptions(self.subscriptions);
         let context = Context {
@@ -162,6 +162,7 @@ impl Keyspace {
             txn: &mut txn,
             writes: true,
             outside: false,
+            reports_misses: true,
             reported_if_missing: Vec::new(),
         });
         let writes = txn.into_writes();

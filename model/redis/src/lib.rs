@@ -35,10 +35,10 @@ pub mod functions;
 pub mod glob;
 #[cfg(test)]
 mod harness;
-#[cfg(test)]
-mod intake_tests;
 pub mod internal;
 pub mod layout;
+#[cfg(test)]
+mod memory_tests;
 pub mod number;
 mod random;
 mod rdb;
@@ -92,9 +92,9 @@ impl Evaluator for RedisModel {
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
     }
 
-    fn walks(&self, command: &Bytes) -> bool {
+    fn scans_keyspace(&self, command: &Bytes) -> bool {
         let command = codec::decode_command(command);
-        command.is_ok_and(|command| walks(&command.args))
+        command.is_ok_and(|command| scans_keyspace(&command.args))
     }
 
     fn may_grow(&self, command: &Bytes) -> bool {
@@ -166,11 +166,11 @@ fn may_grow(args: &[Bytes]) -> bool {
 }
 
 /// Whether a command, or one of those in a transaction, is a page of a walk through all keys.
-fn walks(args: &[Bytes]) -> bool {
+fn scans_keyspace(args: &[Bytes]) -> bool {
     match args.first().and_then(|name| Internal::parse(name)) {
         Some(Internal::Exec | Internal::Look) => {
             let commands = exec::commands(args).unwrap_or_default();
-            commands.iter().any(|command| walks(&command.args))
+            commands.iter().any(|command| scans_keyspace(&command.args))
         }
         internal => internal.is_some_and(Internal::scans),
     }
@@ -214,7 +214,7 @@ fn dispatch(call: &mut Call<'_, '_>) -> Outcome {
     }
     call.name = spec.name;
     call.writes = spec.flags.contains(spec::Flags::WRITE);
-    if call.is_subscribed(events::Classes::MISS) {
+    if call.is_subscribed(events::Classes::MISS) && call.reports_misses {
         call.reported_if_missing = table::key_specs::read_keys(spec, call.db, call.args);
     }
     (spec.evaluate)(call)
@@ -317,14 +317,14 @@ mod tests {
     #[test]
     fn every_command_of_the_data_is_evaluated() {
         for spec in spec::all() {
-            use spec::Scope::{Connection, Keyspace as Walk, Node};
-            let evaluated = !matches!(spec.scope, Connection | Node | Walk);
+            use spec::Scope::{Connection, Keyspace as KeyspaceScan, Node};
+            let evaluated = !matches!(spec.scope, Connection | Node | KeyspaceScan);
             let argc = usize::from(spec.arity.unsigned_abs());
             let args = vec![spec.name; argc].join(" ");
             let reply = Keyspace::new().run(&args);
             let refusal = match spec.scope {
                 // The router visits all ranges.
-                Walk => "outside the range",
+                KeyspaceScan => "outside the range",
                 _ => "not evaluated within a range",
             };
             let refused = reply.contains(refusal);

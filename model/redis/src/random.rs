@@ -10,7 +10,7 @@ use super::error::CommandError;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use std::collections::BTreeSet;
 
 /// The number of elements after a random place from which one is chosen.

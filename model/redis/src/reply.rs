@@ -7,7 +7,7 @@
 use super::codec::Protocol;
 use super::float;
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 
 /// The most bytes of values in one reply.
 pub const BYTES_MAX: usize = rangekv_model::eval::REPLY_BYTES_MAX;

@@ -243,7 +243,7 @@ fn vacant(range: &RangeView, view: &ClusterView, store: StoreId) -> Result<(), S
         )),
         () if !to.live => Err(format!("{name} is silent")),
         () if to.draining => Err(format!("{name} is draining")),
-        () if to.room_bytes <= range.size_bytes => Err(format!("{name} is short of disk")),
+        () if to.spare_bytes <= range.size_bytes => Err(format!("{name} is short of disk")),
         () => Ok(()),
     }
 }

@@ -109,7 +109,7 @@ fn needs_repair(view: &ClusterView, range: &RangeView) -> bool {
 
 /// Whether all stores are live and have room. Otherwise a range may lack voters for a long time.
 fn is_whole(view: &ClusterView) -> bool {
-    view.stores.iter().all(|s| s.live && s.room_bytes > 0)
+    view.stores.iter().all(|s| s.live && s.spare_bytes > 0)
 }
 
 /// The weight of a replica of `range`.

@@ -82,7 +82,7 @@ impl<'a> Chooser<'a> {
             _ if !s.live => Some(Refusal::Silent),
             _ if s.draining => Some(Refusal::Draining),
             _ if learner => None,
-            _ if s.room_bytes <= arriving_bytes + range.size_bytes => Some(Refusal::Full),
+            _ if s.spare_bytes <= arriving_bytes + range.size_bytes => Some(Refusal::Full),
             _ if arriving >= self.view.config.store_snapshots_max => Some(Refusal::Busy),
             _ => None,
         }

@@ -38,7 +38,7 @@ pub fn is_burden(qps: u64, led_qps: u64, busy_percent: u64) -> bool {
 
 /// Why a range stays whole although it is large or busy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unsplit {
+pub enum SplitVeto {
     /// It holds more than `range-split-size`, but has transactions.
     Transacts,
     /// A split by load would divide the requests that make the load.
@@ -49,9 +49,9 @@ pub enum Unsplit {
     HotKey,
 }
 
-impl Unsplit {
+impl SplitVeto {
     /// All reasons.
-    pub const ALL: [Unsplit; 4] = [
+    pub const ALL: [SplitVeto; 4] = [
         Self::Transacts,
         Self::WouldDivide,
         Self::KeptWhole,
@@ -59,7 +59,7 @@ impl Unsplit {
     ];
 
     /// The reason for `range`; `None` = it is to be split, or is neither large nor busy.
-    pub fn of(view: &ClusterView, range: &RangeView) -> Option<Unsplit> {
+    pub fn of(view: &ClusterView, range: &RangeView) -> Option<SplitVeto> {
         match range {
             _ if range.range.id == PLACEMENT_RANGE => None,
             _ if range.size_bytes >= view.split_bytes(range) => None,
@@ -108,8 +108,8 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mut waiting = 0;
     for range in &view.ranges {
         let id = range.range.id;
-        if let Some(unsplit) = Unsplit::of(view, range) {
-            verdict.because_of(ME, id, unsplit.text(view, range));
+        if let Some(split_veto) = SplitVeto::of(view, range) {
+            verdict.because_of(ME, id, split_veto.text(view, range));
             continue;
         }
         let large = range.size_bytes >= view.split_bytes(range);

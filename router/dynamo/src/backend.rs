@@ -44,7 +44,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Keeps so many bytes of memory for the answer to a read. Fails if there are too few.
-    fn claim(&self, _bytes: usize) -> Result<(), DynamoError> {
+    fn reserve(&self, _bytes: usize) -> Result<(), DynamoError> {
         Ok(())
     }
 

@@ -22,7 +22,7 @@ pub struct Bounds {
 }
 
 /// The parts of a key condition, by their attributes. Each has its attribute on the left.
-type Parts<'a> = BTreeMap<&'a str, Condition>;
+type Clauses<'a> = BTreeMap<&'a str, Condition>;
 
 /// The keys under the id `table` that fulfil `condition`. `partition` and `sort` are the attributes of these keys.
 ///
@@ -40,7 +40,7 @@ pub fn bounds(
     if parts.len() > 2 && !is_multi_attribute {
         return Err(unsupported());
     }
-    let mut left = Parts::new();
+    let mut left = Clauses::new();
     for part in parts {
         if left.insert(attribute_of(part)?, oriented(part)?).is_some() {
             return Err(DynamoError::validation(format!(
@@ -90,7 +90,7 @@ pub fn bounds(
 fn check_equalities(
     partition: &[KeyAttribute],
     sort: &[KeyAttribute],
-    parts: &Parts<'_>,
+    parts: &Clauses<'_>,
 ) -> Result<()> {
     let unequal = |keys: &[KeyAttribute]| {
         let is_equal = |name: &str| {

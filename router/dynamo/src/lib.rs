@@ -13,10 +13,10 @@
 //! Sources: Amazon DynamoDB API Reference and Developer Guide.
 
 pub mod access;
-mod apart;
 pub mod api;
 pub mod backend;
 mod capacity;
+mod cross_range;
 pub mod error;
 mod expressions;
 pub mod indexes;
@@ -44,8 +44,8 @@ pub(crate) use rangekv_model_dynamo::expr::Kind;
 use request::Parameters;
 use serde_json::Value as Json;
 
-pub use apart::Items;
 pub use api::transact::{Memory, BESIDE_FOR_MS};
+pub use cross_range::Items;
 
 /// Prefix of the `X-Amz-Target` header.
 pub const TARGET: &str = "DynamoDB_20120810.";

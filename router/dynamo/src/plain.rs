@@ -146,7 +146,7 @@ async fn single<B: Backend>(
         if let Some(item) = found.item {
             text.extend_from_slice(br#""Item":"#);
             items_text::write_one(&mut text, item).ok_or_else(damaged)?;
-            backend.claim(text.capacity())?;
+            backend.reserve(text.capacity())?;
         }
         Units::of(capacity::read(
             found.old_bytes.into(),
@@ -154,7 +154,7 @@ async fn single<B: Backend>(
         ))
     } else {
         match backend.decode(&reply, false)? {
-            Reply::Spreads => return Ok(None),
+            Reply::NeedsOtherRanges => return Ok(None),
             reply => Units::of_write(&only(reply)?, 1.0),
         }
     };

@@ -3,6 +3,7 @@
 mod access;
 mod api;
 mod cluster;
+mod cross_range;
 mod fuzz;
 mod indexes;
 mod items;
@@ -12,4 +13,3 @@ mod partiql;
 mod refusals;
 mod streams;
 mod tables;
-mod together;

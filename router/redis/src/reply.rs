@@ -52,6 +52,11 @@ pub fn int(reply: &[u8]) -> Option<i64> {
     (end == reply.len()).then_some(value)
 }
 
+/// The text of a simple string.
+pub fn simple(reply: &[u8]) -> Option<&[u8]> {
+    reply.strip_prefix(b"+")?.strip_suffix(b"\r\n")
+}
+
 /// The content of a bulk string; `Some(None)` for a null of either protocol.
 pub fn bulk(reply: &Bytes) -> Option<Option<Bytes>> {
     match &reply[..] {

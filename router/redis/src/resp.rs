@@ -8,7 +8,7 @@
 //! - An argument is a slice of the buffer that received its bytes, never a copy (except for an inline argument with
 //!   escapes).
 //!
-//! An argument of more than [`Limits::long_bytes_min`] is [offered](Parsed::Long) before it has arrived. The caller may
+//! An argument of more than [`Limits::large_bytes_min`] is [offered](Parsed::Large) before it has arrived. The caller may
 //! take it in [chunks](Parsed::Chunk) as they arrive. The command then has an empty argument in its place.
 //!
 //! A malformed stream can't be resynchronized: the connection answers the error and closes.
@@ -17,8 +17,8 @@ use bytes::{Bytes, BytesMut};
 use std::fmt;
 
 /// Most arguments of a command, and most bytes of an argument, from a client that must log in. As in Redis.
-const STRANGER_ARGS_MAX: i64 = 10;
-const STRANGER_BULK_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
+const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 << 10;
 
 /// Bounds of a client's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Limits {
     /// Most bytes of an inline command, and of any line that carries a length.
     pub inline_bytes_max: usize,
     /// Arguments of more bytes can be taken in chunks.
-    pub long_bytes_min: usize,
+    pub large_bytes_min: usize,
 }
 
 impl Default for Limits {
@@ -42,7 +42,7 @@ impl Default for Limits {
             bulk_bytes_max: 512 << 20,
             request_bytes_max: 64 << 20,
             inline_bytes_max: 64 << 10,
-            long_bytes_min: 1 << 20,
+            large_bytes_min: 1 << 20,
         }
     }
 }
@@ -55,7 +55,7 @@ pub enum Parsed {
     /// A command is complete.
     Command,
     /// A long argument begins: call [`Parser::take_whole`] or [`Parser::take_in_chunks`].
-    Long,
+    Large,
     /// The next bytes of an argument that is taken in chunks; never empty.
     Chunk(Bytes),
 }
@@ -82,9 +82,9 @@ pub enum ProtocolError {
     /// The command exceeds [`Limits::request_bytes_max`].
     RequestTooBig(usize),
     /// A client that must log in has announced too many arguments.
-    StrangerMultibulk,
+    UnauthenticatedMultibulk,
     /// A client that must log in has announced too long an argument.
-    StrangerBulk,
+    UnauthenticatedBulk,
 }
 
 impl fmt::Display for ProtocolError {
@@ -98,8 +98,8 @@ impl fmt::Display for ProtocolError {
                     "invalid multibulk length: a command has at most {limit} arguments"
                 )
             }
-            Self::StrangerMultibulk => f.write_str("unauthenticated multibulk length"),
-            Self::StrangerBulk => f.write_str("unauthenticated bulk length"),
+            Self::UnauthenticatedMultibulk => f.write_str("unauthenticated multibulk length"),
+            Self::UnauthenticatedBulk => f.write_str("unauthenticated bulk length"),
             Self::BulkLength => f.write_str("invalid bulk length"),
             // A control character would break the error's own line.
             Self::ExpectedDollar(got) if got.is_ascii_control() || !got.is_ascii() => {
@@ -129,7 +129,7 @@ impl std::error::Error for ProtocolError {}
 #[derive(Debug, Default)]
 pub struct Parser {
     limits: Limits,
-    is_stranger: bool,
+    is_unauthenticated: bool,
     /// Bytes parsed so far.
     at: usize,
     /// Bytes searched for a line end so far.
@@ -170,8 +170,8 @@ impl Parser {
     }
 
     /// Says whether the client must log in. Until it has, its commands must be short.
-    pub fn set_stranger(&mut self, is_stranger: bool) {
-        self.is_stranger = is_stranger;
+    pub fn set_unauthenticated(&mut self, is_unauthenticated: bool) {
+        self.is_unauthenticated = is_unauthenticated;
     }
 
     /// Takes the next command off the front of `buffer` into `args` (which is cleared).
@@ -185,7 +185,7 @@ impl Parser {
             match self.step(buffer, args)? {
                 Parsed::Nothing => return Ok(false),
                 Parsed::Command => return Ok(true),
-                Parsed::Long => self.take_whole()?,
+                Parsed::Large => self.take_whole()?,
                 Parsed::Chunk(_) => {}
             }
         }
@@ -270,7 +270,7 @@ impl Parser {
     ) -> Result<Parsed, ProtocolError> {
         args.clear();
         if self.offered.is_some() {
-            return Ok(Parsed::Long);
+            return Ok(Parsed::Large);
         }
         if let Some(parsed) = self.chunk(buffer) {
             return Ok(parsed);
@@ -291,7 +291,7 @@ impl Parser {
             }
             let complete = self.multibulk(buffer)?;
             if self.offered.is_some() {
-                return Ok(Parsed::Long);
+                return Ok(Parsed::Large);
             }
             if !complete {
                 if buffer.len() > self.limits.request_bytes_max {
@@ -336,8 +336,8 @@ impl Parser {
                 if count > self.limits.args_max as i64 {
                     return Err(ProtocolError::TooManyArguments(self.limits.args_max));
                 }
-                if self.is_stranger && count > STRANGER_ARGS_MAX {
-                    return Err(ProtocolError::StrangerMultibulk);
+                if self.is_unauthenticated && count > UNAUTHENTICATED_ARGS_MAX {
+                    return Err(ProtocolError::UnauthenticatedMultibulk);
                 }
                 self.missing = Some(count.max(0) as usize);
                 count.max(0) as usize
@@ -360,10 +360,10 @@ impl Parser {
                         .filter(|n| *n >= 0 && *n <= self.limits.bulk_bytes_max as i64)
                         .ok_or(ProtocolError::BulkLength)?
                         as usize;
-                    if self.is_stranger && length > STRANGER_BULK_BYTES_MAX {
-                        return Err(ProtocolError::StrangerBulk);
+                    if self.is_unauthenticated && length > UNAUTHENTICATED_BULK_BYTES_MAX {
+                        return Err(ProtocolError::UnauthenticatedBulk);
                     }
-                    if length > self.limits.long_bytes_min {
+                    if length > self.limits.large_bytes_min {
                         self.offered = Some(length);
                         return Ok(false);
                     }

@@ -48,11 +48,11 @@ fn encode(args: &[Vec<u8>]) -> Vec<u8> {
 
 #[test]
 fn errors_have_redis_texts() {
-    let long = vec![b'1'; 70_000];
+    let large = vec![b'1'; 70_000];
     let mut mbulk = b"*".to_vec();
-    mbulk.extend_from_slice(&long);
+    mbulk.extend_from_slice(&large);
     let mut bulk = b"*1\r\n$".to_vec();
-    bulk.extend_from_slice(&long);
+    bulk.extend_from_slice(&large);
     for (stream, text) in [
         (&b"*x\r\n"[..], "invalid multibulk length"),
         (
@@ -71,7 +71,7 @@ fn errors_have_redis_texts() {
         ),
         (&mbulk, "too big mbulk count string"),
         (&bulk, "too big bulk count string"),
-        (&long, "too big inline request"),
+        (&large, "too big inline request"),
         (b"GET \"x\r\n", "unbalanced quotes in request"),
         (b"GET \"x\"y\r\n", "unbalanced quotes in request"),
         (b"GET 'x\r\n", "unbalanced quotes in request"),
@@ -204,7 +204,7 @@ fn feed_chunks(
     chunked: fn(usize) -> bool,
 ) -> (Vec<Vec<Vec<u8>>>, usize) {
     let limits = Limits {
-        long_bytes_min: 3,
+        large_bytes_min: 3,
         ..Limits::default()
     };
     let mut parser = Parser::new(limits);
@@ -223,7 +223,7 @@ fn feed_chunks(
                 }
                 commands.push(command);
             }
-            Parsed::Long => {
+            Parsed::Large => {
                 let (length, arguments) = parser.offer(&buffer).unwrap();
                 assert!(length > 3);
                 let position = arguments.len();
@@ -255,8 +255,8 @@ fn an_argument_that_is_offered_is_told_by_those_before_it() {
     let mut parser = Parser::new(Limits::default());
     let (mut buffer, mut args) = (BytesMut::new(), Vec::new());
     buffer.extend_from_slice(b"*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$500000000\r\n");
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Long));
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Long));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
     let (length, arguments) = parser.offer(&buffer).unwrap();
     assert_eq!(length, 500_000_000);
     assert_eq!(arguments.collect::<Vec<_>>(), [&b"MSET"[..], b"a"]);
@@ -269,7 +269,7 @@ fn an_argument_that_is_offered_is_told_by_those_before_it() {
         assert!(matches!(parsed, Ok(Parsed::Chunk(bytes)) if bytes.len() == 1_000_000));
     }
     buffer.extend_from_slice(b"\r\n$1\r\nb\r\n$2000000\r\n");
-    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Long));
+    assert_eq!(parser.step(&mut buffer, &mut args), Ok(Parsed::Large));
     let (_, arguments) = parser.offer(&buffer).unwrap();
     let expected = [&b"MSET"[..], b"a", b"", b"b"];
     assert_eq!(arguments.collect::<Vec<_>>(), expected);
@@ -284,10 +284,10 @@ proptest! {
         pieces in proptest::collection::vec(1usize..20, 1..6),
     ) {
         let stream: Vec<u8> = commands.iter().flat_map(|args| encode(args)).collect();
-        let long = commands.iter().flatten().filter(|arg| arg.len() > 3).count();
+        let large = commands.iter().flatten().filter(|arg| arg.len() > 3).count();
         let odd = commands.iter().flatten().filter(|arg| arg.len() > 3 && arg.len() % 2 == 1).count();
         let with = |chunked| feed_chunks(&stream, &pieces, chunked);
-        prop_assert_eq!(with(|_| true), (commands.clone(), long));
+        prop_assert_eq!(with(|_| true), (commands.clone(), large));
         prop_assert_eq!(with(|length| length % 2 == 1), (commands.clone(), odd));
         prop_assert_eq!(with(|_| false), (commands.clone(), 0));
     }

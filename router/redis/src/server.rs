@@ -15,8 +15,8 @@ mod connection;
 mod farewell;
 mod inbox;
 mod outgoing;
-mod stranger;
 mod thread;
+mod unauthenticated;
 
 use crate::session::{Door, SAMPLE_EVERY_MS};
 use connection::Connection;

@@ -48,7 +48,7 @@ use acl::audited::Audited;
 use acl::login::Login;
 use bytes::Bytes;
 use commands::clients::{ClientState, Holdings};
-use commands::pubsub::{self, Subscriptions};
+use commands::pubsub::Subscriptions;
 use commands::tracking::Tracking;
 use commands::transaction::{Taken, Transaction};
 use commands::{info, scripting};
@@ -58,6 +58,8 @@ use jobs::upload::Input;
 use pipeline::{Context, Pending, Pipeline, Stage};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::short_get;
+use rangekv_model_redis::table::action::{Action, Local, Multi};
+use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_proto::ReplySink;
@@ -185,7 +187,7 @@ impl Session {
         {
             return;
         }
-        let is_client = found.is_some_and(|spec| spec.name == "client");
+        let is_client = found.is_some_and(|spec| spec.action == Action::Local(Local::Client));
         if is_client && self.look_up_target(args, now_ms, stores) {
             return;
         }
@@ -237,21 +239,23 @@ impl Session {
         if let Some(reply) = self.in_subscriber_mode(spec, args) {
             return self.answer_instead(context, reply);
         }
-        if self.door.pubsub.news.is_monitored() && spec.name != "exec" {
+        if self.door.pubsub.news.is_monitored() && spec.action != Action::Multi(Multi::Exec) {
             self.show(spec, args, context.db, stores);
         }
         self.audit(spec, args, None);
         if spec.group == spec::Group::Scripting {
             self.attach_rights(args);
             scripting::resolve(&self.door.pubsub, args);
-            spec = spec::lookup(&args[0]).unwrap_or(spec);
-            if spec.name.starts_with("evalsha") {
+            if spec.plan == Plan::UnknownScript {
+                spec = spec::lookup(&args[0]).unwrap_or(spec);
+            }
+            if spec.plan == Plan::UnknownScript {
                 return self.push_reply(context, CommandError::NoScript.to_reply());
             }
         }
-        if spec.group == spec::Group::Transactions {
-            let taken = self.transaction_command(spec, args, context);
-            let is_executed = spec.name == "exec" && !matches!(taken, Taken::Reply(_));
+        if let Action::Multi(action) = spec.action {
+            let taken = self.transaction_command(action, spec, args, context);
+            let is_executed = action == Multi::Exec && !matches!(taken, Taken::Reply(_));
             if is_executed && self.door.pubsub.news.is_monitored() {
                 self.show_transaction(args, context.db, stores);
             }
@@ -264,10 +268,17 @@ impl Session {
                 }
             }
         }
-        let counts_keys = spec.name == "info" && info::shows(args, info::KEYSPACE);
-        if spec.scope == spec::Scope::Connection && !counts_keys && !pubsub::asks_others(spec, args)
-        {
-            return self.answer_here(spec, args, context, began_us, now_ms);
+        match spec.action {
+            Action::Local(Local::Info) if info::shows(args, info::KEYSPACE) => {}
+            Action::Local(action) => {
+                return self.answer_here(action, args, context, began_us, now_ms)
+            }
+            Action::Upkeep(action) => {
+                let reply = self.upkeep_command(action, spec, args);
+                self.end_lap(began_us, args);
+                return self.push_reply(context, reply);
+            }
+            _ => {}
         }
         let mut command = self.pending(spec, args, self.tracked(context, spec), now_ms);
         let stage = if self.pipeline.is_next(command.number) {
@@ -282,7 +293,7 @@ impl Session {
                 return self.push_reply(command.context, reply);
             }
             // It has taken no time worth a look at the clock.
-            Stage::OneRange(_) if spec.name == "get" => self.telemetry.lap_us = began_us,
+            Stage::OneRange(_) if spec.action == Action::Get => self.telemetry.lap_us = began_us,
             _ => {}
         }
         self.await_reply(&command);
@@ -304,7 +315,7 @@ impl Session {
             args: std::mem::take(args),
             context,
             deadline_ms: now_ms + self.door.config.deadline_ms,
-            history: None,
+            state: None,
         }
     }
 
@@ -319,17 +330,17 @@ impl Session {
     /// Answers a command about the connection.
     fn answer_here(
         &mut self,
-        spec: &'static Spec,
+        action: Local,
         args: &[Bytes],
         context: Context,
         began_us: Option<u64>,
         now_ms: u64,
     ) {
-        let reply = self.connection_command(spec, args, now_ms);
+        let reply = self.connection_command(action, args, now_ms);
         self.end_lap(began_us, args);
         // `RESET` and `CLIENT REPLY` also decide whether their own reply is sent.
-        let decides = spec.name == "reset"
-            || (spec.name == "client" && args[1].eq_ignore_ascii_case(b"reply"));
+        let decides = action == Local::Reset
+            || (action == Local::Client && args[1].eq_ignore_ascii_case(b"reply"));
         let muted = if decides {
             self.state.muted || self.state.skip_one
         } else {
@@ -389,7 +400,7 @@ impl Session {
         self.take_messages(now_ms);
         self.redirect_changes(now_ms, stores);
         if self.input.uploads.is_some() {
-            self.send_parts(now_ms, stores);
+            self.send_chunks(now_ms, stores);
         }
         self.calls.flush(stores);
         debug_assert!(!rangekv_router::bugs::active(

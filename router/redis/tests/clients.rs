@@ -308,8 +308,8 @@ impl Node for Patient {
         0
     }
     fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
-    fn run(&self, errand: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        if let NodeRequest::Wait { waiter, .. } = errand {
+    fn run(&self, node_request: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        if let NodeRequest::Wait { waiter, .. } = node_request {
             *self.1.lock() = waiter;
         }
         *self.0.lock() = Some(token);

@@ -1,16 +1,16 @@
 //! The tests of this crate that use its public interface alone. They are one program, because each program costs a link.
 
 mod clients;
+mod cross_range;
 mod differential;
 mod events;
 mod kill;
-mod long_values;
+mod large_values;
 mod pubsub;
 mod receiving;
 mod server;
 mod sessions;
 mod threads;
-mod together;
 mod tracing;
 mod transactions;
 

@@ -33,7 +33,7 @@ fn places(stores: &Arc<dyn Stores>) -> Vec<Workplace> {
         .map(|_| Workplace::new(stores.clone()).unwrap())
         .collect()
 }
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIME_BUDGET: Duration = Duration::from_secs(20);
 const LINE_END: &str = "\r\n";
 
 /// The other node of a cluster of two, which answers at once or never.
@@ -167,7 +167,7 @@ impl Client {
                 assert!(count > 0, "closed before {mark:?}, after {text:?}");
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect(mark)
+        tokio::time::timeout(TIME_BUDGET, read).await.expect(mark)
     }
 
     async fn expect(&mut self, lines: &[&str], expected: &str) {
@@ -187,7 +187,9 @@ impl Client {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.unwrap_or(false)
+        tokio::time::timeout(TIME_BUDGET, read)
+            .await
+            .unwrap_or(false)
     }
 }
 
@@ -208,7 +210,7 @@ impl Redis {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, up).await?;
+        tokio::time::timeout(TIME_BUDGET, up).await?;
         Ok(redis)
     }
 }
@@ -526,7 +528,7 @@ async fn nodes_hear_each_other_and_count_together() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone)
+    tokio::time::timeout(TIME_BUDGET, gone)
         .await
         .expect("both are gone");
     publisher.expect(&["PUBLISH c 1"], ":0 ").await;
@@ -621,9 +623,9 @@ async fn who_reads_too_little_for_too_long_is_cut_off() {
         publisher.until_marker().await;
     }
     // The subscriber does not read before its time is over.
-    let patience = tokio::time::Instant::now() + Duration::from_secs(20);
+    let time_budget = tokio::time::Instant::now() + Duration::from_secs(20);
     while node.hub.figures().cut_off == 0 {
-        assert!(tokio::time::Instant::now() < patience, "the limit holds");
+        assert!(tokio::time::Instant::now() < time_budget, "the limit holds");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(slow.is_ended().await);

@@ -93,7 +93,7 @@ impl Nodes {
         let config = Config {
             whole_reply_bytes_max: 1 << 10,
             limits: Limits {
-                long_bytes_min: 1 << 10,
+                large_bytes_min: 1 << 10,
                 ..Limits::default()
             },
             ..Config::default()
@@ -398,7 +398,7 @@ fn a_redirect_reaches_another_node_and_says_when_it_does_not() {
 #[test]
 fn kill_and_unblock_reach_a_client_of_another_node() {
     let mut nodes = Nodes::new();
-    let [admin, stranger] = [0, 0].map(|node| nodes.open(node, &[]));
+    let [admin, unauthenticated] = [0, 0].map(|node| nodes.open(node, &[]));
     let [_, far] = [1, 1].map(|node| nodes.open(node, &[]));
     let id = nodes.id(far);
     for (how, reply) in [("TIMEOUT", "*-1 "), ("ERROR", "-UNBLOCKED ")] {
@@ -419,12 +419,12 @@ fn kill_and_unblock_reach_a_client_of_another_node() {
     assert_eq!(nodes.ask(admin, &[&format!("{kill} MAXAGE 60")]), ":0 ");
     assert!(!is_closed(&nodes, far));
     assert_eq!(nodes.ask(admin, &[&format!("{kill} MAXAGE 1")]), ":1 ");
-    assert!(is_closed(&nodes, far) && !is_closed(&nodes, stranger));
+    assert!(is_closed(&nodes, far) && !is_closed(&nodes, unauthenticated));
     let subscribers = [0, 1].map(|node| nodes.open(node, &["SUBSCRIBE c"]));
     let by_type = nodes.ask(admin, &["MULTI", "CLIENT KILL TYPE pubsub", "EXEC"]);
     assert_eq!(by_type, "+OK +QUEUED *1 :2 ");
     assert!(subscribers.iter().all(|n| is_closed(&nodes, *n)));
-    assert!(!is_closed(&nodes, stranger));
+    assert!(!is_closed(&nodes, unauthenticated));
 }
 
 #[test]

@@ -529,7 +529,7 @@ async fn strangers_get_few_bytes_and_make_room() {
 }
 
 #[tokio::test]
-async fn strangers_get_little_time() {
+async fn unauthenticated_get_little_time() {
     let server = start(Config {
         login_ms: 100,
         ..Config::default()

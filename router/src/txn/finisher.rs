@@ -19,7 +19,7 @@
 //!   and do everything again.
 
 use super::run::candidate;
-use super::wire::{self, Answer, AttemptId, PartAddress, Place};
+use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
 use crate::cache::{SentTo, SharedCache, Snapshot};
 use crate::dispatch::IdHasher;
 use crate::retry::{Action, Attempt, Policy};
@@ -90,8 +90,8 @@ enum Stage {
 
 struct Ending {
     stage: Stage,
-    parts: Vec<EndingPart>,
-    /// Whether `parts` are all parts of the attempt.
+    participants: Vec<EndingParticipant>,
+    /// Whether `participants` are all parts of the attempt.
     is_complete: bool,
     /// Whether its marks may be removed.
     forgets: bool,
@@ -104,17 +104,17 @@ struct Ending {
     open: usize,
 }
 
-struct EndingPart {
-    address: PartAddress,
+struct EndingParticipant {
+    address: ParticipantAddress,
     /// Units that lie elsewhere.
     units: Vec<Bytes>,
     known: Option<state::Kind>,
     replies: Option<Vec<Bytes>>,
 }
 
-impl EndingPart {
-    fn at(address: PartAddress) -> EndingPart {
-        EndingPart {
+impl EndingParticipant {
+    fn at(address: ParticipantAddress) -> EndingParticipant {
+        EndingParticipant {
             address,
             units: Vec::new(),
             known: None,
@@ -127,7 +127,7 @@ impl EndingPart {
 struct Letter {
     id: AttemptId,
     round: u64,
-    part: usize,
+    participant: usize,
     /// Units apart from their anchor; empty = the message is for the anchor.
     units: Vec<Bytes>,
     /// It is a `Release`, for the leader that has the reservations.
@@ -155,30 +155,48 @@ impl Finisher {
     }
 
     /// All parts are prepared.
-    pub fn commit(&self, id: AttemptId, parts: Vec<PartAddress>, now_ms: u64, stores: &dyn Stores) {
+    pub fn commit(
+        &self,
+        id: AttemptId,
+        participants: Vec<ParticipantAddress>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
         self.with(now_ms, stores, |to| {
-            let ending = Ending::new(parts, true);
+            let ending = Ending::new(participants, true);
             to.inner.endings.insert(id, ending);
             to.enter(id, Stage::Committing);
             to.forget();
         });
     }
 
-    /// A part has refused. `parts` are all others.
-    pub fn abort(&self, id: AttemptId, parts: Vec<PartAddress>, now_ms: u64, stores: &dyn Stores) {
+    /// A part has refused. `participants` are all others.
+    pub fn abort(
+        &self,
+        id: AttemptId,
+        participants: Vec<ParticipantAddress>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
         self.with(now_ms, stores, |to| {
-            let ending = Ending::new(parts, true);
+            let ending = Ending::new(participants, true);
             to.inner.endings.insert(id, ending);
             to.enter(id, Stage::Aborting);
         });
     }
 
     /// Not all parts have answered. [`take_outcome`](Self::take_outcome) says what has become of them.
-    pub fn settle(&self, id: AttemptId, parts: Vec<PartAddress>, now_ms: u64, stores: &dyn Stores) {
+    pub fn settle(
+        &self,
+        id: AttemptId,
+        participants: Vec<ParticipantAddress>,
+        now_ms: u64,
+        stores: &dyn Stores,
+    ) {
         self.with(now_ms, stores, |to| {
             let ending = Ending {
                 is_awaited: true,
-                ..Ending::new(parts, true)
+                ..Ending::new(participants, true)
             };
             to.inner.endings.insert(id, ending);
             to.enter(id, Stage::Asking);
@@ -210,14 +228,14 @@ impl Finisher {
 
     /// The connection of an attempt has ended before all parts had answered. The next [`on_timer`](Self::on_timer)
     /// begins to find out what has become of it.
-    pub fn adopt(&self, id: AttemptId, parts: Vec<PartAddress>, is_refused: bool) {
+    pub fn adopt(&self, id: AttemptId, participants: Vec<ParticipantAddress>, is_refused: bool) {
         let stage = if is_refused {
             Stage::Aborting
         } else {
             Stage::Asking
         };
         self.change(|inner| {
-            inner.endings.insert(id, Ending::new(parts, true));
+            inner.endings.insert(id, Ending::new(participants, true));
             inner.enter(id, stage);
         });
     }
@@ -246,23 +264,25 @@ impl Finisher {
         } = orphan;
         self.with(now_ms, stores, |to| {
             // The address of a part is known to the head. The anchor's range has it, or the part was ended there.
-            let address = PartAddress {
+            let address = ParticipantAddress {
                 anchor,
-                ..PartAddress::default()
+                ..ParticipantAddress::default()
             };
-            let part = EndingPart {
+            let participant = EndingParticipant {
                 units,
-                ..EndingPart::at(address)
+                ..EndingParticipant::at(address)
             };
             if let Some(ending) = to.inner.endings.get_mut(&id) {
-                let is_new = |other: &EndingPart| other.address.anchor != part.address.anchor;
+                let is_new =
+                    |other: &EndingParticipant| other.address.anchor != participant.address.anchor;
                 if ending.stage == Stage::Asking
                     && !ending.is_complete
-                    && ending.parts.iter().all(is_new)
+                    && ending.participants.iter().all(is_new)
                 {
-                    ending.parts.push(part);
+                    ending.participants.push(participant);
                     ending.open += 1;
-                    let letter = Letter::new(id, ending.round, ending.parts.len() - 1, Vec::new());
+                    let letter =
+                        Letter::new(id, ending.round, ending.participants.len() - 1, Vec::new());
                     let first = to.inner.last_token + 1;
                     to.inner.post(letter);
                     to.send_from(first);
@@ -270,7 +290,7 @@ impl Finisher {
                 return;
             }
             let ending = Ending {
-                parts: vec![part],
+                participants: vec![participant],
                 forgets: is_door_gone,
                 ..Ending::new(Vec::new(), false)
             };
@@ -349,10 +369,13 @@ impl Finisher {
 }
 
 impl Ending {
-    fn new(parts: Vec<PartAddress>, is_complete: bool) -> Self {
+    fn new(participants: Vec<ParticipantAddress>, is_complete: bool) -> Self {
         Ending {
             stage: Stage::Asking,
-            parts: parts.into_iter().map(EndingPart::at).collect(),
+            participants: participants
+                .into_iter()
+                .map(EndingParticipant::at)
+                .collect(),
             is_complete,
             forgets: true,
             is_awaited: false,
@@ -363,12 +386,15 @@ impl Ending {
     }
 
     fn is(&self, kind: state::Kind) -> bool {
-        self.parts.iter().any(|part| part.known == Some(kind))
+        self.participants
+            .iter()
+            .any(|participant| participant.known == Some(kind))
     }
 
     /// What follows from the answers so far: the next stage, or nothing yet.
     fn decide(&self) -> Option<Stage> {
-        let prepared = |part: &EndingPart| part.known == Some(state::Kind::Prepared);
+        let prepared =
+            |participant: &EndingParticipant| participant.known == Some(state::Kind::Prepared);
         if self.is(state::Kind::Committed) {
             // Without a list, the head has been asked for it. If the head has nothing left, all was resolved.
             return match (self.is_complete, self.is(state::Kind::Refused)) {
@@ -380,17 +406,17 @@ impl Ending {
         if self.is(state::Kind::Refused) {
             return Some(Stage::Aborting);
         }
-        let all = self.is_complete && self.parts.iter().all(prepared);
+        let all = self.is_complete && self.participants.iter().all(prepared);
         all.then_some(Stage::Committing)
     }
 }
 
 impl Letter {
-    fn new(id: AttemptId, round: u64, part: usize, units: Vec<Bytes>) -> Self {
+    fn new(id: AttemptId, round: u64, participant: usize, units: Vec<Bytes>) -> Self {
         Letter {
             id,
             round,
-            part,
+            participant,
             units,
             release: None,
             first_ms: None,
@@ -434,19 +460,22 @@ impl Inner {
         self.rounds += 1;
         ending.stage = stage;
         ending.round = self.rounds;
-        let wants = |part: &&(usize, &EndingPart)| match stage {
-            Stage::Asking => part.1.known.is_none(),
+        let wants = |participant: &&(usize, &EndingParticipant)| match stage {
+            Stage::Asking => participant.1.known.is_none(),
             Stage::Aborting => {
-                part.1.known != Some(state::Kind::Refused) || !part.1.units.is_empty()
+                participant.1.known != Some(state::Kind::Refused) || !participant.1.units.is_empty()
             }
             _ => true,
         };
-        let parts = ending.parts.iter().enumerate();
-        let parts: Vec<usize> = parts.filter(|p| wants(&p)).map(|(at, _)| at).collect();
-        ending.open = parts.len();
+        let participants = ending.participants.iter().enumerate();
+        let participants: Vec<usize> = participants
+            .filter(|p| wants(&p))
+            .map(|(at, _)| at)
+            .collect();
+        ending.open = participants.len();
         let round = ending.round;
-        for part in parts {
-            self.post(Letter::new(id, round, part, Vec::new()));
+        for participant in participants {
+            self.post(Letter::new(id, round, participant, Vec::new()));
         }
     }
 }
@@ -505,21 +534,21 @@ impl Turn<'_> {
         let Some(ending) = ending.filter(|ending| ending.round == letter.round) else {
             return;
         };
-        let part = &ending.parts[letter.part];
+        let participant = &ending.participants[letter.participant];
         let body = match ending.stage {
             Stage::Asking => Kind::Probe(Probe {
-                address: Some(part.address.clone()),
+                address: Some(participant.address.clone()),
             }),
             Stage::Committing => Kind::Commit(Commit {
-                anchor: part.address.anchor.clone(),
+                anchor: participant.address.anchor.clone(),
                 units: letter.units.clone(),
             }),
             Stage::Aborting => Kind::Abort(Abort {
-                address: Some(part.address.clone()),
+                address: Some(participant.address.clone()),
                 units: letter.units.clone(),
             }),
             Stage::Forgetting => Kind::Forget(Forget {
-                anchor: part.address.anchor.clone(),
+                anchor: participant.address.anchor.clone(),
             }),
             Stage::Over => return,
         };
@@ -528,7 +557,7 @@ impl Turn<'_> {
             self.finisher.cache.suspect(asked);
             self.finisher.cache.refresh(&mut self.inner.routes);
         }
-        let key = letter.units.first().unwrap_or(&part.address.anchor);
+        let key = letter.units.first().unwrap_or(&participant.address.anchor);
         letter.tries += 1;
         letter.asked = None;
         let after_ms = match self.inner.routes.cache.lookup(key) {
@@ -588,11 +617,11 @@ impl Turn<'_> {
         match (ending.stage, wire::answer(response)) {
             (Stage::Asking, Ok(Answer::State(state))) if state.kind() != state::Kind::Later => {
                 ending.open -= 1;
-                self.told(id, letter.part, state);
+                self.told(id, letter.participant, state);
             }
             (Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
                 ending.open -= 1;
-                self.part_done(&letter, apart.units);
+                self.participant_done(&letter, apart.units);
                 self.end_if_done(id);
             }
             (Stage::Forgetting, Ok(_)) => {
@@ -621,14 +650,14 @@ impl Turn<'_> {
                 now_ms: self.now_ms,
                 deadline_ms: u64::MAX,
                 tries: 1,
-                at_once: letter.at_once,
                 read_only: true,
                 asked,
                 news,
             };
-            if let Action::RetryAt { when_ms: at_ms, .. } = policy.next(error, &attempt) {
+            if let Action::RetryAt { when_ms: at_ms, .. } =
+                policy.next(error, &attempt, &mut letter.at_once)
+            {
                 if at_ms == self.now_ms {
-                    letter.at_once += 1;
                     when_ms = at_ms;
                 }
             }
@@ -638,7 +667,7 @@ impl Turn<'_> {
             ) && !news
             {
                 let ending = &self.inner.endings[&letter.id];
-                let anchor = &ending.parts[letter.part].address.anchor;
+                let anchor = &ending.participants[letter.participant].address.anchor;
                 (self.missed)(letter.units.first().unwrap_or(anchor));
             }
         }
@@ -656,29 +685,33 @@ impl Turn<'_> {
     }
 
     /// Takes in what a range knows of a part.
-    fn told(&mut self, id: AttemptId, part: usize, state: State) {
+    fn told(&mut self, id: AttemptId, participant: usize, state: State) {
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
         let kind = state.kind();
-        ending.parts[part].known = Some(kind);
-        ending.parts[part].replies = state.replies.map(|replies| replies.replies);
-        let mut news: Vec<PartAddress> = Vec::new();
+        ending.participants[participant].known = Some(kind);
+        ending.participants[participant].replies = state.replies.map(|replies| replies.replies);
+        let mut news: Vec<ParticipantAddress> = Vec::new();
         if !ending.is_complete {
-            ending.is_complete = !state.parts.is_empty();
-            news.extend(state.parts);
+            ending.is_complete = !state.participants.is_empty();
+            news.extend(state.participants);
             news.extend(state.head);
         }
         let mut letters = Vec::new();
         for address in news {
             let anchor = &address.anchor;
-            let known = |part: &EndingPart| part.address.anchor == anchor;
-            if let Some(part) = ending.parts.iter_mut().find(|part| known(part)) {
-                part.address = address;
+            let known = |participant: &EndingParticipant| participant.address.anchor == anchor;
+            if let Some(participant) = ending
+                .participants
+                .iter_mut()
+                .find(|participant| known(participant))
+            {
+                participant.address = address;
                 continue;
             }
-            ending.parts.push(EndingPart::at(address));
+            ending.participants.push(EndingParticipant::at(address));
             ending.open += 1;
-            let part = ending.parts.len() - 1;
-            letters.push(Letter::new(id, ending.round, part, Vec::new()));
+            let participant = ending.participants.len() - 1;
+            letters.push(Letter::new(id, ending.round, participant, Vec::new()));
         }
         let next = ending.decide();
         let first = self.inner.last_token + 1;
@@ -688,15 +721,15 @@ impl Turn<'_> {
         };
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
         if ending.is_awaited {
-            let replies = |part: &mut EndingPart| {
-                let replies = part.replies.take()?;
-                Some((part.address.anchor.clone(), replies))
+            let replies = |participant: &mut EndingParticipant| {
+                let replies = participant.replies.take()?;
+                Some((participant.address.anchor.clone(), replies))
             };
             ending.outcome = Some(match stage {
                 Stage::Aborting => AttemptOutcome::Aborted,
-                _ => {
-                    AttemptOutcome::Committed(ending.parts.iter_mut().filter_map(replies).collect())
-                }
+                _ => AttemptOutcome::Committed(
+                    ending.participants.iter_mut().filter_map(replies).collect(),
+                ),
             });
         }
         if stage == Stage::Forgetting && !ending.forgets {
@@ -708,11 +741,11 @@ impl Turn<'_> {
     }
 
     /// A range has committed or aborted its units. Those that lie elsewhere come next.
-    fn part_done(&mut self, letter: &Letter, apart: Vec<Bytes>) {
+    fn participant_done(&mut self, letter: &Letter, apart: Vec<Bytes>) {
         let ending = self.inner.endings.get_mut(&letter.id).expect("just seen");
         let mut units = apart;
         if letter.units.is_empty() {
-            units.append(&mut ending.parts[letter.part].units);
+            units.append(&mut ending.participants[letter.participant].units);
         }
         units.sort_unstable();
         units.dedup();
@@ -741,7 +774,7 @@ impl Turn<'_> {
                 } else {
                     0
                 },
-                ..Letter::new(letter.id, letter.round, letter.part, units)
+                ..Letter::new(letter.id, letter.round, letter.participant, units)
             });
         }
         self.send_from(first);

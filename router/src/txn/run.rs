@@ -10,24 +10,24 @@
 //! - Each run ends in exactly one answer, also if each try makes progress and then fails. If it is dropped before, the
 //!   [`finisher`](super::finisher) takes over what it has begun.
 //!
-//! This file has the course of a try, [`parts`] what it sends to each range, [`setbacks`] what follows when it fails,
-//! [`aside`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`room`] the memory that it needs.
+//! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
+//! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
-mod aside;
 mod nodes;
-mod parts;
-mod room;
+mod offload;
+mod participants;
+mod reply_memory;
 mod setbacks;
 
-use self::aside::{Computed, Held};
-use self::room::Room;
+use self::offload::{Computed, Held};
+use self::reply_memory::ReplyMemory;
 use super::finisher::{AttemptOutcome, FINISHERS};
-use super::wire::{self, Answer, AttemptId, PartAddress, Place};
+use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
 use super::work::{Next, Vote, Work};
 use super::{count, Transactions};
 use crate::cache::{SentTo, Snapshot};
 use crate::retry::DoorError;
-use crate::stores::{Claim, Stores};
+use crate::stores::{Reservation, Stores};
 use crate::trace;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Kind, Reserve, Step};
@@ -98,13 +98,13 @@ pub struct Run {
     repeats: u32,
     /// The units that the work has named in any try, and whether it may write them.
     units: BTreeMap<Bytes, bool>,
-    keys_claim: Option<Claim>,
+    keys_reservation: Option<Reservation>,
     why: Failure,
     /// The first unit of those that are being reserved.
     waits_for: Bytes,
     // Of the current try:
     id: Option<AttemptId>,
-    parts: Vec<Part>,
+    participants: Vec<Participant>,
     stage: Stage,
     /// What the current stage has asked.
     calls: Vec<Call>,
@@ -112,7 +112,7 @@ pub struct Run {
     open: usize,
     /// The replies to the commands of the current stage.
     replies: Vec<Vote>,
-    room: Room,
+    reply_memory: ReplyMemory,
     /// When the current stage has lasted too long, or a pause is over.
     timer_ms: u64,
     /// When the leaders are told to keep what they have reserved.
@@ -124,16 +124,16 @@ pub struct Run {
 }
 
 /// What the transaction does in one range.
-struct Part {
+struct Participant {
     place: Place,
     /// The first of its units.
     anchor: Bytes,
     steps: u32,
-    state: PartState,
+    state: ParticipantState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum PartState {
+enum ParticipantState {
     /// Nothing but steps was sent.
     Begun,
     /// `Prepare` was sent.
@@ -147,16 +147,16 @@ enum PartState {
     Lost,
 }
 
-impl PartState {
+impl ParticipantState {
     /// Whether the part will never be prepared, so that the attempt can't commit.
     fn has_failed(self) -> bool {
-        matches!(self, PartState::No | PartState::Undelivered)
+        matches!(self, ParticipantState::No | ParticipantState::Undelivered)
     }
 }
 
 struct Call {
     /// Index of the part; none of a question about a leader.
-    part: usize,
+    participant: usize,
     asked: SentTo,
     /// Indexes of the commands.
     of: Vec<usize>,
@@ -220,17 +220,17 @@ impl Run {
             fruitless: 0,
             repeats: 0,
             units: BTreeMap::new(),
-            keys_claim: None,
+            keys_reservation: None,
             why: Failure::Door(DoorError::Unavailable(why.into())),
             waits_for: Bytes::new(),
             id: None,
-            parts: Vec::new(),
+            participants: Vec::new(),
             stage: Stage::Paused,
             calls: Vec::new(),
             first_token: 0,
             open: 0,
             replies: Vec::new(),
-            room: Room::default(),
+            reply_memory: ReplyMemory::default(),
             timer_ms: 0,
             stay_ms: 0,
             votes_until_ms: 0,
@@ -275,10 +275,10 @@ impl Run {
         call.is_open = false;
         self.open -= 1;
         let bytes = response.as_ref().map_or(0, Bytes::len);
-        self.room.add(bytes, io.stores);
+        self.reply_memory.add(bytes, io.stores);
         // Once `Prepare` is sent, the ranges decide.
-        let flow = if self.room.is_exceeded() && !matches!(self.stage, Stage::Voting) {
-            Flow::End(Err(room::no_memory()))
+        let flow = if self.reply_memory.is_exceeded() && !matches!(self.stage, Stage::Voting) {
+            Flow::End(Err(reply_memory::no_memory()))
         } else {
             self.heard(index, response, io)
         };
@@ -312,7 +312,7 @@ impl Run {
             Stage::Voting => {
                 for call in self.calls.iter_mut().filter(|call| call.is_open) {
                     call.is_open = false;
-                    self.parts[call.part].state = PartState::Lost;
+                    self.participants[call.participant].state = ParticipantState::Lost;
                 }
                 self.open = 0;
                 self.count_votes(io)
@@ -335,7 +335,7 @@ impl Run {
                 Flow::Again(pause_ms) => pause_ms,
             };
             self.let_go(io);
-            self.room = Room::default();
+            self.reply_memory = ReplyMemory::default();
             if self.conflicts + self.fruitless + self.repeats <= PATIENT_TRIES {
                 self.tries_until_ms = self.deadline_ms;
             }
@@ -357,7 +357,10 @@ impl Run {
     fn carry_out(&mut self, next: Next, io: Io<'_>) -> Flow {
         let holds = match &next {
             Next::Reply(reply) => {
-                debug_assert!(self.parts.iter().all(|part| part.steps == 0));
+                debug_assert!(self
+                    .participants
+                    .iter()
+                    .all(|participant| participant.steps == 0));
                 return Flow::End(Ok(reply.clone()));
             }
             Next::GiveUp(reply) => return Flow::End(Ok(reply.clone())),
@@ -367,7 +370,7 @@ impl Run {
                 count(&self.shared.metrics.reads_repeated);
                 return Flow::Again(self.pause_after(self.repeats));
             }
-            Next::Aside => return self.compute_aside(Vec::new(), io),
+            Next::Offload => return self.offload_work(Vec::new(), io),
             Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),
             Next::Look(_) => false,
             Next::Step(asks) | Next::Commit(asks) => {
@@ -390,7 +393,7 @@ impl Run {
             Next::Look(asks) => (asks, Stage::Looking),
             Next::Step(asks) => (asks, Stage::Stepping),
             Next::Commit(asks) => (asks, Stage::Voting),
-            Next::Reply(_) | Next::GiveUp(_) | Next::Again | Next::Aside | Next::Inquire(_) => {
+            Next::Reply(_) | Next::GiveUp(_) | Next::Again | Next::Offload | Next::Inquire(_) => {
                 return self.carry_out(next, io)
             }
         };
@@ -421,25 +424,34 @@ impl Run {
         *self.id.get_or_insert_with(|| self.shared.next_id())
     }
 
-    fn addresses(&self, which: impl Fn(PartState) -> bool) -> Vec<PartAddress> {
-        let parts = self.parts.iter().filter(|part| which(part.state));
-        parts
-            .map(|part| part.place.address(part.anchor.clone()))
+    fn addresses(&self, which: impl Fn(ParticipantState) -> bool) -> Vec<ParticipantAddress> {
+        let participants = self
+            .participants
+            .iter()
+            .filter(|participant| which(participant.state));
+        participants
+            .map(|participant| participant.place.address(participant.anchor.clone()))
             .collect()
     }
 
     fn send(&mut self, sends: Vec<Letter>, io: Io<'_>) {
         self.expect(sends.len());
-        for (part, of, body) in sends {
-            self.call(part, self.parts[part].place, of, body, io);
+        for (participant, of, body) in sends {
+            self.call(
+                participant,
+                self.participants[participant].place,
+                of,
+                body,
+                io,
+            );
         }
     }
 
     /// Sends the next of the requests that are [expected](Self::expect).
-    fn call(&mut self, part: usize, place: Place, of: Vec<usize>, body: Body, io: Io<'_>) {
+    fn call(&mut self, participant: usize, place: Place, of: Vec<usize>, body: Body, io: Io<'_>) {
         let token = self.first_token + self.calls.len() as u64;
         self.calls.push(Call {
-            part,
+            participant,
             asked: asked(place),
             of,
             is_open: true,
@@ -471,7 +483,7 @@ impl Run {
         // All leaders are found before the first unit is held.
         let mut unknown = Vec::new();
         for (_, group) in &groups {
-            if let Err(route) = self.part(&[(group[0].unit.clone(), true)]) {
+            if let Err(route) = self.participant(&[(group[0].unit.clone(), true)]) {
                 unknown.push((group[0].unit.clone(), route));
             }
         }
@@ -493,25 +505,26 @@ impl Run {
             return self.ask(next, io);
         };
         self.waits_for = group[0].unit.clone();
-        let part = self.part(&[(self.waits_for.clone(), true)]);
-        let part = part.expect("all leaders were known, and routes do not change during a try");
+        let participant = self.participant(&[(self.waits_for.clone(), true)]);
+        let participant =
+            participant.expect("all leaders were known, and routes do not change during a try");
         let step = Step {
             commands: None,
-            number: self.parts[part].steps,
+            number: self.participants[participant].steps,
             reserve: group,
             wait: true,
         };
-        self.parts[part].steps += 1;
+        self.participants[participant].steps += 1;
         let id = self.id();
         self.timer_ms = self.deadline_ms;
         let body = wire::body(id, Kind::Step(step));
-        self.send(vec![(part, Vec::new(), body)], io);
+        self.send(vec![(participant, Vec::new(), body)], io);
         Flow::Wait
     }
 
     fn heard(&mut self, index: usize, response: Response, io: Io<'_>) -> Flow {
         let call = &mut self.calls[index];
-        let (part, asked, of) = (call.part, call.asked, std::mem::take(&mut call.of));
+        let (participant, asked, of) = (call.participant, call.asked, std::mem::take(&mut call.of));
         match &mut self.stage {
             Stage::Seeking { news } => {
                 if let Err(error) = response {
@@ -556,25 +569,25 @@ impl Run {
             },
             Stage::Voting => match wire::answer(response) {
                 Ok(Answer::Yes(answer)) => {
-                    self.parts[part].state = PartState::Yes;
-                    if !self.room.is_exceeded() {
+                    self.participants[participant].state = ParticipantState::Yes;
+                    if !self.reply_memory.is_exceeded() {
                         self.note(&of, answer.replies, Vote::Yes);
                     }
                     self.count_votes(io)
                 }
                 Ok(Answer::No(answer)) => {
-                    self.parts[part].state = PartState::No;
+                    self.participants[participant].state = ParticipantState::No;
                     self.note(&of, answer.replies, Vote::No);
                     self.count_votes(io)
                 }
                 Err(RequestError::OutcomeUnknown(_)) | Ok(Answer::Done(_) | Answer::State(_)) => {
-                    self.parts[part].state = PartState::Lost;
+                    self.participants[participant].state = ParticipantState::Lost;
                     self.count_votes(io)
                 }
                 answer => {
-                    self.parts[part].state = match answer {
-                        Ok(_) => PartState::No,
-                        Err(_) => PartState::Undelivered,
+                    self.participants[participant].state = match answer {
+                        Ok(_) => ParticipantState::No,
+                        Err(_) => ParticipantState::Undelivered,
                     };
                     self.not_taken(asked, answer, io)
                 }
@@ -623,8 +636,15 @@ impl Run {
     }
 
     fn count_votes(&mut self, io: Io<'_>) -> Flow {
-        let has = |state| self.parts.iter().any(|part| part.state == state);
-        let is_refused = self.parts.iter().any(|part| part.state.has_failed());
+        let has = |state| {
+            self.participants
+                .iter()
+                .any(|participant| participant.state == state)
+        };
+        let is_refused = self
+            .participants
+            .iter()
+            .any(|participant| participant.state.has_failed());
         if self.open > 0 && (!is_refused || self.work.wants_all_votes()) {
             return Flow::Wait;
         }
@@ -632,35 +652,39 @@ impl Run {
             self.let_go(io);
             return self.refused(io);
         }
-        let is_lost = has(PartState::Lost);
+        let is_lost = has(ParticipantState::Lost);
         let id = self.id();
         if is_lost {
             count(&self.shared.metrics.disturbed);
-            let parts = self.addresses(|_| true);
-            self.shared.finisher.settle(id, parts, io.now_ms, io.stores);
+            let participants = self.addresses(|_| true);
+            self.shared
+                .finisher
+                .settle(id, participants, io.now_ms, io.stores);
             self.stage = Stage::Settling;
             self.votes_until_ms = self.votes_until_ms.max(io.now_ms + VOTES_MS);
             self.timer_ms = io.now_ms + POLL_MS;
             return Flow::Wait;
         }
-        let parts = self.addresses(|_| true);
-        self.shared.finisher.commit(id, parts, io.now_ms, io.stores);
+        let participants = self.addresses(|_| true);
+        self.shared
+            .finisher
+            .commit(id, participants, io.now_ms, io.stores);
         self.committed(io)
     }
 
     /// Answers the client: the transaction has taken effect.
     fn committed(&mut self, io: Io<'_>) -> Flow {
         count(&self.shared.metrics.committed);
-        self.parts.clear();
+        self.participants.clear();
         let replies = self.take_replies();
-        let is_lost = replies.is_none() && !self.room.is_exceeded();
+        let is_lost = replies.is_none() && !self.reply_memory.is_exceeded();
         match replies.and_then(|replies| self.compute_here(replies, io)) {
             Some(Next::Reply(reply)) => Flow::End(Ok(reply)),
             Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
             None => match self.work.without_replies() {
                 Some(reply) => Flow::End(Ok(reply)),
                 None if is_lost => self.without_answer(DoorError::ReplyLost, "a leader was lost"),
-                None if self.work.is_read_only() => Flow::End(Err(room::no_memory())),
+                None if self.work.is_read_only() => Flow::End(Err(reply_memory::no_memory())),
                 None => {
                     let why = "this node has too little memory for it";
                     Flow::End(Err(Failure::Door(DoorError::ReplyLost(why.into()))))
@@ -684,30 +708,36 @@ impl Run {
         match self.shared.finisher.take_outcome(id) {
             Some(AttemptOutcome::Committed(replies)) => {
                 for (anchor, replies) in replies {
-                    let part = self.parts.iter().position(|part| part.anchor == anchor);
-                    let call = self.calls.iter().find(|call| Some(call.part) == part);
+                    let participant = self
+                        .participants
+                        .iter()
+                        .position(|participant| participant.anchor == anchor);
+                    let call = self
+                        .calls
+                        .iter()
+                        .find(|call| Some(call.participant) == participant);
                     let of = call.map_or(Vec::new(), |call| call.of.clone());
                     self.note(&of, replies, Vote::Yes);
                 }
                 self.committed(io)
             }
             Some(AttemptOutcome::Aborted) if io.now_ms >= self.asked_ms + MARKS_KEPT_MS => {
-                count(&self.shared.metrics.unknown);
-                self.parts.clear();
+                self.count_unknown();
+                self.participants.clear();
                 let why = "this process has stood still";
                 self.without_answer(DoorError::OutcomeUnknown, why)
             }
             Some(AttemptOutcome::Aborted) => {
-                self.parts.clear();
+                self.participants.clear();
                 self.why = Failure::Door(DoorError::Unavailable("a leader was lost".into()));
                 self.disturbed += 1;
                 Flow::Again(self.pause(true))
             }
             // The ranges that have voted keep their locks until the finisher knows the outcome (unknown-is-over).
             None if io.now_ms >= self.votes_until_ms => {
-                count(&self.shared.metrics.unknown);
+                self.count_unknown();
                 self.shared.finisher.lose_interest(id);
-                self.parts.clear();
+                self.participants.clear();
                 let why = "a range that has a part in the transaction does not answer";
                 self.without_answer(DoorError::OutcomeUnknown, why)
             }
@@ -718,15 +748,25 @@ impl Run {
         }
     }
 
+    /// Counts a write whose outcome is unknown. A read is tried again instead.
+    fn count_unknown(&self) {
+        if !self.work.is_read_only() {
+            count(&self.shared.metrics.unknown);
+        }
+    }
+
     /// The leaders that may have reservations, and nothing else, of the attempt.
     fn stepped(&self) -> Vec<Place> {
-        let has = |part: &&Part| {
-            matches!(part.state, PartState::Begun | PartState::Undelivered) && part.steps > 0
+        let has = |participant: &&Participant| {
+            matches!(
+                participant.state,
+                ParticipantState::Begun | ParticipantState::Undelivered
+            ) && participant.steps > 0
         };
-        self.parts
+        self.participants
             .iter()
             .filter(has)
-            .map(|part| part.place)
+            .map(|participant| participant.place)
             .collect()
     }
 
@@ -745,7 +785,7 @@ impl Run {
             };
             // Nobody waits for the response.
             let token = TOKENS | self.shared.take_tokens(1);
-            let place = self.parts[call.part].place;
+            let place = self.participants[call.participant].place;
             place.send(body, self.mark, io.stores, io.sink, token);
         }
         self.open = 0;
@@ -762,17 +802,21 @@ impl Run {
     fn let_go(&mut self, io: Io<'_>) {
         self.forget_calls(io);
         let Some(id) = self.id.take() else {
-            return self.parts.clear();
+            return self.participants.clear();
         };
-        let is_prepared =
-            |state| matches!(state, PartState::Asked | PartState::Yes | PartState::Lost);
+        let is_prepared = |state| {
+            matches!(
+                state,
+                ParticipantState::Asked | ParticipantState::Yes | ParticipantState::Lost
+            )
+        };
         let prepared = self.addresses(is_prepared);
         if !prepared.is_empty() {
             let finisher = &self.shared.finisher;
             finisher.abort(id, prepared, io.now_ms, io.stores);
         }
         let places = self.stepped();
-        self.parts.clear();
+        self.participants.clear();
         if !places.is_empty() {
             let finisher = &self.shared.finisher;
             finisher.release(id, places, io.now_ms, io.stores);
@@ -785,9 +829,12 @@ impl Drop for Run {
         let Some(id) = self.id else { return };
         match self.stage {
             Stage::Voting => {
-                let refused = self.parts.iter().any(|part| part.state.has_failed());
-                let parts = self.addresses(|state| !state.has_failed());
-                self.shared.finisher.adopt(id, parts, refused);
+                let refused = self
+                    .participants
+                    .iter()
+                    .any(|participant| participant.state.has_failed());
+                let participants = self.addresses(|state| !state.has_failed());
+                self.shared.finisher.adopt(id, participants, refused);
             }
             Stage::Settling => self.shared.finisher.lose_interest(id),
             _ => self.shared.finisher.release_soon(id, self.stepped()),

@@ -8,7 +8,7 @@ use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
 use rangekv_proto::{Body, Mark, RangeId, ReplySink, Request, RequestError, Response, StoreId};
 use std::sync::Arc;
 
-pub use rangekv_proto::internal::PartAddress;
+pub use rangekv_proto::internal::ParticipantAddress;
 pub use rangekv_proto::AttemptId;
 pub use txn_reply::Kind as Answer;
 
@@ -62,8 +62,8 @@ impl Place {
     }
 
     /// The address of the part that lies here.
-    pub fn address(self, anchor: Bytes) -> PartAddress {
-        PartAddress {
+    pub fn address(self, anchor: Bytes) -> ParticipantAddress {
+        ParticipantAddress {
             anchor,
             range: self.range.0,
             version: self.version,

@@ -34,17 +34,17 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     );
     let mut store = Stopped::open(&args.data_dir)?;
     let (id, name) = (plan.id(), store.identity.name.clone());
-    let part = check(&plan, &store)?;
-    let Some(part) = part else {
+    let participant = check(&plan, &store)?;
+    let Some(participant) = participant else {
         return Ok(format!("{name} has done its part of plan {id} already"));
     };
     if !args.yes_i_accept_data_loss {
         agree(&id, &name)?;
     }
-    for range in &part.ends {
+    for range in &participant.ends {
         store.survivors[range].stand_down(&mut store.log);
     }
-    for range in &part.alone {
+    for range in &participant.alone {
         let survivor = &store.survivors[range];
         let writes = if *range == PLACEMENT_RANGE {
             Some(forget_lost(&plan, &store, survivor)?)
@@ -61,8 +61,8 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     Ok(format!(
         "{name}: {} ranges live on here alone, {} end here. Start it when every survivor has done \
          its part of plan {id}.",
-        part.alone.len(),
-        part.ends.len()
+        participant.alone.len(),
+        participant.ends.len()
     ))
 }
 
@@ -77,7 +77,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
         "{} was not surveyed for this plan: survey it, and plan again",
         me.name
     );
-    let mut part = RangesHere {
+    let mut participant = RangesHere {
         alone: Vec::new(),
         ends: Vec::new(),
     };
@@ -86,9 +86,9 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
             continue;
         };
         if *on == me.store {
-            part.alone.push(RangeId(range.range));
+            participant.alone.push(RangeId(range.range));
         } else if ends_on.contains(&me.store) {
-            part.ends.push(RangeId(range.range));
+            participant.ends.push(RangeId(range.range));
         }
     }
     let is_alone = |range: &RangeId| {
@@ -97,7 +97,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
         members.is_some_and(|(id, d)| d.replicas.len() == 1 && d.replicas[0].id == id)
     };
     let has_ended = |range: &RangeId| !store.survivors.contains_key(range);
-    if part.alone.iter().all(is_alone) && part.ends.iter().all(has_ended) {
+    if participant.alone.iter().all(is_alone) && participant.ends.iter().all(has_ended) {
         return Ok(None);
     }
     anyhow::ensure!(
@@ -106,7 +106,7 @@ fn check(plan: &Plan, store: &Stopped) -> anyhow::Result<Option<RangesHere>> {
          it, and this one could make two histories of its ranges; survey all survivors and plan again",
         me.name
     );
-    Ok(Some(part))
+    Ok(Some(participant))
 }
 
 fn counter(value: &[u8]) -> Option<u64> {

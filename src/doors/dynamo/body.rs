@@ -32,11 +32,11 @@ pub fn word_for_hash(request: &Parts) -> Option<&str> {
     header(request, PAYLOAD).filter(|word| *word == UNSIGNED || word.starts_with("STREAMING-"))
 }
 
-/// The body as it was sent. While it arrives, its bytes take permits of `room`, and `claim` is asked for them.
+/// The body as it was sent. While it arrives, its bytes take permits of `memory_budget`, and `reserve` is asked for them.
 pub async fn read(
     mut body: Body,
-    room: Option<&Semaphore>,
-    claim: fn(usize) -> bool,
+    memory_budget: Option<&Semaphore>,
+    reserve: fn(usize) -> bool,
 ) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut taken: Option<SemaphorePermit<'_>> = None;
@@ -49,8 +49,9 @@ pub async fn read(
             return Err(error);
         }
         if length > FREE_BYTES {
-            let more = room.map(|room| room.try_acquire_many(data.len() as u32));
-            let Some(more) = more.transpose().ok().filter(|_| claim(data.len())) else {
+            let more = memory_budget
+                .map(|memory_budget| memory_budget.try_acquire_many(data.len() as u32));
+            let Some(more) = more.transpose().ok().filter(|_| reserve(data.len())) else {
                 drop((bytes, taken));
                 discard(body).await;
                 let why = "too many large requests are arriving at the same time";
@@ -182,12 +183,14 @@ mod tests {
 
     #[tokio::test]
     async fn half_a_body_holds_room_until_its_connection_ends() {
-        let room = Semaphore::new(3 * FREE_BYTES);
+        let memory_budget = Semaphore::new(3 * FREE_BYTES);
         let half =
             stream::iter([std::io::Result::Ok(vec![0; 3 * FREE_BYTES])]).chain(stream::pending());
-        let mut stalled = Box::pin(read(Body::from_stream(half), Some(&room), |_| true));
+        let mut stalled = Box::pin(read(Body::from_stream(half), Some(&memory_budget), |_| {
+            true
+        }));
         assert!((&mut stalled).now_or_never().is_none());
-        let whole = |bytes| read(vec![0; bytes].into(), Some(&room), |_| true);
+        let whole = |bytes| read(vec![0; bytes].into(), Some(&memory_budget), |_| true);
         assert_eq!(
             whole(FREE_BYTES + 1).await.unwrap_err().kind,
             Exception::Throttling

@@ -26,7 +26,7 @@ const STEP_BYTES: u32 = 1 << 20;
 struct Count {
     items: u64,
     bytes: u64,
-    is_walking: bool,
+    is_scanning: bool,
     /// No walk begins before this time.
     due: Option<Instant>,
 }
@@ -34,15 +34,15 @@ struct Count {
 impl Count {
     /// Whether a walk begins now.
     fn begin(&mut self, now: Instant) -> bool {
-        let begins = !self.is_walking && self.due.is_none_or(|due| now >= due);
-        self.is_walking |= begins;
+        let begins = !self.is_scanning && self.due.is_none_or(|due| now >= due);
+        self.is_scanning |= begins;
         begins
     }
 
     /// `found` has items and bytes, unless the walk has failed.
     fn end(&mut self, began: Instant, now: Instant, found: Option<(u64, u64)>) {
         (self.items, self.bytes) = found.unwrap_or((self.items, self.bytes));
-        self.is_walking = false;
+        self.is_scanning = false;
         self.due = Some(now + rest(now - began));
     }
 }

@@ -1,23 +1,23 @@
 //! The DynamoDB door: takes HTTP requests and sends commands to ranges.
 //!
 //! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. `ranges.rs` reaches the ranges.
-//! `catalog.rs` caches the tables, and `count.rs` counts their items. `chores.rs` removes deleted and expired records.
+//! `catalog.rs` caches the tables, and `count.rs` counts their items. `background_jobs.rs` removes deleted and expired records.
 //!
 //! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `room.rs` bounds its
 //! memory. `audit.rs` records refusals.
 
 mod audit;
+mod background_jobs;
 mod body;
 mod catalog;
-mod chores;
 mod compression;
 mod count;
+mod memory_budget;
 mod ranges;
-mod room;
 mod server;
 mod signature;
 mod verifier;
 
-pub use chores::run as chores;
+pub use background_jobs::run as background_jobs;
 pub use server::{counters, run};
 pub use verifier::Verifier;

@@ -2,7 +2,7 @@
 
 use super::catalog::Catalog;
 use super::count::Counts;
-use super::room;
+use super::memory_budget;
 use crate::clock;
 use crate::node::calls::Target;
 use crate::node::memory::request;
@@ -63,15 +63,15 @@ impl Backend for Ranges {
 
     fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
         let decoded = backend::decode(reply)?;
-        if !room::claim_items(&decoded, reply.len()) {
+        if !memory_budget::reserve_for_items(&decoded, reply.len()) {
             return Err(no_memory_for(&decoded, read_only).into());
         }
         Ok(decoded)
     }
 
-    fn claim(&self, bytes: usize) -> Result<(), DynamoError> {
-        let fits = bytes < request::FREE_BYTES || request::claim(bytes);
-        fits.then_some(()).ok_or_else(room::no_memory)
+    fn reserve(&self, bytes: usize) -> Result<(), DynamoError> {
+        let fits = bytes < request::FREE_BYTES || request::reserve(bytes);
+        fits.then_some(()).ok_or_else(memory_budget::no_memory)
     }
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
@@ -79,7 +79,7 @@ impl Backend for Ranges {
         let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
-        match decoded.filter(|decoded| !room::claim_items(decoded, reply.len())) {
+        match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
             Some(decoded) => Err(Failure::Door(no_memory_for(&decoded, read_only))),
             None => Ok(reply),
         }

@@ -4,12 +4,12 @@
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
 use super::compression::{self, Coding};
+use super::memory_budget::{self, ParseBudget};
 use super::ranges::{uuid, Ranges};
-use super::room::{self, Room};
 use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
-use crate::node::identity::seat::Seat;
+use crate::node::identity::membership::Membership;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
 use crate::pages::Pages;
@@ -38,13 +38,13 @@ const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 
 /// What requests need.
 struct Door {
-    seat: Arc<Seat>,
+    membership: Arc<Membership>,
     node: Arc<OnceLock<Arc<Running>>>,
     ranges: OnceLock<Ranges>,
     counters: Arc<DoorCounters>,
     pages: Pages,
     verifier: Verifier,
-    room: Room,
+    memory_budget: ParseBudget,
 }
 
 impl Door {
@@ -52,16 +52,19 @@ impl Door {
     fn ranges(&self) -> Result<&Ranges, DynamoError> {
         match self.node.get() {
             Some(node) => Ok(self.ranges.get_or_init(|| Ranges::new(node.clone()))),
-            None if self.seat.identity().is_some() => {
-                let why = format!("{} is starting", self.seat.name());
+            None if self.membership.identity().is_some() => {
+                let why = format!("{} is starting", self.membership.name());
                 Err(DynamoError::new(Exception::Unavailable, why))
             }
             None => {
                 let why = self
-                    .seat
+                    .membership
                     .notice()
                     .unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
-                let why = format!("{} is waiting to be initialised: {why}", self.seat.name());
+                let why = format!(
+                    "{} is waiting to be initialised: {why}",
+                    self.membership.name()
+                );
                 Err(DynamoError::new(Exception::Unavailable, why))
             }
         }
@@ -80,17 +83,18 @@ pub fn counters() -> Arc<DoorCounters> {
 /// Serves until `closing` ends; requests that were read are answered.
 pub async fn run(
     gate: Gate,
-    seat: Arc<Seat>,
+    membership: Arc<Membership>,
     node: Arc<OnceLock<Arc<Running>>>,
     counters: Arc<DoorCounters>,
     pages: Pages,
     verifier: Verifier,
     closing: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let room = u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
+    let memory_budget =
+        u32::try_from(2 * Budget::of_this_process(None).replies).unwrap_or(u32::MAX);
     let door = Door {
-        room: Room::new(room),
-        seat,
+        memory_budget: ParseBudget::new(memory_budget),
+        membership,
         node,
         ranges: OnceLock::new(),
         counters: counters.clone(),
@@ -241,9 +245,9 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
                 .admit(&ranges.node, visitor, &parts, body, &mut caller.access)
                 .await?;
             visitor.trust();
-            let _room = door.room.take(&admitted).await?;
+            let _room = door.memory_budget.take(&admitted).await?;
             json = admitted;
-            room::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
+            memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };
         // Pinned here, so that the futures around it don't each hold a copy.
         request::run(&ranges.node.stores.memory, pin!(work)).await

@@ -44,7 +44,7 @@ pub struct Verifier {
     of_file: Keys,
     /// All keys, and the revision of the credentials that they were made of. Never locked while waiting.
     all: Mutex<Option<(u64, Arc<Keys>)>>,
-    room: Semaphore,
+    memory_budget: Semaphore,
 }
 
 impl Verifier {
@@ -58,7 +58,7 @@ impl Verifier {
         Ok(Verifier {
             of_file: of_file.transpose()?.unwrap_or_default(),
             all: Mutex::default(),
-            room: Semaphore::new(UNVERIFIED_BYTES_MAX.min(for_requests)),
+            memory_budget: Semaphore::new(UNVERIFIED_BYTES_MAX.min(for_requests)),
         })
     }
 
@@ -75,7 +75,7 @@ impl Verifier {
         let (claim, key) = match self.claimed(node, head).await {
             Ok(Some(claimed)) => claimed,
             Ok(None) => {
-                let sent = body::read(body, None, request::claim).await?;
+                let sent = body::read(body, None, request::reserve).await?;
                 return body::decode(head, sent, None);
             }
             Err(error) => {
@@ -84,9 +84,9 @@ impl Verifier {
             }
         };
         *access = Some(Access::new(key.name.clone(), key.grants.clone()));
-        // The signature covers the body. From here on `room` bounds the bytes.
+        // The signature covers the body. From here on `memory_budget` bounds the bytes.
         visitor.read_on();
-        let sent = body::read(body, Some(&self.room), request::claim).await?;
+        let sent = body::read(body, Some(&self.memory_budget), request::reserve).await?;
         let payload = body::word_for_hash(head).map_or_else(|| sha256(&sent), str::to_owned);
         body::decode(head, sent, Some(claim.verify(&key.secret, &payload)?))
     }

@@ -5,9 +5,9 @@
 //! call. The services convert, and call [`crate::operator`].
 
 pub mod distribution;
+mod memory_budget;
 pub mod port;
 pub mod raft_admin;
-mod room;
 pub mod stores;
 
 mod group;

@@ -21,11 +21,11 @@ pub struct Operations {
 }
 
 impl Operations {
-    /// Begins `work`, which ends with an index, and waits for its end up to `patience`. Its
+    /// Begins `work`, which ends with an index, and waits for its end up to `time_budget`. Its
     /// token, and what came of it.
     pub async fn begin(
         &self,
-        patience: Duration,
+        time_budget: Duration,
         work: impl Future<Output = Result<u64, Failure>> + Send + 'static,
     ) -> (String, Outcome) {
         let (sender, receiver) = watch::channel(None);
@@ -41,7 +41,7 @@ impl Operations {
             }
             kept.push_back((token.clone(), receiver.clone()));
         }
-        let outcome = tokio::time::timeout(patience, end_of(receiver)).await;
+        let outcome = tokio::time::timeout(time_budget, end_of(receiver)).await;
         (token, outcome.ok())
     }
 

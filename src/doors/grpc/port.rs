@@ -3,8 +3,8 @@
 
 use crate::doors::grpc::distribution;
 use crate::doors::grpc::guard::guarded;
+use crate::doors::grpc::memory_budget::{bounded, Connections};
 use crate::doors::grpc::raft_admin::Groups;
-use crate::doors::grpc::room::{bounded, Connections};
 use crate::doors::grpc::stores::Service;
 use crate::doors::http::wrong_port::tell_http_clients;
 use crate::node::running::Here;

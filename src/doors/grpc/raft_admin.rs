@@ -9,7 +9,7 @@ use crate::operator::groups::{
     ask_leader_here, best_successor, collect_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
-use crate::operator::members::{check_version, Pursuit, Wish};
+use crate::operator::members::{check_version, MembershipChange, Pursuit};
 use crate::operator::stores::{role_name, store_name};
 use crate::operator::{Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
@@ -22,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tonic::{Request, Response, Status};
 
 /// A call waits so long for what it has begun, and then returns the token alone.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIME_BUDGET: Duration = Duration::from_secs(8);
 /// A membership change is looked after for so long, catching up included.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -59,7 +59,7 @@ impl Groups {
         &self,
         work: impl Future<Output = Result<u64, Failure>> + Send + 'static,
     ) -> Answer<rangekv_proto::admin::Future> {
-        let (operation_token, outcome) = self.operations.begin(PATIENCE, work).await;
+        let (operation_token, outcome) = self.operations.begin(TIME_BUDGET, work).await;
         let index = match outcome {
             Some(Ok(index)) => index,
             Some(Err(failure)) => {
@@ -80,15 +80,18 @@ impl Groups {
         group: Group,
         (id, address): (&str, &str),
         previous_index: u64,
-        wish: impl FnOnce(StoreId) -> Wish,
+        wanted_change: impl FnOnce(StoreId) -> MembershipChange,
     ) -> Answer<rangekv_proto::admin::Future> {
         let (_, range) = group.leader().await?;
         check_version(&range, previous_index).map_err(status)?;
         let store = group.store(id, address).await?;
-        let wish = wish(store);
+        let wanted_change = wanted_change(store);
         self.begin(async move {
             let cluster = Cluster::of(&group.node);
-            match cluster.pursue(group.range, wish, CHANGE_TIME_MAX).await? {
+            match cluster
+                .pursue(group.range, wanted_change, CHANGE_TIME_MAX)
+                .await?
+            {
                 Pursuit::Met(range) => Ok(range.epoch.conf_version),
                 Pursuit::UnderWay(what) => Err(Failure::Unknown(format!(
                     "not done after {CHANGE_TIME_MAX:?}: {what}"
@@ -298,8 +301,13 @@ impl RaftAdmin for Groups {
     ) -> Answer<rangekv_proto::admin::Future> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Wish::Voter)
-            .await
+        self.change(
+            group,
+            (&r.id, &r.address),
+            r.previous_index,
+            MembershipChange::Voter,
+        )
+        .await
     }
 
     async fn add_learner(
@@ -308,8 +316,13 @@ impl RaftAdmin for Groups {
     ) -> Answer<rangekv_proto::admin::Future> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Wish::Learner)
-            .await
+        self.change(
+            group,
+            (&r.id, &r.address),
+            r.previous_index,
+            MembershipChange::Learner,
+        )
+        .await
     }
 
     async fn add_nonvoter(
@@ -318,8 +331,13 @@ impl RaftAdmin for Groups {
     ) -> Answer<rangekv_proto::admin::Future> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, &r.address), r.previous_index, Wish::Learner)
-            .await
+        self.change(
+            group,
+            (&r.id, &r.address),
+            r.previous_index,
+            MembershipChange::Learner,
+        )
+        .await
     }
 
     async fn promote_learner(
@@ -340,8 +358,13 @@ impl RaftAdmin for Groups {
                 )));
             }
         }
-        self.change(group, (&r.id, ""), r.previous_index, Wish::Promoted)
-            .await
+        self.change(
+            group,
+            (&r.id, ""),
+            r.previous_index,
+            MembershipChange::Promoted,
+        )
+        .await
     }
 
     async fn demote_voter(
@@ -350,8 +373,13 @@ impl RaftAdmin for Groups {
     ) -> Answer<rangekv_proto::admin::Future> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, ""), r.previous_index, Wish::Demoted)
-            .await
+        self.change(
+            group,
+            (&r.id, ""),
+            r.previous_index,
+            MembershipChange::Demoted,
+        )
+        .await
     }
 
     async fn remove_server(
@@ -360,7 +388,7 @@ impl RaftAdmin for Groups {
     ) -> Answer<rangekv_proto::admin::Future> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
-        self.change(group, (&r.id, ""), r.previous_index, Wish::Gone)
+        self.change(group, (&r.id, ""), r.previous_index, MembershipChange::Gone)
             .await
     }
 

@@ -64,8 +64,8 @@ impl Service {
 
     /// The caller, if it is of this cluster and means this store.
     fn greeted(&self, caller: &Caller, greeting: &Greeting) -> Result<&Arc<Running>, Status> {
-        if self.here.seat.identity().is_none() {
-            self.here.seat.was_called(greeting);
+        if self.here.membership.identity().is_none() {
+            self.here.membership.was_called(greeting);
         }
         let running = self.here.running()?;
         let version = running.shared.cluster_version();
@@ -111,7 +111,7 @@ impl Service {
         };
         let ended = tokio::select! {
             ended = link::run(link, &worker, Reader::default(), move |frame| taker.take(frame)) => ended.to_string(),
-            why = self.here.seat.dialer().revoked(visitor.principal.clone()) => why,
+            why = self.here.membership.dialer().revoked(visitor.principal.clone()) => why,
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
         replies.close();
@@ -181,7 +181,7 @@ impl Internal for Service {
     }
 
     async fn identify(&self, request: Request<ProbeRequest>) -> Result<Response<Identity>, Status> {
-        let (seat, caller) = (&self.here.seat, caller(&request)?);
+        let (membership, caller) = (&self.here.membership, caller(&request)?);
         // A caller that describes itself changes its address in the book.
         let claimed = request.into_inner().caller;
         let identity = match self.here.running.get() {
@@ -190,9 +190,9 @@ impl Internal for Service {
                     caller.require_store(&claimed.name, "Identify")?;
                     check_id(&caller, running, StoreId(claimed.store))?;
                 }
-                reunion::answer(seat, &running.book, claimed.as_ref())
+                reunion::answer(membership, &running.book, claimed.as_ref())
             }
-            None => seat.describe(),
+            None => membership.describe(),
         };
         Ok(Response::new(identity))
     }
@@ -201,13 +201,13 @@ impl Internal for Service {
         &self,
         request: Request<Initialise>,
     ) -> Result<Response<InitialiseReply>, Status> {
-        let (seat, offer) = (self.here.seat.clone(), request.into_inner());
-        let taken = tokio::task::spawn_blocking(move || seat.take(&offer)).await;
+        let (membership, offer) = (self.here.membership.clone(), request.into_inner());
+        let taken = tokio::task::spawn_blocking(move || membership.take(&offer)).await;
         let taken = taken.map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(InitialiseReply {
             accepted: taken.is_ok(),
             reason: taken.err().unwrap_or_default(),
-            identity: Some(self.here.seat.describe()),
+            identity: Some(self.here.membership.describe()),
         }))
     }
 

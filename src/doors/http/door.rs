@@ -14,7 +14,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use rangekv_model::intake::is_safe;
+use rangekv_model::memory::is_safe;
 use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_router_redis::metrics::DoorMetrics;
@@ -32,7 +32,7 @@ use tower::ServiceExt;
 /// Greatest number of simultaneous connections to the status port, which has few readers.
 const STATUS_CONNECTIONS_MAX: u64 = 512;
 /// Strangers get half of them, so that they can't keep readers out.
-pub const STATUS_STRANGERS_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
+pub const STATUS_UNAUTHENTICATED_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
 
 /// So many connections are accepted whatever memory is left.
 const CONNECTIONS_MIN: u64 = 64;

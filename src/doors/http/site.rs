@@ -9,8 +9,8 @@ use super::placement::SetConfig;
 use super::query::Query;
 use super::snapshot::{Snapshot, Snapshots};
 use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
+use crate::node::identity::membership::Membership;
 use crate::node::identity::peers::Introduction;
-use crate::node::identity::seat::Seat;
 use crate::node::running::{Here, Running};
 use crate::operator::failure::Failure as OperatorFailure;
 use crate::operator::Cluster;
@@ -52,7 +52,7 @@ const PATHS: &[&str] = &[
 
 /// State shared by all requests.
 pub struct Site {
-    seat: Arc<Seat>,
+    membership: Arc<Membership>,
     running: Arc<OnceLock<Arc<Running>>>,
     access: Arc<Access>,
     redis: OnceLock<Arc<Door>>,
@@ -74,7 +74,7 @@ impl Site {
     pub fn new(here: &Here, started: Instant) -> Arc<Self> {
         let paths = PATHS.iter().chain(placement::PATHS).copied();
         Arc::new(Site {
-            seat: here.seat.clone(),
+            membership: here.membership.clone(),
             running: here.running.clone(),
             access: here.access.clone(),
             redis: OnceLock::new(),
@@ -116,10 +116,10 @@ impl Site {
 
     fn node(&self) -> Result<&Arc<Running>, Failure> {
         self.running().ok_or_else(|| {
-            let notice = self.seat.notice().map(|n| format!(": {n}"));
+            let notice = self.membership.notice().map(|n| format!(": {n}"));
             Failure::unavailable(format!(
                 "{} waits for its place in a cluster{}",
-                self.seat.name(),
+                self.membership.name(),
                 notice.unwrap_or_default()
             ))
         })
@@ -135,10 +135,10 @@ impl Site {
         match self.running() {
             Some(node) => health::Vitals::of(node, stopping),
             None => health::Vitals {
-                node: self.seat.name(),
+                node: self.membership.name(),
                 uptime_ms: self.uptime().as_millis() as u64,
                 stopping,
-                notice: self.seat.notice(),
+                notice: self.membership.notice(),
                 ..health::Vitals::default()
             },
         }
@@ -156,7 +156,7 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/ready", of_store(|site| health::ready(&site.vitals())))
         .route(
             "/identity",
-            of_store(|site| Answer::json(&Introduction::of(&site.seat))),
+            of_store(|site| Answer::json(&Introduction::of(&site.membership))),
         )
         .route("/health/detailed", get(health_detailed))
         .route("/metrics", get(get_metrics))
@@ -405,7 +405,7 @@ async fn count(State(site): Shared, request: Request, next: Next) -> Response {
     let response = if is_grpc(request.headers()) {
         not_grpc(&site)
     } else {
-        let own = site.seat.addresses();
+        let own = site.membership.addresses();
         match browsers::check(request.method(), request.uri(), request.headers(), own) {
             Ok(()) => next.run(request).await,
             Err(failure) => failure.response(),
@@ -427,7 +427,7 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer to a gRPC call: UNIMPLEMENTED, with a message that names the right port.
 fn not_grpc(site: &Site) -> Response {
-    let grpc = &site.seat.addresses().grpc;
+    let grpc = &site.membership.addresses().grpc;
     let message = format!("this is the HTTP port of a RangeKV store; gRPC is at {grpc}");
     let mut response = Response::new(Body::empty());
     let headers = response.headers_mut();

@@ -7,7 +7,7 @@ use crate::doors::http::body::next_bytes;
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::doors::http::query::Query;
 use crate::doors::http::{browsers, guard};
-use crate::node::identity::seat::Seat;
+use crate::node::identity::membership::Membership;
 use crate::node::memory::request::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use crate::node::running::{Here, Running};
 use crate::secure::access::Caller;
@@ -19,6 +19,7 @@ use axum::middleware::from_fn_with_state;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::gate::Gate;
+use rangekv_proto::reservation::copies;
 use rangekv_router_redis::metrics::DoorMetrics;
 use rangekv_router_redis::users::default_is_unrestricted;
 use serde_json::{json, Map, Value};
@@ -28,8 +29,6 @@ use std::time::Duration;
 
 /// Bytes of a request's body.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// How often a body is copied on its way to the log and the state engine.
-const BODY_COPIES: usize = 4;
 /// Connections at the same time.
 const CONNECTIONS_MAX: u64 = 10_000;
 /// How long a request waits until a node that has just started knows Redis's users.
@@ -41,7 +40,7 @@ const KEYS_MAX: u64 = 10_000;
 /// What requests need.
 #[derive(Clone)]
 struct Door {
-    seat: Arc<Seat>,
+    membership: Arc<Membership>,
     node: Arc<OnceLock<Arc<Running>>>,
     /// The node was started with a password for Redis.
     has_password: bool,
@@ -58,7 +57,7 @@ pub async fn run(
         .fallback(serve)
         .layer(from_fn_with_state(here.access, guard::kv))
         .with_state(Door {
-            seat: here.seat,
+            membership: here.membership,
             node: here.running,
             has_password,
         });
@@ -98,7 +97,7 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
         &parts.method,
         &parts.uri,
         &parts.headers,
-        door.seat.addresses(),
+        door.membership.addresses(),
     )?;
     let path = parts.uri.path();
     let (method, allowed) = match path {
@@ -189,7 +188,7 @@ async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
             let why = format!("the body is longer than {BODY_BYTES_MAX} bytes");
             return Err(Failure::BadRequest(why));
         }
-        fits = fits && (length < FREE_BYTES || memory::claim(data.len()));
+        fits = fits && (length < FREE_BYTES || memory::reserve(data.len()));
         if fits {
             bytes.extend_from_slice(&data);
         } else {
@@ -198,7 +197,9 @@ async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
             memory::release();
         }
     }
-    if fits && (length < FREE_BYTES || memory::claim(tree_bytes(&bytes) + BODY_COPIES * length)) {
+    if fits
+        && (length < FREE_BYTES || memory::reserve(tree_bytes(&bytes) + copies::REQUEST * length))
+    {
         Ok(bytes)
     } else {
         Err(Failure::unavailable(NO_MEMORY))
@@ -231,12 +232,12 @@ impl Door {
     fn node(&self) -> Result<&Running, Failure> {
         self.node.get().map(|node| &**node).ok_or_else(|| {
             let why = self
-                .seat
+                .membership
                 .notice()
                 .unwrap_or_else(|| "no member of a cluster has given it a place yet".into());
             Failure::unavailable(format!(
                 "{} is waiting to be initialised: {why}",
-                self.seat.name()
+                self.membership.name()
             ))
         })
     }

@@ -5,9 +5,11 @@ use crate::node::calls::Target;
 use crate::node::memory::request;
 use crate::node::running::Running;
 use bytes::Bytes;
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
+use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::dispatch::Destination;
 use rangekv_router::retry::DoorError;
@@ -20,9 +22,6 @@ use std::time::{Duration, Instant};
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Records that a page of a list visits at most: bounds how long a worker is kept.
 const PAGE_RECORDS: usize = 2_000;
-
-/// The memory of an answer, in lengths of the reply. JSON takes six bytes for a control character.
-const REPLY_COPIES: usize = 8;
 
 /// A part of the keys that this node's replicas hold.
 pub struct Page {
@@ -162,10 +161,11 @@ async fn evaluate(
         DoorError::Unavailable(why) | DoorError::Busy(why) => Failure::Unavailable { why, leader },
     })?;
     // Only reads have long replies.
-    if reply.len() >= request::FREE_BYTES && !request::claim(REPLY_COPIES * reply.len()) {
+    if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())
+    {
         return Err(Failure::unavailable(request::NO_MEMORY));
     }
-    Ok(reply)
+    Ok(Answer::decode(reply).into_reply().1)
 }
 
 /// The leader of the range, as far as it is known.

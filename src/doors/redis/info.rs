@@ -1,7 +1,7 @@
 //! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
 use crate::clock;
-use crate::doors::redis::errands::{self, Answer};
+use crate::doors::redis::node_requests::{self, Responder};
 use crate::node::running::Running;
 use crate::procfs;
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl Node for NodeInfo {
     }
 
     fn has_memory_for(&self, bytes: usize) -> bool {
-        self.node.stores.memory.has_room_for(bytes as u64)
+        self.node.stores.memory.has_memory_for(bytes as u64)
     }
 
     fn secret(&self) -> Option<[u8; 512]> {
@@ -57,10 +57,15 @@ impl Node for NodeInfo {
         Some(bytes)
     }
 
-    fn run(&self, errand: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        let (node, answer) = (self.node.clone(), Answer::new(sink, token));
+    fn run(
+        &self,
+        node_request: NodeRequest,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+    ) -> Option<Bytes> {
+        let (node, answer) = (self.node.clone(), Responder::new(sink, token));
         self.runtime
-            .spawn(async move { answer.give(errands::run(node, errand).await) });
+            .spawn(async move { answer.give(node_requests::run(node, node_request).await) });
         None
     }
 
@@ -83,14 +88,14 @@ impl Node for NodeInfo {
                     line("executable", program.display().to_string());
                 }
                 let uptime = node.started.elapsed().as_secs();
-                let port = node.seat.addresses().redis.rsplit(':').next();
+                let port = node.membership.addresses().redis.rsplit(':').next();
                 line("tcp_port", port.unwrap_or_default().to_owned());
                 line("uptime_in_seconds", uptime.to_string());
                 line("uptime_in_days", (uptime / 86_400).to_string());
                 line("rangekv_cluster", format!("{:016x}", node.identity.cluster));
                 line("rangekv_store", node.identity.store.to_string());
                 line("rangekv_node", node.identity.name.clone());
-                line("rangekv_grpc", node.seat.addresses().grpc.clone());
+                line("rangekv_grpc", node.membership.addresses().grpc.clone());
             }
             "memory" => {
                 memory(lines);
@@ -170,7 +175,7 @@ pub fn cluster_view(node: &Running) -> ClusterView {
     let book = node.book.all().into_iter();
     let stores = book.filter_map(|(id, entry)| {
         let redis = if id == me {
-            &node.seat.addresses().redis
+            &node.membership.addresses().redis
         } else {
             &entry.redis
         };

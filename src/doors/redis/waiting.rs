@@ -1,7 +1,7 @@
 //! The Redis port of a store that waits for its seat. Every command is answered at once, with an error that
 //! clients retry. Connections end when the seat is taken, so that clients come again and find the real door.
 
-use crate::node::identity::seat::Seat;
+use crate::node::identity::membership::Membership;
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
 use rangekv_net::gate::Gate;
@@ -15,18 +15,18 @@ use tokio::task::JoinSet;
 /// A client that sends a command of this size without an end is cut off.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 
-/// Serves until `seat` is taken.
-pub async fn serve(gate: &mut Gate, seat: &Arc<Seat>) {
+/// Serves until `membership` is taken.
+pub async fn serve(gate: &mut Gate, membership: &Arc<Membership>) {
     let mut clients = JoinSet::new();
     loop {
         tokio::select! {
-            _ = seat.taken() => return, // Dropping the set ends all connections.
+            _ = membership.taken() => return, // Dropping the set ends all connections.
             (stream, visitor) = gate.next() => {
                 if visitor.is_at_open_port() {
                     visitor.trust();
                 }
                 if let Some(stream) = admit(stream, &visitor) {
-                    clients.spawn(refuse(stream, seat.clone()));
+                    clients.spawn(refuse(stream, membership.clone()));
                 }
             }
             Some(_) = clients.join_next() => {}
@@ -34,7 +34,7 @@ pub async fn serve(gate: &mut Gate, seat: &Arc<Seat>) {
     }
 }
 
-async fn refuse(mut stream: Stream, seat: Arc<Seat>) -> std::io::Result<()> {
+async fn refuse(mut stream: Stream, membership: Arc<Membership>) -> std::io::Result<()> {
     let limits = Limits {
         request_bytes_max: BUFFER_BYTES_MAX,
         ..Limits::default()
@@ -48,12 +48,12 @@ async fn refuse(mut stream: Stream, seat: Arc<Seat>) -> std::io::Result<()> {
                 }
                 // By this `CLUSTER MEET` finds where a store takes a seat.
                 Ok(true) if args[0].eq_ignore_ascii_case(b"INFO") => {
-                    let (name, grpc) = (seat.name(), &seat.addresses().grpc);
+                    let (name, grpc) = (membership.name(), &membership.addresses().grpc);
                     let info =
                         format!("# Server\r\nrangekv_node:{name}\r\nrangekv_grpc:{grpc}\r\n");
                     stream.write_all(&reply::bulk(info.as_bytes())).await?;
                 }
-                Ok(true) => stream.write_all(error(&seat).as_bytes()).await?,
+                Ok(true) => stream.write_all(error(&membership).as_bytes()).await?,
                 Ok(false) => break,
                 Err(malformed) => {
                     let reply = format!("-{malformed}\r\n");
@@ -67,13 +67,13 @@ async fn refuse(mut stream: Stream, seat: Arc<Seat>) -> std::io::Result<()> {
     Ok(())
 }
 
-fn error(seat: &Seat) -> String {
-    let why = match seat.notice() {
+fn error(membership: &Membership) -> String {
+    let why = match membership.notice() {
         Some(notice) => notice,
         None => "no member of a cluster has given it a place yet".into(),
     };
     format!(
         "-CLUSTERDOWN {} is waiting to be initialised: {why}\r\n",
-        seat.name()
+        membership.name()
     )
 }

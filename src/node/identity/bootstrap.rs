@@ -11,7 +11,7 @@
 //!    directory is never seated again, because it may have voted.
 
 use super::durable::{self, DurableError};
-use super::seat::{Founding, Seat};
+use super::membership::{Founding, Membership};
 use crate::hex::{hex, unhex};
 use crate::identity::wiped;
 use crate::node::calls::identify;
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 const FORMAT: u32 = 1;
 /// A member that finds its cluster made by another is offered its seat within this.
-const SEAT_WAIT: Duration = Duration::from_secs(15);
+const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 
 /// Why no cluster is made.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub enum FoundError {
     Record(#[from] DurableError),
     /// Our own seat can't be taken.
     #[error("{0}")]
-    Seat(String),
+    Membership(String),
 }
 
 /// What the founder remembers, in BOOTSTRAP.
@@ -97,41 +97,44 @@ enum Rivals {
 /// Makes a cluster of `members`, this store among them, unless one exists. Returns when this
 /// store has a seat, in its own cluster or in one that another member made at the same time.
 pub async fn found(
-    seat: &Arc<Seat>,
+    membership: &Arc<Membership>,
     members: &[Member],
     data_ranges: Option<usize>,
 ) -> Result<(), FoundError> {
     let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
     let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
-    found_by(seat, members, plan).await
+    found_by(membership, members, plan).await
 }
 
 /// The same of placement nodes, which hold range 1 and no data.
-pub async fn found_placement(seat: &Arc<Seat>, members: &[Member]) -> Result<(), FoundError> {
-    found_by(seat, members, Bootstrap::plan_placement).await
+pub async fn found_placement(
+    membership: &Arc<Membership>,
+    members: &[Member],
+) -> Result<(), FoundError> {
+    found_by(membership, members, Bootstrap::plan_placement).await
 }
 
 async fn found_by(
-    seat: &Arc<Seat>,
+    membership: &Arc<Membership>,
     members: &[Member],
     plan: impl FnOnce(&[Planned]) -> Result<Bootstrap, BootstrapError>,
 ) -> Result<(), FoundError> {
-    let me = seat.name();
+    let me = membership.name();
     let Some(mine) = members.iter().position(|m| m.name == me) else {
         return Err(FoundError::NotAMember(me));
     };
-    seat.set_founding(Founding::Asking);
-    match ask_around(seat, members, mine).await {
-        Rivals::Nobody => seat.set_founding(Founding::Decided),
+    membership.set_founding(Founding::Asking);
+    match ask_around(membership, members, mine).await {
+        Rivals::Nobody => membership.set_founding(Founding::Decided),
         Rivals::Another(name) => {
-            seat.set_founding(Founding::No);
+            membership.set_founding(Founding::No);
             tracing::info!("{name} makes the cluster; waiting for a seat in it");
-            seat.taken().await;
+            membership.taken().await;
             return Ok(());
         }
         Rivals::Exists(other) => {
-            seat.set_founding(Founding::No);
-            let waited = tokio::time::timeout(SEAT_WAIT, seat.taken()).await;
+            membership.set_founding(Founding::No);
+            let waited = tokio::time::timeout(MEMBERSHIP_WAIT, membership.taken()).await;
             return waited.map(drop).map_err(|_| FoundError::Exists {
                 member: other.name,
                 address: other.grpc_address,
@@ -161,24 +164,25 @@ async fn found_by(
         members: plan.stores.iter().map(invited).collect(),
         ranges: plan.ranges.iter().map(|r| hex(&r.encode())).collect(),
     };
-    durable::write(&path(seat.path()), "bootstrap", FORMAT, &record)?;
+    durable::write(&path(membership.path()), "bootstrap", FORMAT, &record)?;
     let (store, _) = plan.stores[mine];
     let version = ClusterVersion::CURRENT;
-    let offer = plan.initialise(cluster, version, store, seat.incarnation());
+    let offer = plan.initialise(cluster, version, store, membership.incarnation());
     let offer = offer.expect("the plan has a place for each member");
-    seat.take(&offer).map_err(FoundError::Seat)
+    membership.take(&offer).map_err(FoundError::Membership)
 }
 
-async fn ask_around(seat: &Seat, members: &[Member], mine: usize) -> Rivals {
+async fn ask_around(membership: &Membership, members: &[Member], mine: usize) -> Rivals {
     loop {
         let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
-        let answers = others
-            .map(|(i, m)| async move { (i, identify(seat.dialer(), &m.address, None).await) });
+        let answers = others.map(|(i, m)| async move {
+            (i, identify(membership.dialer(), &m.address, None).await)
+        });
         let answers = futures::future::join_all(answers).await;
         let mut wait = false;
         for (i, answer) in answers {
             let Ok(other) = answer else { continue };
-            if other.incarnation == seat.incarnation() {
+            if other.incarnation == membership.incarnation() {
                 continue; // Two names of one address: this process itself.
             }
             match other.founding {
@@ -201,8 +205,8 @@ async fn ask_around(seat: &Seat, members: &[Member], mine: usize) -> Rivals {
 
 /// Offers the other members their seats, if this store made the cluster and some are free.
 /// Returns when all are taken.
-pub async fn seat_members(seat: Arc<Seat>) -> Result<(), DurableError> {
-    let path = path(seat.path());
+pub async fn register_members(membership: Arc<Membership>) -> Result<(), DurableError> {
+    let path = path(membership.path());
     let Some(record) = durable::read::<Record>(&path, "bootstrap", FORMAT)? else {
         return Ok(());
     };
@@ -220,7 +224,7 @@ pub async fn seat_members(seat: Arc<Seat>) -> Result<(), DurableError> {
         record: Mutex::new(record),
     });
     let count = founder.plan.stores.len();
-    let offers = (0..count).map(|i| founder.clone().seat_member(&seat, i));
+    let offers = (0..count).map(|i| founder.clone().register_member(&membership, i));
     futures::future::join_all(offers).await;
     Ok(())
 }
@@ -234,7 +238,7 @@ struct Founder {
 
 impl Founder {
     /// Offers member `i` its seat until it is taken.
-    async fn seat_member(self: Arc<Self>, me: &Seat, i: usize) {
+    async fn register_member(self: Arc<Self>, me: &Membership, i: usize) {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         let mut last_problem = String::new();
         loop {
@@ -264,7 +268,7 @@ impl Founder {
         }
     }
 
-    async fn offer(&self, i: usize, member: &Invited, me: &Seat) -> Result<(), String> {
+    async fn offer(&self, i: usize, member: &Invited, me: &Membership) -> Result<(), String> {
         let (dialer, version) = (me.dialer().expecting(&member.name), me.versions().cluster);
         let other = identify(&dialer, &member.address, None)
             .await

@@ -1,7 +1,7 @@
 //! How a store comes to a running cluster. A new store asks for a seat; every store registers.
 
 use super::book::{AddressBook, StoreEntry};
-use super::seat::Seat;
+use super::membership::Membership;
 use crate::node::calls::{identify, Calls};
 use rangekv_net::dial::Backoff;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
@@ -20,7 +20,7 @@ const REGISTER_TIME_MAX: Duration = Duration::from_secs(5);
 /// cluster of placement nodes, with `data_ranges` data ranges. The error is final: the cluster does
 /// not want this store.
 pub async fn join(
-    seat: &Arc<Seat>,
+    membership: &Arc<Membership>,
     addresses: &[String],
     data_ranges: Option<usize>,
 ) -> Result<(), String> {
@@ -29,12 +29,12 @@ pub async fn join(
     let mut turn: VecDeque<String> = addresses.iter().cloned().collect();
     loop {
         let address = turn.pop_front().ok_or("--join names no address")?;
-        let problem = match ask(seat, &address, data_ranges).await {
+        let problem = match ask(membership, &address, data_ranges).await {
             Ok(JoinReply { error, .. }) if !error.is_empty() => return Err(error),
             Ok(JoinReply {
                 initialise: Some(offer),
                 ..
-            }) => return seat.take(&offer),
+            }) => return membership.take(&offer),
             Ok(JoinReply { leader_address, .. }) => {
                 if !leader_address.is_empty() && !turn.contains(&leader_address) {
                     turn.push_front(leader_address);
@@ -53,19 +53,23 @@ pub async fn join(
         tokio::select! {
             () = tokio::time::sleep(backoff.step()) => {}
             // Somebody has this store on the list of a new cluster.
-            _ = seat.taken() => return Ok(()),
+            _ = membership.taken() => return Ok(()),
         }
     }
 }
 
-async fn ask(seat: &Seat, address: &str, data_ranges: Option<usize>) -> Result<JoinReply, Status> {
+async fn ask(
+    membership: &Membership,
+    address: &str,
+    data_ranges: Option<usize>,
+) -> Result<JoinReply, Status> {
     let request = JoinRequest {
-        identity: Some(seat.describe()),
+        identity: Some(membership.describe()),
         data_ranges: data_ranges.unwrap_or(0) as u64,
     };
     let mut request = tonic::Request::new(request);
     request.set_timeout(REGISTER_TIME_MAX * 2);
-    let mut client = seat.dialer().dial(address).await?;
+    let mut client = membership.dialer().dial(address).await?;
     Ok(client.join(request).await?.into_inner())
 }
 
@@ -164,18 +168,20 @@ fn addresses(
 
 /// Tells the placement driver that this store runs, and where. Returns when it is accepted, with the
 /// cluster's version; the error is final.
-pub async fn register(calls: &Calls, seat: &Seat) -> Result<ClusterVersion, String> {
+pub async fn register(calls: &Calls, membership: &Membership) -> Result<ClusterVersion, String> {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
     let mut last_problem = None;
     let mut address_proven = false;
     loop {
-        let me = seat.identity().ok_or("a store without a seat has no id")?;
+        let me = membership
+            .identity()
+            .ok_or("a store without a seat has no id")?;
         let register = Kind::RegisterStore(RegisterStore {
-            record: Some(seat.record(me.store)),
+            record: Some(membership.record(me.store)),
             cluster: me.cluster,
             data_ranges: 0,
             supports: ClusterVersion::CURRENT.0,
-            cluster_version: seat.versions().cluster.0,
+            cluster_version: membership.versions().cluster.0,
             address_proven,
         });
         let problem = match calls.placement(register, REGISTER_TIME_MAX).await {
@@ -185,7 +191,7 @@ pub async fn register(calls: &Calls, seat: &Seat) -> Result<ClusterVersion, Stri
                 return Ok(ClusterVersion(version));
             }
             // Perhaps its address is another store's that has moved as well.
-            Ok(_) if !address_proven && is_at_home(seat).await => {
+            Ok(_) if !address_proven && is_at_home(membership).await => {
                 address_proven = true;
                 continue;
             }
@@ -202,9 +208,9 @@ pub async fn register(calls: &Calls, seat: &Seat) -> Result<ClusterVersion, Stri
 }
 
 /// Whether this store reaches itself at the address that it tells others.
-async fn is_at_home(seat: &Seat) -> bool {
-    let answer = identify(seat.dialer(), &seat.addresses().grpc, None).await;
-    answer.is_ok_and(|who| who.incarnation == seat.incarnation())
+async fn is_at_home(membership: &Membership) -> bool {
+    let answer = identify(membership.dialer(), &membership.addresses().grpc, None).await;
+    answer.is_ok_and(|who| who.incarnation == membership.incarnation())
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 
 use super::bootstrap::found_placement;
 use super::join;
-use super::seat::Seat;
+use super::membership::Membership;
 use crate::node::options::Member;
 use anyhow::Context;
 use bytes::Bytes;
@@ -51,18 +51,18 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// Of the store of `seat`.
-    pub fn of(seat: &Seat) -> Self {
-        let identity = seat.identity();
+    /// Of the store of `membership`.
+    pub fn of(membership: &Membership) -> Self {
+        let identity = membership.identity();
         Introduction {
-            name: seat.name(),
-            role: seat.role().name().into(),
-            grpc_address: seat.addresses().grpc.clone(),
-            incarnation: hex_u64(seat.incarnation()),
+            name: membership.name(),
+            role: membership.role().name().into(),
+            grpc_address: membership.addresses().grpc.clone(),
+            incarnation: hex_u64(membership.incarnation()),
             cluster: identity.as_ref().map(|i| hex_u64(i.cluster)),
-            met: seat.met().into_iter().map(hex_u64).collect(),
+            met: membership.met().into_iter().map(hex_u64).collect(),
             members: match identity {
-                Some(_) => seat.known_names(),
+                Some(_) => membership.known_names(),
                 None => Vec::new(),
             },
         }
@@ -81,11 +81,12 @@ enum Next {
 }
 
 /// Gets this placement node its seat: in a new cluster of it and its `peers`, or in theirs.
-pub async fn meet(seat: &Arc<Seat>, peers: &[String]) -> anyhow::Result<()> {
+pub async fn meet(membership: &Arc<Membership>, peers: &[String]) -> anyhow::Result<()> {
     let mut last_problem = String::new();
     loop {
         let asking = peers.iter().map(|peer| async move {
-            let answer = tokio::time::timeout(ASK_TIME_MAX, introduce(seat.dialer(), peer)).await;
+            let answer =
+                tokio::time::timeout(ASK_TIME_MAX, introduce(membership.dialer(), peer)).await;
             match answer {
                 Ok(Ok(answer)) => Ok(answer),
                 Ok(Err(error)) => Err(format!("{peer} does not answer: {error:#}")),
@@ -94,16 +95,16 @@ pub async fn meet(seat: &Arc<Seat>, peers: &[String]) -> anyhow::Result<()> {
         });
         let answers = tokio::select! {
             answers = futures::future::join_all(asking) => answers,
-            _ = seat.taken() => return Ok(()),
+            _ = membership.taken() => return Ok(()),
         };
-        let mut met = BTreeSet::from([seat.incarnation()]);
+        let mut met = BTreeSet::from([membership.incarnation()]);
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
-        seat.set_met(met);
-        match next(&Introduction::of(seat), answers)? {
-            Next::Found(members) => return Ok(found_placement(seat, &members).await?),
+        membership.set_met(met);
+        match next(&Introduction::of(membership), answers)? {
+            Next::Found(members) => return Ok(found_placement(membership, &members).await?),
             Next::Join(addresses) => {
-                let joined = join::join(seat, &addresses, None).await;
+                let joined = join::join(membership, &addresses, None).await;
                 return joined.map_err(anyhow::Error::msg);
             }
             Next::Wait(problem) => {
@@ -115,15 +116,15 @@ pub async fn meet(seat: &Arc<Seat>, peers: &[String]) -> anyhow::Result<()> {
         }
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
-            _ = seat.taken() => return Ok(()),
+            _ = membership.taken() => return Ok(()),
         }
     }
 }
 
 /// What to do about the `answers` of all peers. The error is final.
 fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow::Result<Next> {
-    let stranger = answers.iter().flatten().find(|a| a.role != me.role);
-    if let Some(peer) = stranger {
+    let unauthenticated = answers.iter().flatten().find(|a| a.role != me.role);
+    if let Some(peer) = unauthenticated {
         anyhow::bail!(
             "--peers: {} at {} is a {}, not a {}; to give a running cluster of stores placement \
              nodes, start them with --join {} instead",

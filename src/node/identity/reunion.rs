@@ -10,8 +10,8 @@
 //! a third store names is only a place to ask at, because it may be out of date.
 
 use super::book::{AddressBook, StoreEntry};
+use super::membership::Membership;
 use super::peers;
-use super::seat::Seat;
 use crate::node::calls::identify;
 use crate::node::options::Contacts;
 use crate::node::placement::heartbeat::Heartbeats;
@@ -27,10 +27,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Looks for the others whenever the placement driver is silent; runs until the process ends.
-pub async fn run(heartbeats: Arc<Heartbeats>, seat: Arc<Seat>, contacts: Contacts) {
+pub async fn run(heartbeats: Arc<Heartbeats>, membership: Arc<Membership>, contacts: Contacts) {
     loop {
         if heartbeats.silence() >= SILENCE_MAX {
-            ask_around(&seat, &heartbeats.book, &contacts).await;
+            ask_around(&membership, &heartbeats.book, &contacts).await;
             heartbeats.stores.transport.connect_all();
         }
         tokio::time::sleep(PAUSE).await;
@@ -38,36 +38,40 @@ pub async fn run(heartbeats: Arc<Heartbeats>, seat: Arc<Seat>, contacts: Contact
 }
 
 /// Asks at all known places, and at those that the answers name.
-async fn ask_around(seat: &Seat, book: &AddressBook, contacts: &Contacts) {
-    let dialer = seat.dialer();
+async fn ask_around(membership: &Membership, book: &AddressBook, contacts: &Contacts) {
+    let dialer = membership.dialer();
     let asking = contacts.http.iter().map(|a| peers::introduce(dialer, a));
     let told = futures::future::join_all(asking).await;
     let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
     places.extend(contacts.grpc.iter().cloned());
     places.extend(book.all().into_values().map(|entry| entry.grpc));
-    let mut asked = BTreeSet::from([String::new(), seat.addresses().grpc.clone()]);
+    let mut asked = BTreeSet::from([String::new(), membership.addresses().grpc.clone()]);
     loop {
         let new: Vec<String> = places.difference(&asked).cloned().collect();
         if new.is_empty() {
             return;
         }
-        let me = seat.describe();
+        let me = membership.describe();
         let asking = new
             .iter()
             .map(|place| identify(dialer, place, Some(me.clone())));
         let answers = futures::future::join_all(asking).await;
         asked.extend(new);
         for other in answers.into_iter().flatten() {
-            meet(seat, book, &other);
+            meet(membership, book, &other);
             places.extend(other.others.into_iter().map(|store| store.grpc_address));
         }
     }
 }
 
 /// Answers a store that asks who this one is.
-pub fn answer(seat: &Seat, book: &AddressBook, caller: Option<&pb::Identity>) -> pb::Identity {
-    let mut me = seat.describe();
-    if caller.is_some_and(|caller| meet(seat, book, caller)) {
+pub fn answer(
+    membership: &Membership,
+    book: &AddressBook,
+    caller: Option<&pb::Identity>,
+) -> pb::Identity {
+    let mut me = membership.describe();
+    if caller.is_some_and(|caller| meet(membership, book, caller)) {
         let known = book.all().into_iter().filter(|(_, e)| !e.grpc.is_empty());
         me.others = known
             .map(|(id, entry)| pb::StoreAddress {
@@ -82,8 +86,8 @@ pub fn answer(seat: &Seat, book: &AddressBook, caller: Option<&pb::Identity>) ->
 
 /// Notes where a store of this cluster says that it is. Returns whether it belongs to the cluster: another data
 /// directory than the one that is known in its place does not.
-fn meet(seat: &Seat, book: &AddressBook, other: &pb::Identity) -> bool {
-    let Some(me) = seat.identity() else {
+fn meet(membership: &Membership, book: &AddressBook, other: &pb::Identity) -> bool {
+    let Some(me) = membership.identity() else {
         return false;
     };
     let Some(known) = book.get(StoreId(other.store)) else {
@@ -119,7 +123,7 @@ fn meet(seat: &Seat, book: &AddressBook, other: &pb::Identity) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::identity::seat::Addresses;
+    use crate::node::identity::membership::Addresses;
     use crate::node::identity::DataDir;
     use rangekv_pd::state::StoreRole;
 
@@ -132,14 +136,14 @@ mod tests {
     }
 
     /// Store 1 of cluster 7, which knows stores 2 and 3.
-    fn store(dir: &std::path::Path) -> (Arc<Seat>, Arc<AddressBook>) {
+    fn store(dir: &std::path::Path) -> (Arc<Membership>, Arc<AddressBook>) {
         let data = DataDir::open(dir).unwrap();
         let book = Arc::new(AddressBook::open(dir).unwrap());
         let addresses = Addresses {
             grpc: "a:1".into(),
             ..Addresses::default()
         };
-        let seat = Seat::new(
+        let membership = Membership::new(
             data,
             None,
             "n1".into(),
@@ -151,13 +155,13 @@ mod tests {
             cluster: 7,
             store: 1,
             name: "n1".into(),
-            incarnation: seat.incarnation(),
+            incarnation: membership.incarnation(),
             stores: vec![address(1, "a:1"), address(2, "b:1"), address(3, "c:1")],
             cluster_version: rangekv_proto::ClusterVersion::CURRENT.0,
             ..pb::Initialise::default()
         };
-        seat.take(&offer).unwrap();
-        (seat, book)
+        membership.take(&offer).unwrap();
+        (membership, book)
     }
 
     fn caller(cluster: u64, store: u64, incarnation: u64) -> pb::Identity {
@@ -173,8 +177,8 @@ mod tests {
     #[test]
     fn a_store_that_has_moved_is_known_by_its_own_word() {
         let dir = tempfile::tempdir().unwrap();
-        let (seat, book) = store(dir.path());
-        let answer = answer(&seat, &book, Some(&caller(7, 2, 5)));
+        let (membership, book) = store(dir.path());
+        let answer = answer(&membership, &book, Some(&caller(7, 2, 5)));
         let others: Vec<_> = answer.others.iter().map(|o| &o.grpc_address[..]).collect();
         assert_eq!(others, ["a:1", "new:1", "c:1"]);
         assert_eq!(book.grpc(StoreId(2)).as_deref(), Some("new:1"));
@@ -183,24 +187,26 @@ mod tests {
     #[test]
     fn strangers_change_nothing_and_are_told_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let (seat, book) = store(dir.path());
-        answer(&seat, &book, Some(&caller(7, 2, 5)));
+        let (membership, book) = store(dir.path());
+        answer(&membership, &book, Some(&caller(7, 2, 5)));
         let known = book.all();
-        let strangers = [
+        let unknown_stores = [
             ("another cluster", caller(8, 2, 5)),
             ("a wiped directory", caller(7, 2, 6)),
             ("a store that was removed", caller(7, 9, 5)),
             ("a store without a place", caller(0, 0, 5)),
             ("its own name", caller(7, 1, 5)),
         ];
-        for (who, mut stranger) in strangers {
-            stranger.grpc_address = "stranger:1".into();
+        for (who, mut unknown_store) in unknown_stores {
+            unknown_store.grpc_address = "stranger:1".into();
             assert!(
-                answer(&seat, &book, Some(&stranger)).others.is_empty(),
+                answer(&membership, &book, Some(&unknown_store))
+                    .others
+                    .is_empty(),
                 "{who}"
             );
             assert_eq!(book.all(), known, "{who}");
         }
-        assert!(answer(&seat, &book, None).others.is_empty());
+        assert!(answer(&membership, &book, None).others.is_empty());
     }
 }

@@ -8,7 +8,7 @@ use super::orders::Hands;
 use crate::clock::{mono_ns, now_ms};
 use crate::node::calls::Calls;
 use crate::node::identity::book::{AddressBook, StoreEntry};
-use crate::node::identity::seat::Seat;
+use crate::node::identity::membership::Membership;
 use crate::node::identity::Versions;
 use crate::node::stores::NodeStores;
 use crate::node::worker::disk::DiskWatch;
@@ -53,7 +53,7 @@ const TRIPS_EVERY: Duration = Duration::from_millis(250);
 /// See the module's documentation.
 pub struct Heartbeats {
     /// Keeps what is heard of the cluster's version.
-    pub seat: Arc<Seat>,
+    pub membership: Arc<Membership>,
     /// Where requests go.
     pub stores: Arc<NodeStores>,
     /// How orders are carried out.
@@ -235,10 +235,10 @@ impl Heartbeats {
 
     /// New formats are used when the data directory says so, never before.
     pub fn learn_versions(&self, heard: Versions) {
-        match self.seat.learn_versions(heard) {
+        match self.membership.learn_versions(heard) {
             Ok(false) => {}
             Ok(true) => {
-                let Versions { cluster, sealed } = self.seat.versions();
+                let Versions { cluster, sealed } = self.membership.versions();
                 tracing::info!(%cluster, %sealed, "what all nodes of the cluster support");
                 self.stores.shared.raise_cluster_version(cluster);
                 // Others may wait for this one's seal.
@@ -366,7 +366,7 @@ impl Heartbeats {
             troubles: self.troubles(),
             versions: StoreVersions {
                 supports: ClusterVersion::CURRENT,
-                sealed: self.seat.versions().sealed,
+                sealed: self.membership.versions().sealed,
             },
             stopping: self.standing.stopping.load(Ordering::Relaxed),
             pace: self.pace(),
@@ -378,7 +378,7 @@ impl Heartbeats {
     fn pace(&self) -> Pace {
         let mailbox = &self.stores.mailbox;
         if self.is_slow() {
-            if let Err(error) = try_disk(mailbox, self.seat.path()) {
+            if let Err(error) = try_disk(mailbox, self.membership.path()) {
                 tracing::warn!(%error, "the disk can't be tried");
             }
         }

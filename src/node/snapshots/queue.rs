@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 /// See the module's documentation.
 pub struct Queue<T> {
-    room: usize,
+    disk_budget: usize,
     state: Mutex<Backlog<T>>,
     arrived: Condvar,
 }
@@ -17,10 +17,10 @@ struct Backlog<T> {
 }
 
 impl<T> Queue<T> {
-    /// At most `room` items wait.
-    pub fn new(room: usize) -> Self {
+    /// At most `disk_budget` items wait.
+    pub fn new(disk_budget: usize) -> Self {
         Queue {
-            room,
+            disk_budget,
             state: Mutex::new(Backlog {
                 urgent: VecDeque::new(),
                 usual: VecDeque::new(),
@@ -41,7 +41,7 @@ impl<T> Queue<T> {
         } else {
             state.usual.push_back(item);
         }
-        if state.urgent.len() + state.usual.len() > self.room {
+        if state.urgent.len() + state.usual.len() > self.disk_budget {
             return state.usual.pop_back().or_else(|| state.urgent.pop_back());
         }
         self.arrived.notify_one();

@@ -7,8 +7,8 @@
 //! must stop. So a snapshot is refused at its first chunk if the disk has no room for it.
 
 use super::chunks::Decoder;
-use super::room::Room;
-use crate::node::allowance::{least_rate, Allowance};
+use super::disk_budget::DiskBudget;
+use crate::node::rate_limiter::{least_rate, RateLimiter};
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
@@ -44,8 +44,8 @@ pub struct SnapshotReceiver {
     mailbox: Arc<Mailbox>,
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
-    allowance: Arc<Allowance>,
-    room: Arc<Room>,
+    rate_limiter: Arc<RateLimiter>,
+    disk_budget: Arc<DiskBudget>,
     /// Each writes a file: more at once would only slow each other down.
     slots: Arc<Semaphore>,
 }
@@ -57,8 +57,8 @@ impl SnapshotReceiver {
         mailbox: Arc<Mailbox>,
         metrics: Arc<Metrics>,
         tracer: Option<Arc<Tracer>>,
-        allowance: Arc<Allowance>,
-        room: Room,
+        rate_limiter: Arc<RateLimiter>,
+        disk_budget: DiskBudget,
         at_once: usize,
     ) -> Self {
         SnapshotReceiver {
@@ -66,8 +66,8 @@ impl SnapshotReceiver {
             mailbox,
             metrics,
             tracer,
-            allowance,
-            room: Arc::new(room),
+            rate_limiter,
+            disk_budget: Arc::new(disk_budget),
             slots: Arc::new(Semaphore::new(at_once)),
         }
     }
@@ -80,8 +80,8 @@ impl SnapshotReceiver {
         };
         let (engine, mailbox, runtime) =
             (self.engine.clone(), self.mailbox.clone(), Handle::current());
-        let (metrics, allowance) = (self.metrics.clone(), self.allowance.clone());
-        let room = self.room.clone();
+        let (metrics, rate_limiter) = (self.metrics.clone(), self.rate_limiter.clone());
+        let disk_budget = self.disk_budget.clone();
         let work = self
             .tracer
             .as_ref()
@@ -91,7 +91,13 @@ impl SnapshotReceiver {
             let _slot = slot;
             lower_priority(BACKGROUND);
             let staged = stage(
-                &*engine, &mailbox, &metrics, &allowance, &room, &runtime, chunks,
+                &*engine,
+                &mailbox,
+                &metrics,
+                &rate_limiter,
+                &disk_budget,
+                &runtime,
+                chunks,
             );
             if let Some(mut work) = work {
                 if let Ok((range, records)) = &staged {
@@ -131,8 +137,8 @@ fn stage(
     engine: &dyn StateEngine,
     mailbox: &Mailbox,
     metrics: &Metrics,
-    allowance: &Allowance,
-    room: &Room,
+    rate_limiter: &RateLimiter,
+    disk_budget: &DiskBudget,
     runtime: &Handle,
     mut chunks: Streaming<SnapshotChunk>,
 ) -> Result<(RangeId, u64), String> {
@@ -147,12 +153,12 @@ fn stage(
     let mut chunk = next()?.ok_or("a snapshot without chunks")?;
     let envelope = one_envelope(&chunk)?;
     let mut decoder = Decoder::default();
-    let mut claim = room.claim(chunk.size_bytes)?;
+    let mut reservation = disk_budget.reserve(chunk.size_bytes)?;
     let mut stager = engine.stage().map_err(|e| e.to_string())?;
     loop {
         received.add(chunk.records.len() as u64);
         // Several senders may each keep their own pace. This store's clients count as well.
-        allowance.wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
+        rate_limiter.wait(chunk.records.len() as u64, least_rate(chunk.may_wait));
         if chunk.may_wait && engine.has_backlog() {
             let seconds = chunk.records.len() as f64 / RATE_WITH_BACKLOG;
             std::thread::sleep(Duration::from_secs_f64(seconds));
@@ -160,7 +166,7 @@ fn stage(
         for (key, value) in decoder.records(&chunk).map_err(|e| e.to_string())? {
             stager.add(key, value).map_err(|e| e.to_string())?;
         }
-        claim.wrote(chunk.records.len() as u64)?;
+        reservation.wrote(chunk.records.len() as u64)?;
         match next()? {
             Some(following) => chunk = following,
             None => break,

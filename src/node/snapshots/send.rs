@@ -1,5 +1,5 @@
 //! Streams snapshots of ranges to other stores. A few threads send one snapshot at a time each, within the store's
-//! [`Allowance`]. They use connections of their own, so that Raft's messages never wait behind a snapshot.
+//! [`RateLimiter`]. They use connections of their own, so that Raft's messages never wait behind a snapshot.
 //!
 //! Nobody waits for the threads: they run at a low priority. Ranges that could lose their majority have their turn first.
 //!
@@ -7,10 +7,10 @@
 
 use super::chunks::Encoder;
 use super::queue::Queue;
-use crate::node::allowance::{least_rate, Allowance};
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::Identity;
 use crate::node::placement::heartbeat::Heartbeats;
+use crate::node::rate_limiter::{least_rate, RateLimiter};
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
@@ -55,14 +55,14 @@ struct Shared {
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
     runtime: Handle,
-    allowance: Arc<Allowance>,
+    rate_limiter: Arc<RateLimiter>,
 }
 
 impl SnapshotSender {
     /// Starts `threads` threads.
     pub fn spawn(
         threads: usize,
-        allowance: Arc<Allowance>,
+        rate_limiter: Arc<RateLimiter>,
         me: Identity,
         parts: &Heartbeats,
         runtime: Handle,
@@ -77,7 +77,7 @@ impl SnapshotSender {
             metrics: parts.stores.shared.metrics.clone(),
             tracer: parts.tracer.clone(),
             runtime: runtime.clone(),
-            allowance,
+            rate_limiter,
         });
         for n in 0..threads {
             let (shared, queue) = (shared.clone(), queue.clone());
@@ -194,7 +194,7 @@ impl Shared {
             bytes += chunk.records.len() as u64;
             let sent = self.metrics.snapshot_bytes.of(Direction::Sent);
             sent.add(chunk.records.len() as u64);
-            self.allowance.wait(chunk.records.len() as u64, rate_min);
+            self.rate_limiter.wait(chunk.records.len() as u64, rate_min);
             // The timer is made inside: this is no thread of the runtime.
             let send = async { tokio::time::timeout(STALL_MAX, chunks.send(chunk)).await };
             matches!(self.runtime.block_on(send), Ok(Ok(())))

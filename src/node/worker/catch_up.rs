@@ -8,7 +8,7 @@
 
 use super::mailbox::Mailbox;
 use crate::clock;
-use crate::node::allowance::{Allowance, RATE_MAX};
+use crate::node::rate_limiter::{RateLimiter, RATE_MAX};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::Metrics;
@@ -60,7 +60,7 @@ impl CatchUp {
     /// Starts the threads. Results go to `mailbox`.
     pub fn start(mailbox: &Arc<Mailbox>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (reads, to_read) = channel::<LogRead>();
-        let allowance = Allowance::new(RATE_MIN..=RATE_MAX, mailbox.clone());
+        let rate_limiter = RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox.clone());
         let urgent = Arc::<AtomicUsize>::default();
         let waiting = urgent.clone();
         let (mut growth, results) = (Growth::default(), mailbox.clone());
@@ -73,7 +73,7 @@ impl CatchUp {
                     _ => RATE_MAX,
                 };
                 let read = read.run();
-                allowance.wait(read.bytes(), rate_min);
+                rate_limiter.wait(read.bytes(), rate_min);
                 results.push(Event::EntriesRead(read));
             }
         })?;

@@ -77,7 +77,7 @@ impl DiskWatch {
     ) {
         let mut reclaiming: Option<JoinHandle<()>> = None;
         let mut log_bytes = 0;
-        let mut fullness = Fullness::default();
+        let mut detector = FullDiskDetector::default();
         let ballast = Ballast::of(&self.path, reserve);
         for look in 0u32.. {
             match free_bytes(&self.path) {
@@ -101,7 +101,7 @@ impl DiskWatch {
                 }
                 Err(error) => tracing::warn!(%error, "no room can be kept for deletions"),
             }
-            let full = fullness.look(self.free_bytes(), reserve);
+            let full = detector.look(self.free_bytes(), reserve);
             if full != self.is_full() {
                 self.full.store(full, Ordering::Relaxed);
                 mailbox.push(Event::DiskFull(full));
@@ -153,12 +153,12 @@ fn enough(reserve: u64) -> u64 {
 
 /// Decides whether a disk counts as full, without flapping at the edge.
 #[derive(Default)]
-struct Fullness {
+struct FullDiskDetector {
     /// Looks for which the disk still counts as full, unless [`enough`] is free. A small disk may never have that much.
     looks_left: u32,
 }
 
-impl Fullness {
+impl FullDiskDetector {
     /// Whether the disk counts as full now.
     fn look(&mut self, free: u64, reserve: u64) -> bool {
         self.looks_left = if free < reserve {
@@ -197,19 +197,19 @@ mod tests {
 
     #[test]
     fn full_begins_at_the_reserve_and_ends_a_quarter_above() {
-        let mut fullness = Fullness::default();
-        let looks = [100, 99, 124, 125, 100].map(|free| fullness.look(free, 100));
+        let mut detector = FullDiskDetector::default();
+        let looks = [100, 99, 124, 125, 100].map(|free| detector.look(free, 100));
         assert_eq!(looks, [false, true, true, false, false]);
     }
 
     #[test]
     fn a_disk_that_keeps_its_reserve_does_not_stay_full() {
-        let mut fullness = Fullness::default();
+        let mut detector = FullDiskDetector::default();
         for _ in 0..2 {
-            assert!(fullness.look(99, 100));
-            assert!((1..SETTLED_LOOKS).all(|_| fullness.look(100, 100)));
+            assert!(detector.look(99, 100));
+            assert!((1..SETTLED_LOOKS).all(|_| detector.look(100, 100)));
         }
-        assert!(!fullness.look(100, 100));
+        assert!(!detector.look(100, 100));
     }
 
     #[test]

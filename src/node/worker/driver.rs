@@ -1,15 +1,15 @@
 //! The worker's thread: reads links, drains the mailbox, and runs [rounds](super::round).
 //!
 //! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
-//! Requests may first wait for their records ([`super::warming`]), and may go on to a helper ([`super::crew`]).
+//! Requests may first wait for their records ([`super::warming`]), and may go on to a helper ([`super::pool`]).
 
 use super::company::Company;
-use super::crew::Crew;
+use super::lockstep::Rest;
 use super::mailbox::{Inbox, Taken};
+use super::pool::WorkerPool;
 use super::round::Rounds;
 use super::warming::Warming;
 use super::watchdog::{Doing, Pulse};
-use super::wave::Rest;
 use crate::clock;
 use rangekv_net::poll::ports::Ports;
 use rangekv_store::event::{Event, Outbox};
@@ -37,7 +37,7 @@ pub fn run(
     worker: &mut Worker,
     sources: Sources,
     rounds: &Rounds<'_>,
-    mut crew: Crew,
+    mut pool: WorkerPool,
     pulse: &Pulse,
 ) {
     let Sources {
@@ -80,7 +80,7 @@ pub fn run(
             warming.release_all(&mut events);
             worker.use_helpers(0);
         } else {
-            crew.follow_load(worker, now.mono_ns);
+            pool.follow_load(worker, now.mono_ns);
         }
         let now = worker.sort(now, &mut events);
         inbox.count_in(worker.passed_on());
@@ -89,7 +89,7 @@ pub fn run(
         if is_closed && !has_round && !syncers.are_busy() {
             return;
         }
-        let gait = crew.begin(worker);
+        let gait = pool.begin(worker);
         let mut rest = Rest::default();
         if has_round {
             let left = rounds.handle(worker, &mut events, now);
@@ -97,7 +97,7 @@ pub fn run(
             inbox.put_back(left);
             rest = rounds.run(worker, now, &mut outbox, pulse);
         }
-        crew.finish(worker, gait, rest, rounds, pulse);
+        pool.finish(worker, gait, rest, rounds, pulse);
         if has_round {
             worker.lend();
         }

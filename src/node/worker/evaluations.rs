@@ -20,7 +20,7 @@ const THREADS_MIN: usize = 4;
 /// Jobs at the same time; others wait for their turn.
 const THREADS_MAX: usize = 64;
 /// How long the next job waits for a thread before another one starts.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TIME_BUDGET: Duration = Duration::from_millis(50);
 /// How much nicer than others the threads are, as nice(1) takes it. Clients wait for them, so they come before all
 /// background work.
 const NICENESS: i32 = 5;
@@ -64,13 +64,13 @@ fn deal(
     memory: &Arc<MemoryWatch>,
     job_bytes: u64,
 ) {
-    let has_room = |jobs: usize| memory.has_room_for(jobs as u64 * job_bytes);
+    let has_disk_space = |jobs: usize| memory.has_memory_for(jobs as u64 * job_bytes);
     let mut added: Vec<JoinHandle<()>> = Vec::new();
     for mut job in jobs {
-        while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, PATIENCE) {
+        while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, TIME_BUDGET) {
             job = waiting;
             added.retain(|thread| !thread.is_finished());
-            if THREADS_MIN + added.len() < THREADS_MAX && has_room(added.len() + 1) {
+            if THREADS_MIN + added.len() < THREADS_MAX && has_disk_space(added.len() + 1) {
                 let warn =
                     |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
                 added.extend(start(taker, memory, false).inspect_err(warn));

@@ -1,7 +1,7 @@
 //! The thread that owns all replicas of this store, and what works for it.
 //!
 //! [`storage`] opens the data, and the worker over it. [`mailbox`] is how other threads reach the worker,
-//! [`driver`] its loop, and [`round`] one turn of that. The [`crew`] shares its work under load, in a [`wave`]. [`syncers`] make the log
+//! [`driver`] its loop, and [`round`] one turn of that. The [`pool`] shares its work under load, in a [`lockstep`]. [`syncers`] make the log
 //! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run long commands, [`catch_up`] serves replicas that lag,
 //! [`company`] decides whether a round waits for more events, [`pace`] measures how quick the store is, and
 //! [`watchdog`] ends a process whose worker is stuck. [`disk`] and its [`ballast`] keep room for deletions; [`sweep`]
@@ -15,14 +15,14 @@ pub mod round;
 
 pub mod catch_up;
 pub mod company;
-pub mod crew;
 pub mod evaluations;
+pub mod lockstep;
 pub mod mean;
 pub mod pace;
+pub mod pool;
 pub mod syncers;
 pub mod warming;
 pub mod watchdog;
-pub mod wave;
 
 pub mod ballast;
 pub mod disk;

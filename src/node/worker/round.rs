@@ -1,15 +1,15 @@
 //! One round of the worker, or of a helper: handle, write, send, sync, send, reply.
 //!
 //! A leader's appends may leave before its own sync, and do, so that followers write at the same time. If the sync comes
-//! after the round ([`super::syncers`], [`super::wave`]), each store gets one frame for the whole round.
+//! after the round ([`super::syncers`], [`super::lockstep`]), each store gets one frame for the whole round.
 //!
 //! A round takes requests for [`REQUESTS_MAX`] at most. Others wait: a leader that answered thousands of large reads in
 //! one round would meanwhile say nothing to its followers, and hold all the replies.
 
+use super::lockstep::Rest;
 use super::syncers::Syncers;
 use super::warming::DiskWaits;
 use super::watchdog::{Doing, Pulse};
-use super::wave::Rest;
 use crate::clock;
 use crate::node::memory::{is_refusable, MemoryWatch};
 use rangekv_proto::StoreId;
@@ -122,7 +122,7 @@ impl Rounds<'_> {
     }
 
     /// As [`conclude`](Self::conclude), for all rounds of a wave. A quick sync runs here, and the next wave gathers meanwhile.
-    pub fn conclude_wave(&self, mut rest: Rest, pulse: &Pulse) {
+    pub fn conclude_lockstep_round(&self, mut rest: Rest, pulse: &Pulse) {
         let quick = rest.sync.take_if(|_| !self.syncers.are_worth_it());
         self.conclude(rest);
         if let Some(job) = quick {

@@ -1,7 +1,7 @@
 //! Opens a store's data: the state engine, the raft log, and the worker over both.
 
 use crate::clock;
-use crate::node::identity::seat::Seat;
+use crate::node::identity::membership::Membership;
 use crate::node::memory::Budget;
 use anyhow::Context;
 use rangekv_model::eval::Evaluator;
@@ -44,11 +44,11 @@ pub struct Opened {
 /// Opens the data of a store that has its seat, and creates its initial ranges if that was
 /// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
 /// records that are read again and again, the rest for blocks of files, with their indexes and filters.
-pub fn open(seat: &Seat, memory: Budget) -> anyhow::Result<Opened> {
-    let me = seat
+pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
+    let me = membership
         .identity()
         .context("a store without a seat holds no data")?;
-    let (state, log) = seat.with_data(|data| (data.state(), data.log()));
+    let (state, log) = membership.with_data(|data| (data.state(), data.log()));
     // First: it locks its directory, the log does not.
     let records_bytes = (memory.cache / 4).min(RECORDS_BYTES_MAX);
     let config = RocksConfig {
@@ -68,7 +68,7 @@ pub fn open(seat: &Seat, memory: Budget) -> anyhow::Result<Opened> {
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
     ]);
     let shared = Arc::new(StoreShared::default());
-    shared.raise_cluster_version(seat.versions().cluster);
+    shared.raise_cluster_version(membership.versions().cluster);
     let config = Config {
         log_total_bytes_max: memory.log,
         flush_ticks: 100,
@@ -87,11 +87,11 @@ pub fn open(seat: &Seat, memory: Budget) -> anyhow::Result<Opened> {
         evaluators.clone(),
         clock::now(),
     )?;
-    let initial = seat.with_data(|data| data.initial_ranges())?;
+    let initial = membership.with_data(|data| data.initial_ranges())?;
     if !initial.is_empty() {
         // Durable when it returns; skips what an interrupted start has made already.
         worker.handle(clock::now(), Event::Initialise(initial.clone()));
-        seat.with_data(|data| data.forget_initial_ranges())?;
+        membership.with_data(|data| data.forget_initial_ranges())?;
     }
     // Nobody waits for an election timeout where it is known who shall lead: in new ranges the
     // first replica, so that leaders are spread, and in ranges of one replica that one.

@@ -53,8 +53,8 @@ impl Replica {
                 retry_after_ms: 100,
             }));
         }
-        if self.is_writing_parts() {
-            return self.change_after_long_writes(ctx, waiter, false);
+        if self.is_writing_chunks() {
+            return self.change_after_slow_writes(ctx, waiter, false);
         }
         if self.is_pinned() {
             return waiter.complete(Err(RequestError::Busy {

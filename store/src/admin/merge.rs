@@ -85,7 +85,7 @@ pub(crate) struct Merges {
 enum Obstacle {
     Refused(RequestError),
     /// Commands that take long write in one of the ranges. The merge has its turn when they have ended.
-    LongWrites,
+    SlowWrites,
 }
 
 fn invalid(why: String) -> Result<(), Obstacle> {
@@ -117,9 +117,9 @@ impl Replica {
     /// Whether bounds and members must stay as they are: for a merge, or while a large write is under way.
     pub fn is_pinned(&self) -> bool {
         match &self.merges.current {
-            None => self.is_writing_parts(),
+            None => self.is_writing_chunks(),
             Some(Merging::Absorbing { aborted: true, .. }) => {
-                !self.merges.released || self.is_writing_parts()
+                !self.merges.released || self.is_writing_chunks()
             }
             Some(_) => true,
         }
@@ -143,7 +143,7 @@ impl Replica {
         let raft = &self.raw.raft;
         self.lead().is_some_and(|l| l.ready)
             && !self.has_barrier()
-            && !self.has_long_writes()
+            && !self.has_slow_writes()
             && !raft.has_pending_conf()
             && raft.lead_transferee.is_none()
     }
@@ -168,8 +168,8 @@ impl Replica {
                 r.id, r.role
             ));
         }
-        if self.has_long_writes() {
-            return Err(Obstacle::LongWrites);
+        if self.has_slow_writes() {
+            return Err(Obstacle::SlowWrites);
         }
         if self.is_pinned() {
             return busy(format!("range {range} is part of another merge"));
@@ -245,7 +245,7 @@ impl Replica {
     ) -> Option<Waiter> {
         match self.check_merge(ctx, asked, source) {
             Ok(()) => {}
-            Err(Obstacle::LongWrites) => return Some(waiter),
+            Err(Obstacle::SlowWrites) => return Some(waiter),
             Err(Obstacle::Refused(error)) => {
                 waiter.complete(Err(error));
                 return None;

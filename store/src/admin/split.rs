@@ -72,8 +72,8 @@ impl Replica {
                 retry_after_ms: 100,
             }));
         }
-        if self.has_long_writes() {
-            return self.change_after_long_writes(ctx, waiter, true);
+        if self.has_slow_writes() {
+            return self.change_after_slow_writes(ctx, waiter, true);
         }
         if self.is_pinned() {
             return waiter.complete(Err(RequestError::Busy {

@@ -41,8 +41,8 @@ impl Replica {
                 ),
             );
         }
-        if self.is_writing_parts() {
-            return self.change_after_long_writes(ctx, waiter, false);
+        if self.is_writing_chunks() {
+            return self.change_after_slow_writes(ctx, waiter, false);
         }
         if self.transfer_to(ctx, target.id) {
             waiter.complete(Ok(Bytes::new()));
@@ -60,9 +60,9 @@ impl Replica {
     /// Starts a transfer if the target is near the end of the log, and need not apply a pending
     /// change first (tikv#17363).
     pub(crate) fn transfer_to(&mut self, ctx: &mut Ctx<'_>, target: ReplicaId) -> bool {
-        if self.is_writing_parts() {
+        if self.is_writing_chunks() {
             // A store that is about to stop tries again every tick.
-            self.hold_back_long_writes(ctx.now, ctx.config);
+            self.hold_back_slow_writes(ctx.now, ctx.config);
             return false;
         }
         let raft = &self.raw.raft;

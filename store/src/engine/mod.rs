@@ -14,7 +14,7 @@ pub mod cached;
 pub mod mem;
 #[cfg(feature = "rocks")]
 pub mod rocks;
-pub mod stretches;
+pub mod tombstone_spans;
 pub mod write_buffer;
 
 use crate::bugs::{self, Bug};

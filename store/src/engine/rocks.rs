@@ -10,23 +10,22 @@
 mod brake;
 mod figures;
 mod install;
-mod mirrors;
 mod open;
 mod reclaim;
 mod shrink;
+mod span_cache;
 pub mod threads;
 mod view;
 
 pub use figures::{RocksStats, WritePressure};
 pub use open::{OpenError, RocksConfig};
 
-use super::stretches::Stretches;
+use super::tombstone_spans::TombstoneSpans;
 use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::fatal;
 use crate::metrics::Family;
 use brake::Brake;
 use bytes::Bytes;
-use mirrors::Mirrors;
 use rangekv_model::eval::{View, Visitor};
 use reclaim::Cleared;
 use rocksdb::{
@@ -34,6 +33,7 @@ use rocksdb::{
     ReadTier, WriteOptions, DB,
 };
 use shrink::Shrinker;
+use span_cache::SpanCache;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -68,8 +68,8 @@ pub struct RocksEngine {
     /// Directory of received snapshots that are not installed yet.
     staging: PathBuf,
     next_staged: AtomicU64,
-    stretches: Arc<Stretches>,
-    mirrors: Mirrors,
+    tombstone_spans: Arc<TombstoneSpans>,
+    span_cache: SpanCache,
     _shrinker: Shrinker,
     /// Old versions of records that scans have stepped over since the last flush that was asked for.
     old_versions: Arc<AtomicU64>,
@@ -99,8 +99,8 @@ impl RocksEngine {
             brake,
             staging,
             next_staged: AtomicU64::new(0),
-            stretches: Arc::default(),
-            mirrors: Mirrors::default(),
+            tombstone_spans: Arc::default(),
+            span_cache: SpanCache::default(),
             _shrinker: shrinker,
             old_versions: Arc::default(),
             cleared: Cleared::default(),
@@ -163,8 +163,8 @@ impl RocksEngine {
             return;
         }
         // A mirror has an end.
-        let mirrors = Some(&self.mirrors).filter(|_| !end.is_empty());
-        match mirrors.and_then(|mirrors| mirrors.find(start, end)) {
+        let span_cache = Some(&self.span_cache).filter(|_| !end.is_empty());
+        match span_cache.and_then(|span_cache| span_cache.find(start, end)) {
             Some(records) if reverse => return records.scan_reverse(start, end, visit),
             Some(records) => return records.scan(start, end, visit),
             None => {}
@@ -173,13 +173,13 @@ impl RocksEngine {
         let (mut records, mut bytes, mut flow) = (0, 0, ControlFlow::Continue(()));
         self.scan_tables((start, end), reverse, &mut |key, value| {
             records += 1;
-            bytes += mirrors::bytes_of(key, value);
+            bytes += span_cache::bytes_of(key, value);
             flow = visit(key, value);
             flow
         });
         let is_slow = view::tombstones() - before > TOMBSTONES_MIN.max(records / 2);
-        if let Some(mirrors) = mirrors.filter(|_| is_slow && flow.is_continue()) {
-            mirrors.learn((start, end), bytes, |visit| {
+        if let Some(span_cache) = span_cache.filter(|_| is_slow && flow.is_continue()) {
+            span_cache.learn((start, end), bytes, |visit| {
                 self.scan_tables((start, end), false, visit)
             });
         }
@@ -188,7 +188,8 @@ impl RocksEngine {
     fn scan_tables(&self, bounds: (&[u8], &[u8]), reverse: bool, visit: Visitor<'_>) {
         let (newest, freeze) = (view::Newest(&self.db), || view::Frozen::new(&self.db));
         view::count_old_versions(&self.old_versions, reverse, visit, |visit| {
-            self.stretches.scan(&newest, freeze, bounds, reverse, visit)
+            self.tombstone_spans
+                .scan(&newest, freeze, bounds, reverse, visit)
         });
     }
 }
@@ -229,8 +230,8 @@ impl StateEngine for RocksEngine {
                 None => writes.delete(key),
             }
         }
-        let _writing = self.stretches.writing(batch, None);
-        self.mirrors.writing(Some(batch), || {
+        let _writing = self.tombstone_spans.writing(batch, None);
+        self.span_cache.writing(Some(batch), || {
             if let Err(error) = self.db.write_opt(writes, &self.write_options) {
                 fatal("writing to the state engine", &error);
             }
@@ -288,7 +289,7 @@ impl StateEngine for RocksEngine {
     fn snapshot(&self) -> Snapshot {
         Arc::new(view::RocksSnapshot::new(
             self.db.clone(),
-            self.stretches.clone(),
+            self.tombstone_spans.clone(),
             self.old_versions.clone(),
         ))
     }

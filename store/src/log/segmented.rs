@@ -719,12 +719,12 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
 
     fn read_later(&mut self, group: RangeId, index: u64, bytes_max: u64) -> io::Result<ReadWork> {
         let places = self.groups.get(&group).map(|index| &index.places);
-        let stretches = places
-            .and_then(|places| places.stretches(index, bytes_max))
+        let extents = places
+            .and_then(|places| places.extents(index, bytes_max))
             .ok_or_else(|| io::Error::other(format!("entry {index} is gone")))?;
-        let opened = stretches.into_iter().map(|stretch| {
-            let reader = self.disk.reader(stretch.segment)?;
-            Ok((stretch, reader))
+        let opened = extents.into_iter().map(|extent| {
+            let reader = self.disk.reader(extent.segment)?;
+            Ok((extent, reader))
         });
         let opened = opened.collect::<io::Result<Vec<_>>>()?;
         Ok(Box::new(move || {

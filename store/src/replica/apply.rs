@@ -27,7 +27,7 @@ impl Replica {
         self.unapplied.extend(entries);
         let before = self.applied.index;
         let mut admin = false;
-        let written = self.write_part(ctx, round);
+        let written = self.write_chunk(ctx, round);
         while self.can_apply() {
             let applied = self.applied;
             let entry = self.begin_next_entry().expect("can_apply has seen it");
@@ -59,7 +59,7 @@ impl Replica {
     /// Whether this replica alone can apply the next entry.
     pub(super) fn can_apply(&self) -> bool {
         let next = self.unapplied.front();
-        next.is_some_and(|e| !payload::is_merge_commit(e) && self.may_overtake_parts(e))
+        next.is_some_and(|e| !payload::is_merge_commit(e) && self.may_overtake_chunks(e))
     }
 
     /// Takes the next entry and counts it as applied.
@@ -79,7 +79,7 @@ impl Replica {
             self.applied.term,
             entry.term
         );
-        self.end_incomplete_parts(entry.term);
+        self.end_incomplete_chunks(entry.term);
         self.applied.index = entry.index;
         self.applied.term = entry.term;
         Some(entry)
@@ -183,9 +183,9 @@ impl Replica {
                         self.apply_clear(ctx, spans, round);
                         false
                     }
-                    Payload::Part(part) => {
-                        self.raise_clock(part.clock_ms);
-                        self.collect_part(ctx, entry.term, before, part);
+                    Payload::Chunk(chunk) => {
+                        self.raise_clock(chunk.clock_ms);
+                        self.collect_chunk(ctx, entry.term, before, chunk);
                         false
                     }
                     Payload::Split(split) => {

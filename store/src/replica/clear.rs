@@ -32,8 +32,8 @@ impl Replica {
     pub(super) fn may_clear(&self) -> bool {
         // Raft accepts no proposal while its Ready is being handled.
         self.in_ready.is_none()
-            && !self.is_writing_parts()
-            && self.before_parts().is_none()
+            && !self.is_writing_chunks()
+            && self.before_chunks().is_none()
             && self
                 .lead
                 .as_ref()
@@ -89,7 +89,7 @@ impl Replica {
         if !bugs::active(Bug::ClearUnnoticed) {
             lead.memory.forget();
         }
-        lead.long.wrote_all();
+        lead.slow.wrote_all();
         lead.parked.wake_all();
         self.reply_at(ctx, index, waiter, reply, true);
     }

@@ -15,8 +15,8 @@
 
 use super::large::Written;
 use super::lock_table::{Access, Who, NEW};
-use super::long::{self, Touching, Work};
 use super::parked::PARKED_MAX;
+use super::slow::{self, Touching, Work};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
@@ -29,7 +29,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{
     Clearing, Context, Evaluator, Line, Lookups, Parking, Txn, View, SEED_STEP,
 };
-use rangekv_model::intake::briefly;
+use rangekv_model::memory::briefly;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -210,18 +210,18 @@ impl Replica {
 
     /// Whether the disk of this store is almost full, or the stores with room are no quorum of the range. A leader with
     /// room would otherwise make the followers write until they stop, and the range would stop with them.
-    pub(super) fn is_short_of_room(&self, full_stores: &BTreeSet<StoreId>) -> bool {
-        let has_room = |store| !full_stores.contains(&store);
+    pub(super) fn is_short_of_disk_space(&self, full_stores: &BTreeSet<StoreId>) -> bool {
+        let has_disk_space = |store| !full_stores.contains(&store);
         if full_stores.is_empty() {
             return false;
         }
-        !has_room(self.store) || !self.has_live_quorum(&has_room)
+        !has_disk_space(self.store) || !self.has_live_quorum(&has_disk_space)
     }
 
     /// Memory of evaluated writes that are not applied, or not written yet, bytes, approximately. Those that travel in
     /// parts, or wait for the rest of their transaction, count by an eighth: one of them must not keep others waiting.
     fn bytes_in_flight(&self) -> usize {
-        let large = |lead: &Lead| (lead.long.large_bytes() + lead.txns.step_bytes()) / 8;
+        let large = |lead: &Lead| (lead.slow.large_bytes() + lead.txns.step_bytes()) / 8;
         self.overlay.bytes() + self.lead.as_ref().map_or(0, large)
     }
 
@@ -231,8 +231,8 @@ impl Replica {
         engine: &dyn StateEngine,
         f: impl FnOnce(&dyn View) -> T,
     ) -> T {
-        let through_parts = self.collected.unwritten().map(|u| u.over(engine));
-        let applied: &dyn View = match &through_parts {
+        let through_chunks = self.collected.unwritten().map(|u| u.over(engine));
+        let applied: &dyn View = match &through_chunks {
             Some(view) => view,
             None => engine,
         };
@@ -245,7 +245,7 @@ impl Replica {
         ctx: &Ctx<'_>,
         may_grow: impl FnOnce() -> bool,
     ) -> Option<(Refusal, RequestError)> {
-        if self.is_short_of_room(ctx.full_stores) && may_grow() {
+        if self.is_short_of_disk_space(ctx.full_stores) && may_grow() {
             let error = RequestError::Busy {
                 reason: "the disk is almost full: only reads and deletions are accepted".into(),
                 retry_after_ms: 1000,
@@ -299,7 +299,7 @@ impl Replica {
         };
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");
-        let has_room = !self.is_short_of_room(ctx.full_stores);
+        let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
         let subscriptions = ctx.subscriptions();
         let latest_ms = ctx.time_ms.max(self.clock_ms);
         let may_clear = !read_only && self.may_clear();
@@ -310,8 +310,8 @@ impl Replica {
         let context = context(descriptor, ctx, latest_ms, seed);
         // Only this thread applies entries, and their batch is written by now: the engine shows
         // exactly the applied state (evaluated-on-applied-state, E8), except for parts of a large write.
-        let through_parts = self.collected.unwritten().map(|u| u.over(&**ctx.engine));
-        let applied: &dyn View = match &through_parts {
+        let through_chunks = self.collected.unwritten().map(|u| u.over(&**ctx.engine));
+        let applied: &dyn View = match &through_chunks {
             Some(view) => view,
             None => &**ctx.engine,
         };
@@ -335,7 +335,7 @@ impl Replica {
             .with_watches(&remembered)
             .with_clearing(clearing)
             .with_steps(ctx.config.evaluation_steps_max)
-            .with_room(has_room)
+            .with_disk_space(has_disk_space)
             .with_micros(earlier)
             .with_subscriptions(subscriptions);
         let Some(reply) = briefly(|| model.evaluate(&context, &command, &mut txn)) else {
@@ -356,7 +356,7 @@ impl Replica {
         let removes_only = read_only && !writes.is_empty();
         if heeds && !(removes_only && bugs::active(Bug::ExpiryOverLocks)) {
             let mut touched = touching.into_touched(&writes);
-            long::name(&**model, &command, Access::Read, &mut touched);
+            slow::name(&**model, &command, Access::Read, &mut touched);
             let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
@@ -378,10 +378,10 @@ impl Replica {
             None => {}
         }
         let written = Written::new(writes, &**model, Limits::of(ctx.config));
-        if let Written::InParts(parts) = &written {
+        if let Written::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
-                let mut touched = parts.touched();
-                long::name(&**model, &command, Access::Read, &mut touched);
+                let mut touched = chunks.touched();
+                slow::name(&**model, &command, Access::Read, &mut touched);
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }
@@ -455,16 +455,16 @@ impl Replica {
         lead.memory.end(written.units(model), watched);
         if !written.is_empty() {
             lead.wake(written.own_records(model));
-            lead.long.wrote(written.units(model));
+            lead.slow.wrote(written.units(model));
         }
         let writes = match written {
             Written::Whole(writes) => writes,
-            Written::InParts(mut parts) => {
+            Written::InChunks(mut chunks) => {
                 self.cell.writes.fetch_add(1, Ordering::Relaxed);
                 self.clock_ms = latest_ms;
-                parts.notes = notes;
-                parts.guard(model, &descriptor.start);
-                return self.write_command_in_parts(waiter, reply, parts);
+                chunks.notes = notes;
+                chunks.guard(model, &descriptor.start);
+                return self.write_command_in_chunks(waiter, reply, chunks);
             }
         };
 

@@ -18,7 +18,7 @@
 
 use super::lock_table::{Access, Hold as How, Holder, Touched};
 use super::ready::Round;
-use super::txn::{PartId, Resolving};
+use super::txn::{ParticipantId, Resolving};
 use super::unwritten::Unwritten;
 use super::{outcomes, Ctx, Replica, Waiter};
 use crate::locks;
@@ -33,7 +33,7 @@ use rangekv_model::eval::{Evaluator, View};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Parts that a leader proposes in one round, at most.
-const PARTS_PER_ROUND: usize = 4;
+const CHUNKS_PER_ROUND: usize = 4;
 
 /// The writes of a command.
 #[expect(
@@ -44,12 +44,12 @@ pub(super) enum Written {
     /// They go into one entry, perhaps with other commands' writes.
     Whole(Writes),
     /// They need several entries.
-    InParts(Parts),
+    InChunks(Chunks),
 }
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(super) struct Parts {
+pub(super) struct Chunks {
     /// Each is encoded by [`payload::encode_writes`].
     bodies: VecDeque<Vec<u8>>,
     /// Keys of lock records whose new values come after `bodies`. They are read when their turn comes.
@@ -88,21 +88,21 @@ impl Written {
         if fits || first == last {
             return Written::Whole(writes);
         }
-        let mut parts = Parts {
+        let mut chunks = Chunks {
             span: (first.clone(), last.clone()),
-            ..Parts::default()
+            ..Chunks::default()
         };
         for key in writes.keys() {
             let unit = model.map(|model| model.unit(key));
-            if let Some(unit) = unit.filter(|unit| parts.units.last().is_none_or(|l| l != unit)) {
-                parts.units.push(key.slice(..unit.len()));
-                parts.marks.push(Marks::of(unit));
+            if let Some(unit) = unit.filter(|unit| chunks.units.last().is_none_or(|l| l != unit)) {
+                chunks.units.push(key.slice(..unit.len()));
+                chunks.marks.push(Marks::of(unit));
             }
         }
-        parts.marks.sort_unstable();
-        parts.marks.dedup();
-        parts.encode(&writes, limits);
-        Written::InParts(parts)
+        chunks.marks.sort_unstable();
+        chunks.marks.dedup();
+        chunks.encode(&writes, limits);
+        Written::InChunks(chunks)
     }
 
     /// Whether nothing is written.
@@ -116,15 +116,17 @@ impl Written {
             Written::Whole(writes) => {
                 Some((writes.first_key_value()?.0, writes.last_key_value()?.0))
             }
-            Written::InParts(parts) => Some((&parts.span.0, &parts.span.1)),
+            Written::InChunks(chunks) => Some((&chunks.span.0, &chunks.span.1)),
         }
     }
 
     /// Hashes of the written units, perhaps with repetitions.
     pub fn units<'a>(&'a self, model: &'a dyn Evaluator) -> Box<dyn Iterator<Item = u64> + 'a> {
         match self {
-            Written::Whole(writes) => Box::new(super::long::units_of(model, writes)),
-            Written::InParts(parts) => Box::new(parts.units.iter().map(|unit| watch::hash(unit))),
+            Written::Whole(writes) => Box::new(super::slow::units_of(model, writes)),
+            Written::InChunks(chunks) => {
+                Box::new(chunks.units.iter().map(|unit| watch::hash(unit)))
+            }
         }
     }
 
@@ -140,20 +142,20 @@ impl Written {
                     .filter(|key| model.unit(key).len() == key.len());
                 Box::new(own.map(|key| watch::hash(key)))
             }
-            Written::InParts(_) => self.units(model),
+            Written::InChunks(_) => self.units(model),
         }
     }
 }
 
-impl Parts {
+impl Chunks {
     /// Removes or replaces lock records, then writes the new values that the records at `locks` hold.
-    pub fn of_locks(records: &Writes, locks: Vec<Bytes>, limits: Limits) -> Parts {
-        let mut parts = Parts {
+    pub fn of_locks(records: &Writes, locks: Vec<Bytes>, limits: Limits) -> Chunks {
+        let mut chunks = Chunks {
             locks: locks.into(),
-            ..Parts::default()
+            ..Chunks::default()
         };
-        parts.encode(records, limits);
-        parts
+        chunks.encode(records, limits);
+        chunks
     }
 
     fn encode(&mut self, writes: &Writes, limits: Limits) {
@@ -216,7 +218,7 @@ pub(super) enum Purpose {
     /// A command of this range alone. The number is that of its [`Holder`].
     Command(u64),
     /// A transaction locks its units.
-    Prepare(PartId),
+    Prepare(ParticipantId),
     /// The locks of a transaction end.
     Resolve(Resolving),
 }
@@ -225,7 +227,7 @@ pub(super) enum Purpose {
 pub(super) struct LargeWrite {
     pub waiter: Waiter,
     reply: Bytes,
-    parts: Parts,
+    chunks: Chunks,
     purpose: Purpose,
     /// How many parts are proposed.
     proposed: u64,
@@ -236,12 +238,12 @@ pub(super) struct LargeWrite {
 impl LargeWrite {
     /// Memory of the whole write until it is written, bytes, approximately.
     pub fn bytes(&self) -> usize {
-        self.parts.bytes
+        self.chunks.bytes
     }
 
     /// Whether all parts are proposed, so that the write may take effect even if the leadership is lost.
     pub fn is_proposed(&self) -> bool {
-        self.parts.is_empty()
+        self.chunks.is_empty()
     }
 }
 
@@ -252,7 +254,7 @@ pub(super) struct Collected {
     term: u64,
     /// The applied state before the first part.
     before: Option<Applied>,
-    parts: Unwritten,
+    chunks: Unwritten,
     /// The outcome, once the last part is there.
     outcomes: Bytes,
     /// The last part is there: the parts are being written.
@@ -267,43 +269,43 @@ impl Collected {
 
     /// The parts that have taken effect, and that the state engine does not show yet.
     pub fn unwritten(&self) -> Option<&Unwritten> {
-        (self.complete && !self.parts.is_empty()).then_some(&self.parts)
+        (self.complete && !self.chunks.is_empty()).then_some(&self.chunks)
     }
 }
 
 impl Replica {
     /// The applied state before the first part, while parts are collected or written.
-    pub(super) fn before_parts(&self) -> Option<Applied> {
+    pub(super) fn before_chunks(&self) -> Option<Applied> {
         self.collected.before
     }
 
     /// Queues the writes of a command that travel in parts, and holds their units until they are written.
-    pub(super) fn write_command_in_parts(&mut self, waiter: Waiter, reply: Bytes, parts: Parts) {
+    pub(super) fn write_command_in_chunks(&mut self, waiter: Waiter, reply: Bytes, chunks: Chunks) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
-        let holder = Holder::Parts(number);
-        for guard in &parts.guards {
+        let holder = Holder::Chunks(number);
+        for guard in &chunks.guards {
             lead.table.hold(guard.clone(), holder, How::Shared);
         }
-        for unit in &parts.units {
+        for unit in &chunks.units {
             lead.table.hold(unit.clone(), holder, How::Exclusive);
         }
-        self.write_in_parts(waiter, reply, parts, Purpose::Command(number));
+        self.write_in_chunks(waiter, reply, chunks, Purpose::Command(number));
     }
 
     /// Queues a write that travels in parts, behind earlier ones.
-    pub(super) fn write_in_parts(
+    pub(super) fn write_in_chunks(
         &mut self,
         waiter: Waiter,
         reply: Bytes,
-        parts: Parts,
+        chunks: Chunks,
         purpose: Purpose,
     ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
-        lead.long.large.push_back(LargeWrite {
+        lead.slow.large.push_back(LargeWrite {
             waiter,
             reply,
-            parts,
+            chunks,
             purpose,
             proposed: 0,
             hold: None,
@@ -311,15 +313,15 @@ impl Replica {
     }
 
     /// Whether parts are under way. Bounds, members and leader then stay as they are.
-    pub(crate) fn is_writing_parts(&self) -> bool {
+    pub(crate) fn is_writing_chunks(&self) -> bool {
         let lead = self.lead.as_ref();
-        lead.and_then(|lead| lead.long.large.front())
+        lead.and_then(|lead| lead.slow.large.front())
             .is_some_and(|large| large.proposed > 0)
     }
 
     /// Whether the next parts can be proposed.
-    pub(super) fn has_parts_to_propose(&self) -> bool {
-        let large = self.lead.as_ref().and_then(|lead| lead.long.large.front());
+    pub(super) fn has_chunks_to_propose(&self) -> bool {
+        let large = self.lead.as_ref().and_then(|lead| lead.slow.large.front());
         large.is_some_and(|large| {
             let begun = large.proposed > 0;
             let free = !self.blocked() && !self.raw.raft.has_pending_conf();
@@ -328,25 +330,25 @@ impl Replica {
     }
 
     /// Proposes the next parts, after this round's batch.
-    pub(crate) fn propose_parts(&mut self, ctx: &mut Ctx<'_>) {
-        for _ in 0..PARTS_PER_ROUND {
-            if !self.has_parts_to_propose() || self.overlay.has_batch() {
+    pub(crate) fn propose_chunks(&mut self, ctx: &mut Ctx<'_>) {
+        for _ in 0..CHUNKS_PER_ROUND {
+            if !self.has_chunks_to_propose() || self.overlay.has_batch() {
                 return;
             }
             let version = self.epoch().version;
             let clock_ms = self.clock_ms;
             let lead = self.lead.as_mut().expect("it has parts");
-            let large = lead.long.large.front_mut().expect("it has parts");
+            let large = lead.slow.large.front_mut().expect("it has parts");
             if large.proposed == 0 && large.waiter.request.version != version {
                 // The bounds have changed since the evaluation. The request is admitted again, and
                 // refused like a new one.
-                let large = lead.long.large.pop_front().expect("just seen");
+                let large = lead.slow.large.pop_front().expect("just seen");
                 match &large.purpose {
                     Purpose::Command(number) => {
-                        let holder = Holder::Parts(*number);
-                        lead.table.release(holder, large.parts.held());
+                        let holder = Holder::Chunks(*number);
+                        lead.table.release(holder, large.chunks.held());
                     }
-                    Purpose::Prepare(id) => lead.drop_part(id),
+                    Purpose::Prepare(id) => lead.drop_participant(id),
                     Purpose::Resolve(resolving) => lead.txns.is_written(resolving.id()),
                 }
                 self.admit(ctx, large.waiter, false);
@@ -354,8 +356,8 @@ impl Replica {
             }
             let state = self.overlay.over(&**ctx.engine);
             let limits = Limits::of(ctx.config);
-            let (body, is_last) = large.parts.next(&state, limits);
-            let mut data = payload::encode_part(clock_ms, large.proposed, is_last, body);
+            let (body, is_last) = large.chunks.next(&state, limits);
+            let mut data = payload::encode_chunk(clock_ms, large.proposed, is_last, body);
             if let Some(id) = large.waiter.write_id().filter(|_| is_last) {
                 outcomes::put(&mut data, id, &large.reply);
             }
@@ -366,22 +368,22 @@ impl Replica {
                 return;
             }
             let lead = self.lead.as_mut().expect("it has just proposed");
-            let large = lead.long.large.front_mut().expect("it has parts");
-            large.parts.bodies.pop_front();
+            let large = lead.slow.large.front_mut().expect("it has parts");
+            large.chunks.bodies.pop_front();
             large.proposed += 1;
         }
     }
 
     /// Collects a committed part.
-    pub(super) fn collect_part(
+    pub(super) fn collect_chunk(
         &mut self,
         ctx: &Ctx<'_>,
         term: u64,
         before: Applied,
-        part: payload::WritePart,
+        chunk: payload::WriteChunk,
     ) {
         // all-parts-or-none (I18)
-        if part.number == 0 {
+        if chunk.number == 0 {
             assert!(
                 !self.collected.complete,
                 "range {}: a part while others are written",
@@ -395,17 +397,17 @@ impl Replica {
         }
         let collected = &mut self.collected;
         assert_eq!(
-            (collected.term, collected.parts.len() as u64),
-            (term, part.number),
+            (collected.term, collected.chunks.len() as u64),
+            (term, chunk.number),
             "range {}: a part is missing",
             self.range
         );
-        collected.parts.push(part.writes);
-        collected.outcomes = part.outcomes;
-        collected.complete = part.is_last;
-        if part.is_last {
+        collected.chunks.push(chunk.writes);
+        collected.outcomes = chunk.outcomes;
+        collected.complete = chunk.is_last;
+        if chunk.is_last {
             if let Some(large) = self.own_large() {
-                let marks = std::mem::take(&mut large.parts.marks);
+                let marks = std::mem::take(&mut large.chunks.marks);
                 large.hold = (!marks.is_empty()).then(|| Hold::new(ctx.marks, marks));
             }
         }
@@ -415,12 +417,12 @@ impl Replica {
     fn own_large(&mut self) -> Option<&mut LargeWrite> {
         let term = self.collected.term;
         let lead = self.lead.as_mut().filter(|lead| lead.term == term)?;
-        lead.long.large.front_mut()
+        lead.slow.large.front_mut()
     }
 
     /// An entry of `term` is about to be applied. Drops parts of earlier terms that lack the last one: it will never
     /// come (all-parts-or-none).
-    pub(super) fn end_incomplete_parts(&mut self, term: u64) {
+    pub(super) fn end_incomplete_chunks(&mut self, term: u64) {
         if self.collected.before.is_some() && !self.collected.complete && term > self.collected.term
         {
             self.collected = Collected::default();
@@ -433,39 +435,39 @@ impl Replica {
     }
 
     /// Whether complete parts wait to be written.
-    pub(super) fn has_parts_to_write(&self) -> bool {
+    pub(super) fn has_chunks_to_write(&self) -> bool {
         self.collected.complete
     }
 
     /// Whether `entry` may be applied while parts are written.
-    pub(super) fn may_overtake_parts(&self, entry: &Entry) -> bool {
+    pub(super) fn may_overtake_chunks(&self, entry: &Entry) -> bool {
         let leads = |lead: &super::Lead| lead.term == self.collected.term;
         !self.collected.complete
             || self.lead.as_ref().is_some_and(leads) && payload::is_plain(entry)
     }
 
     /// Writes the next part. Returns whether it was the last.
-    pub(super) fn write_part(&mut self, ctx: &Ctx<'_>, round: &mut Round<'_>) -> bool {
+    pub(super) fn write_chunk(&mut self, ctx: &Ctx<'_>, round: &mut Round<'_>) -> bool {
         if !self.collected.complete {
             return false;
         }
-        let part = self
+        let chunk = self
             .collected
-            .parts
+            .chunks
             .pop()
             .expect("complete parts have a last one");
         if self.lead.is_some() && ctx.wants_units() {
-            let units = part.iter().map(|(key, _)| ctx.evaluators.unit(key));
+            let units = chunk.iter().map(|(key, _)| ctx.evaluators.unit(key));
             units.for_each(|unit| round.written.add(unit, 0));
         }
-        round.batch.puts.extend(part);
-        if !self.collected.parts.is_empty() {
+        round.batch.puts.extend(chunk);
+        if !self.collected.chunks.is_empty() {
             return false;
         }
         let outcomes = std::mem::take(&mut self.collected.outcomes);
         self.remember(ctx, self.collected.term, &outcomes);
         if let Some(large) = self.own_large() {
-            let notes = std::mem::take(&mut large.parts.notes);
+            let notes = std::mem::take(&mut large.chunks.notes);
             if let Some(notices) = ctx.notices.filter(|_| !notes.is_empty()) {
                 let notes = Ok(notes.into());
                 round.completions.push((notices.sink(), NOTES, notes));
@@ -478,8 +480,8 @@ impl Replica {
     }
 
     /// The last part is visible: other requests may read and write its units again.
-    pub(super) fn end_parts(&mut self, ctx: &mut Ctx<'_>) {
-        if !self.collected.complete || !self.collected.parts.is_empty() {
+    pub(super) fn end_chunks(&mut self, ctx: &mut Ctx<'_>) {
+        if !self.collected.complete || !self.collected.chunks.is_empty() {
             return;
         }
         let is_own = self.own_large().is_some();
@@ -487,14 +489,16 @@ impl Replica {
         let Some(lead) = self.lead.as_mut().filter(|_| is_own) else {
             return;
         };
-        let large = lead.long.large.pop_front();
-        let LargeWrite { parts, purpose, .. } = large.expect("it has written parts");
+        let large = lead.slow.large.pop_front();
+        let LargeWrite {
+            chunks, purpose, ..
+        } = large.expect("it has written parts");
         match purpose {
             Purpose::Command(number) => {
                 // Evaluations that have begun before this moment may not have seen the write.
-                let written = parts.units.iter().map(|unit| watch::hash(unit));
-                lead.long.wrote(written);
-                lead.table.release(Holder::Parts(number), parts.held());
+                let written = chunks.units.iter().map(|unit| watch::hash(unit));
+                lead.slow.wrote(written);
+                lead.table.release(Holder::Chunks(number), chunks.held());
             }
             Purpose::Prepare(id) => lead.txns.is_written(&id),
             Purpose::Resolve(resolving) => self.resolved(ctx, resolving, None),
@@ -503,6 +507,6 @@ impl Replica {
 
     /// The applied state that the engine stores: replay starts there after a crash (one-batch).
     pub(super) fn replayed_from(&self) -> Applied {
-        self.before_parts().unwrap_or(self.applied)
+        self.before_chunks().unwrap_or(self.applied)
     }
 }

@@ -25,7 +25,7 @@ pub enum Holder {
     /// A command that another thread evaluates, by its number.
     Evaluation(u64),
     /// A write that travels in parts, by its number.
-    Parts(u64),
+    Chunks(u64),
     /// A transaction across ranges.
     Attempt(Attempt),
 }
@@ -124,12 +124,12 @@ struct Unit {
     /// Places of the requests that touch this unit and wait, for it or for others.
     queue: BTreeSet<u64>,
     /// Places of walks that wait for the present locks.
-    walks: Vec<u64>,
+    scans_keyspace: Vec<u64>,
 }
 
 impl Unit {
     fn is_idle(&self) -> bool {
-        self.holders.is_empty() && self.queue.is_empty() && self.walks.is_empty()
+        self.holders.is_empty() && self.queue.is_empty() && self.scans_keyspace.is_empty()
     }
 }
 
@@ -351,7 +351,7 @@ impl<W> LockTable<W> {
             Some(Obstacle::Within(unit)) => {
                 let unit = unit.clone();
                 let state = self.units.get_mut(&unit).expect("just seen");
-                state.walks.push(place);
+                state.scans_keyspace.push(place);
             }
         }
     }
@@ -361,31 +361,31 @@ impl<W> LockTable<W> {
         let Some(state) = self.units.get_mut(unit) else {
             return;
         };
-        let walks = std::mem::take(&mut state.walks);
+        let scans_keyspace = std::mem::take(&mut state.scans_keyspace);
         let first = state.queue.first().copied();
         if state.is_idle() {
             self.units.remove(unit);
         }
-        walks
+        scans_keyspace
             .into_iter()
             .chain(first)
             .for_each(|place| self.look_at(place));
     }
 
-    fn first_ready(&self, may_take_long: bool) -> Option<u64> {
+    fn first_ready(&self, may_be_slow: bool) -> Option<u64> {
         let mut ready = self.ready.iter();
-        let fits = |place: &&u64| may_take_long || !self.waiting[*place].is_long;
+        let fits = |place: &&u64| may_be_slow || !self.waiting[*place].is_long;
         ready.find(fits).copied()
     }
 
-    /// Whether a request may go on. `may_take_long`: also one that will take long, and write.
-    pub fn has_turns(&self, may_take_long: bool) -> bool {
-        self.first_ready(may_take_long).is_some()
+    /// Whether a request may go on. `may_be_slow`: also one that will take long, and write.
+    pub fn has_turns(&self, may_be_slow: bool) -> bool {
+        self.first_ready(may_be_slow).is_some()
     }
 
     /// The next request that may go on, in the order of arrival. [`end_turn`](Self::end_turn) must follow.
-    pub fn next_turn(&mut self, may_take_long: bool) -> Option<Turn<W>> {
-        while let Some(place) = self.first_ready(may_take_long) {
+    pub fn next_turn(&mut self, may_be_slow: bool) -> Option<Turn<W>> {
+        while let Some(place) = self.first_ready(may_be_slow) {
             self.ready.remove(&place);
             // Since it was found ready, an earlier request may have come to wait for one of its units as well.
             let waiting = &self.waiting[&place];
@@ -496,7 +496,7 @@ impl<W> LockTable<W> {
     pub fn forget_transactions(&mut self) -> Vec<W> {
         self.units.retain(|_, unit| {
             unit.queue.clear();
-            unit.walks.clear();
+            unit.scans_keyspace.clear();
             unit.holders
                 .retain(|held| !matches!(held.by, Holder::Attempt(_)));
             !unit.holders.is_empty()
@@ -520,7 +520,11 @@ impl<W> LockTable<W> {
     /// Since when somebody has waited for a unit, monotonic ns.
     pub fn awaited_since(&self, unit: &Bytes) -> Option<u64> {
         let state = self.units.get(unit)?;
-        let first = state.queue.first().into_iter().chain(state.walks.first());
+        let first = state
+            .queue
+            .first()
+            .into_iter()
+            .chain(state.scans_keyspace.first());
         let since = first.filter_map(|place| Some(self.waiting.get(place)?.since_ns));
         since.min()
     }

@@ -128,11 +128,11 @@ fn walks_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
     table.lock("b", 1, Hold::Exclusive);
     table.lock("c", 2, Hold::Reserved);
     table.lock("x", 3, Hold::Exclusive);
-    let walk = Touched {
+    let keyspace_scan = Touched {
         spans: vec![(unit("a"), unit("m"))],
         ..Touched::default()
     };
-    assert!(!table.ask("walk", Who::Command, walk));
+    assert!(!table.ask("walk", Who::Command, keyspace_scan));
     table.lock("d", 4, Hold::Exclusive);
     assert!(table.ask("set e", Who::Command, touched(&[("e", Write)])));
     table.unlock("b", 1);
@@ -142,16 +142,16 @@ fn walks_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
 #[test]
 fn nobody_writes_where_a_transaction_has_walked() {
     let mut table = Table(LockTable::default());
-    let (walker, other) = (attempt(1), Who::Attempt(attempt(2)));
+    let (scanner, other) = (attempt(1), Who::Attempt(attempt(2)));
     // Its pages follow each other.
-    table.0.close((unit("b"), unit("d")), walker);
-    table.0.close((unit("d"), unit("m")), walker);
+    table.0.close((unit("b"), unit("d")), scanner);
+    table.0.close((unit("d"), unit("m")), scanner);
     assert_eq!(table.0.closed.len(), 1);
     for (name, who, access, lets) in [
         ("a", Who::Command, Write, true),
         ("b", Who::Command, Write, false),
         ("e", other, Write, false),
-        ("e", Who::Attempt(walker), Write, true),
+        ("e", Who::Attempt(scanner), Write, true),
         ("e", other, Read, true),
         ("m", other, Write, true),
     ] {
@@ -161,12 +161,12 @@ fn nobody_writes_where_a_transaction_has_walked() {
     }
     assert!(!table.ask("set c", Who::Command, touched(&[("c", Write)])));
     assert!(!table.ask("get c", Who::Command, touched(&[("c", Read)])));
-    assert_eq!(table.0.shut_out_since(walker), Some(0));
+    assert_eq!(table.0.shut_out_since(scanner), Some(0));
     let taken = table.0.waits_for_transaction(1).cloned();
     assert_eq!(taken, Some(unit("b")));
     table.0.open(attempt(3));
     assert_eq!(table.turns(), [""; 0]);
-    table.0.open(walker);
+    table.0.open(scanner);
     assert_eq!(table.turns(), ["set c", "get c"]);
     assert!(table.0.is_empty());
 }
@@ -174,16 +174,18 @@ fn nobody_writes_where_a_transaction_has_walked() {
 #[test]
 fn a_walking_transaction_meets_who_may_write() {
     let mut table = Table(LockTable::default());
-    let walk = Touched {
+    let keyspace_scan = Touched {
         spans: vec![(unit("a"), unit("m"))],
         ..Touched::default()
     };
     let mut is_free = |how| {
         table.lock("b", 1, how);
-        let own = table.0.obstacle(Who::Attempt(attempt(1)), &walk, NEW);
+        let own = table
+            .0
+            .obstacle(Who::Attempt(attempt(1)), &keyspace_scan, NEW);
         assert_eq!(own, None);
         let other = Who::Attempt(attempt(2));
-        table.0.obstacle(other, &walk, NEW).is_none()
+        table.0.obstacle(other, &keyspace_scan, NEW).is_none()
     };
     assert!(is_free(Hold::Shared));
     assert!(!is_free(Hold::Reserved));

@@ -1,7 +1,7 @@
 //! One replica of one range: a raft group member, and, while it leads, the evaluator's overlay.
 //!
 //! The replica decides. The worker that owns it ([`crate::worker`]) moves its messages, log writes and state writes.
-//! Files: [`evaluate`] (requests), [`long`] (requests that take long), [`txn`] (transactions across ranges),
+//! Files: [`evaluate`] (requests), [`slow`] (requests that take long), [`txn`] (transactions across ranges),
 //! `lock_table` (who waits for whom), `outcomes` (what became of earlier writes), [`reads`] (ReadIndex and lease),
 //! [`apply`] (committed entries), [`ready`] (raft's Ready, step by step), [`quiesce`] (groups without work), `election`
 //! (which replica campaigns next), [`catch_up`] (what others missed).
@@ -20,13 +20,13 @@ pub mod evaluate;
 pub mod install;
 mod large;
 mod lock_table;
-pub mod long;
 mod outcomes;
 mod parked;
 mod progress;
 pub mod quiesce;
 pub mod reads;
 pub mod ready;
+pub mod slow;
 pub mod txn;
 mod unwritten;
 
@@ -48,7 +48,6 @@ use bytes::Bytes;
 use election::{Campaign, Turn};
 use large::Collected;
 use lock_table::LockTable;
-use long::Long;
 use outcomes::{Outcomes, Refused};
 use parked::Parked;
 use quiesce::Sleep;
@@ -59,6 +58,7 @@ use rangekv_proto::{
     Request, RequestError, Response, StoreId, WriteId,
 };
 use ready::{InReady, Syncing};
+use slow::SlowWork;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use txn::Transactions;
@@ -171,7 +171,7 @@ pub struct Lead {
     /// Remembers writes to watched keys.
     memory: Memory,
     /// Evaluations that take long.
-    long: Long,
+    slow: SlowWork,
     /// Which units are held, and who waits for them.
     table: LockTable<Waiter>,
     /// Transactions that have a part in this range.
@@ -417,12 +417,12 @@ impl Replica {
     }
 
     /// Whether a helper can do all that this replica has yet to do (loans-are-plain).
-    pub(crate) fn may_be_lent(&self) -> bool {
+    pub(crate) fn may_be_assigned(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let stored = self.raw.store().entries_after(self.applied.index);
         let leads_plainly = |lead: &Lead| {
             let mut held = lead.rounds.iter().flat_map(|r| &r.reads).chain(&lead.reads);
-            !self.blocked() && !lead.long.has_changes() && held.all(|held| held.answer.is_some())
+            !self.blocked() && !lead.slow.has_changes() && held.all(|held| held.answer.is_some())
         };
         self.descriptor.is_some()
             && self.raw.raft.leader_id != raft::INVALID_ID
@@ -722,7 +722,7 @@ impl Replica {
                     reads_seen: 0,
                     merge: None,
                     memory: Memory::default(),
-                    long: Long::default(),
+                    slow: SlowWork::default(),
                     table: LockTable::default(),
                     txns: Transactions::default(),
                     parked: Parked::default(),
@@ -781,7 +781,7 @@ impl Replica {
             if let Some(drive) = lead.merge.take() {
                 drive.abandon(self.range);
             }
-            for large in lead.long.large.drain(..) {
+            for large in lead.slow.large.drain(..) {
                 if large.is_proposed() {
                     refused.of(Refusal::OutcomeUnknown).increment();
                     large.waiter.complete(Err(unknown.clone()));
@@ -789,7 +789,7 @@ impl Replica {
                     waiters.push(large.waiter);
                 }
             }
-            waiters.extend(lead.long.into_waiters());
+            waiters.extend(lead.slow.into_waiters());
             waiters.extend(lead.table.into_requests());
             waiters.extend(lead.parked.into_waiters());
             let rounds = lead.rounds.into_iter().flat_map(|r| r.reads);

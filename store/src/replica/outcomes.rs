@@ -236,7 +236,7 @@ impl Replica {
         let last_index = self.raw.raft.raft_log.last_index();
         let lead = self.lead.as_mut().filter(|lead| lead.term == term)?;
         // It has begun, and will end.
-        if lead.long.is_at_work_on(id) || lead.refused.0.len() >= REFUSED_MAX {
+        if lead.slow.is_at_work_on(id) || lead.refused.0.len() >= REFUSED_MAX {
             return Some(false);
         }
         if !bugs::active(Bug::AbsentWithoutRefusal) {
@@ -274,8 +274,8 @@ mod tests {
     #[test]
     fn outcomes_are_found_by_id() {
         let mut outcomes = Outcomes::after(5, 0);
-        let long = vec![b'x'; REPLY_BYTES_MAX + 1];
-        let first = entry(&[(300, b":1\r\n"), (2, b""), (9, &long)]);
+        let slow = vec![b'x'; REPLY_BYTES_MAX + 1];
+        let first = entry(&[(300, b":1\r\n"), (2, b""), (9, &slow)]);
         outcomes.remember(1, 6, &first, BYTES_MAX);
         outcomes.remember(2, 6, &[], BYTES_MAX);
         assert_eq!(outcomes.find(id(300)), Some(Some(":1\r\n".into())));
@@ -320,8 +320,8 @@ mod tests {
         outcomes.remember(SECOND, 6, &entry(&[(1, b":1\r\n")]), BYTES_MAX);
         outcomes.rest();
         assert!(outcomes.find(id(1)).is_some());
-        let long = entry(&[(2, &[b'r'; IDLE_BYTES_MAX])]);
-        outcomes.remember(2 * SECOND, 6, &long, BYTES_MAX);
+        let slow = entry(&[(2, &[b'r'; IDLE_BYTES_MAX])]);
+        outcomes.remember(2 * SECOND, 6, &slow, BYTES_MAX);
         outcomes.rest();
         assert_eq!(outcomes.find(id(1)), None);
         assert_eq!(outcomes.remembered_ms(5 * SECOND, 6), 3000);

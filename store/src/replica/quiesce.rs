@@ -119,7 +119,7 @@ impl Replica {
             let silent = l.sends.is_empty() && l.reads.is_empty() && l.rounds.is_empty();
             // awake-while-locked
             silent
-                && l.long.is_idle()
+                && l.slow.is_idle()
                 && l.table.is_empty()
                 && l.txns.is_empty()
                 && l.parked.is_empty()

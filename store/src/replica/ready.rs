@@ -123,8 +123,8 @@ impl Replica {
             || self.may_change()
             || self.has_turns()
             || self.syncing.first
-            || self.has_parts_to_propose()
-            || self.has_parts_to_write()
+            || self.has_chunks_to_propose()
+            || self.has_chunks_to_write()
             || self.can_apply()
     }
 
@@ -149,7 +149,7 @@ impl Replica {
             return false;
         }
         let sync_first = std::mem::take(&mut self.syncing.first);
-        let can_apply = self.can_apply() || self.has_parts_to_write();
+        let can_apply = self.can_apply() || self.has_chunks_to_write();
         if !self.raw.has_ready() && self.syncing.held.is_empty() && !sync_first && !can_apply {
             return false;
         }
@@ -289,7 +289,7 @@ impl Replica {
 
     /// Steps 6 and 7, after the worker has written the round's batch.
     pub fn send_and_log(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) {
-        self.end_parts(ctx);
+        self.end_chunks(ctx);
         self.state_written(ctx);
         let Some(mut in_ready) = self.in_ready.take() else {
             return;
@@ -364,7 +364,7 @@ impl Replica {
 
     /// The rest of step 10, and step 11, after the worker has written the second batch.
     pub fn finish_ready(&mut self, ctx: &mut Ctx<'_>, round: &mut Round<'_>) {
-        self.end_parts(ctx);
+        self.end_chunks(ctx);
         self.state_written(ctx);
         let Some(mut in_ready) = self.in_ready.take() else {
             return;
@@ -385,10 +385,10 @@ impl Replica {
 
     /// The applied state is visible.
     fn state_written(&mut self, ctx: &Ctx<'_>) {
-        let before_parts = self.before_parts();
+        let before_chunks = self.before_chunks();
         let store = self.raw.mut_store();
         store.applied = self.applied;
-        store.before_parts = before_parts;
+        store.before_chunks = before_chunks;
         store.snapshots_allowed = true;
         self.begin_to_serve(ctx);
     }

@@ -30,8 +30,8 @@ impl Unwritten {
     }
 
     /// Adds a part at the end.
-    pub fn push(&mut self, part: Vec<Record>) {
-        self.0.push_back(Arc::new(part));
+    pub fn push(&mut self, participant: Vec<Record>) {
+        self.0.push_back(Arc::new(participant));
     }
 
     /// Removes the first part.
@@ -41,16 +41,20 @@ impl Unwritten {
 
     /// A view that reads through the parts, then `below`.
     pub fn over<'a>(&'a self, below: &'a dyn View) -> UnwrittenView<'a> {
-        UnwrittenView { parts: self, below }
+        UnwrittenView {
+            participants: self,
+            below,
+        }
     }
 
     fn find(&self, key: &[u8]) -> Option<&Record> {
-        let ends_before = |part: &Arc<Vec<Record>>| part.last().is_none_or(|(last, _)| last < key);
-        let part = self.0.get(self.0.partition_point(ends_before))?;
-        let at = part
+        let ends_before =
+            |participant: &Arc<Vec<Record>>| participant.last().is_none_or(|(last, _)| last < key);
+        let participant = self.0.get(self.0.partition_point(ends_before))?;
+        let at = participant
             .binary_search_by(|(other, _)| other[..].cmp(key))
             .ok()?;
-        part.get(at)
+        participant.get(at)
     }
 
     /// The records of `[start, end)`; `end` empty = unbounded.
@@ -62,28 +66,32 @@ impl Unwritten {
         let is_before_end = move |key: &Bytes| end.is_empty() || key < end;
         let from = self
             .0
-            .partition_point(|part| part.last().is_none_or(|(last, _)| last < start));
-        let to = self
-            .0
-            .partition_point(|part| part.first().is_none_or(|(first, _)| is_before_end(first)));
-        self.0.range(from..to.max(from)).flat_map(move |part| {
-            let from = part.partition_point(|(key, _)| key < start);
-            let to = part.partition_point(|(key, _)| is_before_end(key));
-            let records = part.get(from..to).unwrap_or_default();
-            records.iter().map(|(key, value)| (key, value))
-        })
+            .partition_point(|participant| participant.last().is_none_or(|(last, _)| last < start));
+        let to = self.0.partition_point(|participant| {
+            participant
+                .first()
+                .is_none_or(|(first, _)| is_before_end(first))
+        });
+        self.0
+            .range(from..to.max(from))
+            .flat_map(move |participant| {
+                let from = participant.partition_point(|(key, _)| key < start);
+                let to = participant.partition_point(|(key, _)| is_before_end(key));
+                let records = participant.get(from..to).unwrap_or_default();
+                records.iter().map(|(key, value)| (key, value))
+            })
     }
 }
 
 /// See [`Unwritten::over`].
 pub(super) struct UnwrittenView<'a> {
-    parts: &'a Unwritten,
+    participants: &'a Unwritten,
     below: &'a dyn View,
 }
 
 impl UnwrittenView<'_> {
     fn merge(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-        let above = self.parts.between(start, end);
+        let above = self.participants.between(start, end);
         merge_records(
             above,
             Option::as_ref,
@@ -98,7 +106,7 @@ impl UnwrittenView<'_> {
 
 impl View for UnwrittenView<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.parts.find(key) {
+        match self.participants.find(key) {
             Some((_, value)) => value.clone(),
             None => self.below.get(key),
         }
@@ -130,11 +138,11 @@ mod tests {
             .step_by(2)
             .map(|n| (key(n), Bytes::from("old")))
             .collect();
-        let parts = [vec![2, 3, 4], vec![8], vec![9, 13, 14]];
+        let participants = [vec![2, 3, 4], vec![8], vec![9, 13, 14]];
         let mut unwritten = Unwritten::default();
         let mut expected = below.clone();
-        for part in parts {
-            let records: Vec<Record> = part
+        for participant in participants {
+            let records: Vec<Record> = participant
                 .into_iter()
                 .map(|n| (key(n), (n % 4 != 0).then(|| Bytes::from("new"))))
                 .collect();

@@ -92,7 +92,7 @@ impl Worker {
         if t.is_leader() {
             let waits = t.propose_begin(&mut ctx!(self, now), waiter, &merge, &s);
             // The source is to freeze soon. Commands that take long would delay that.
-            s.hold_back_long_writes(now, &self.config);
+            s.hold_back_slow_writes(now, &self.config);
             match waits {
                 Some(waiter) => t.ask_merge(waiter, merge),
                 None => drop(self.dirty.insert(target)),
@@ -201,7 +201,7 @@ impl Worker {
             return;
         }
         if let Some(s) = self.replicas.get_mut(&source) {
-            s.hold_back_long_writes(now, &self.config);
+            s.hold_back_slow_writes(now, &self.config);
             if s.epoch() == epoch && !s.is_pinned() && s.may_propose_admin() {
                 s.propose_freeze(&mut ctx!(self, now), target, begun);
                 self.dirty.insert(source);

@@ -8,25 +8,25 @@
 //! on. [`crate::replica::ready`] lists the steps of a round.
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
-//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `loans` (helpers on
+//! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (helpers on
 //! other threads).
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
 //! Initialised ranges are disjoint (ranges-never-overlap, I2). A range runs only if its descriptor
 //! is in the state engine (descriptor-before-start, I6).
 
+mod assignments;
 mod collect;
 mod lifecycle;
-mod loans;
 mod measure;
 mod merge;
 mod quiesce;
 mod recovery;
 
-pub use loans::{Helper, Turn};
+pub use assignments::{Helper, Turn};
 pub use recovery::StartError;
 
-use self::loans::Loans;
+use self::assignments::Assignments;
 use self::measure::{lap, observe};
 use self::quiesce::Neighbours;
 use crate::bugs::{self, Bug};
@@ -132,7 +132,7 @@ pub struct Worker {
     log: Arc<SharedLog>,
     /// Held while a round's batch is written: marks and the write buffer have one writer at a time.
     applying: Arc<Mutex<()>>,
-    loans: Loans,
+    assignments: Assignments,
     /// When the last round ended, or that of a worker from which replicas have come.
     latest: Now,
     /// It has only borrowed its replicas.
@@ -448,7 +448,7 @@ impl Worker {
             }
             if r.is_leader() {
                 r.propose_batch(&mut ctx);
-                r.propose_parts(&mut ctx);
+                r.propose_chunks(&mut ctx);
                 r.start_read_round(&mut ctx);
             }
             if r.begin_ready(&mut ctx, &mut round) {
@@ -661,7 +661,7 @@ impl Worker {
         if now.mono_ns < self.next_tick_ns {
             return false;
         }
-        assert!(self.loans.is_empty(), "a tick without all replicas");
+        assert!(self.assignments.is_empty(), "a tick without all replicas");
         self.next_tick_ns = now.mono_ns + self.config.tick_ms * 1_000_000;
         self.ticks += 1;
         self.traces.tick(now.mono_ns);
@@ -717,7 +717,7 @@ impl Worker {
     /// All replicas, lent ones included, by range id.
     pub fn groups(&self, now: Now) -> Vec<GroupView> {
         let mut all = self.own_groups(now);
-        all.extend(self.loans.workers().flat_map(|w| w.own_groups(now)));
+        all.extend(self.assignments.workers().flat_map(|w| w.own_groups(now)));
         all.sort_by_key(|group| group.range);
         all
     }
@@ -754,7 +754,7 @@ impl Worker {
     /// entries have the same hash. `None` if this store has no initialised replica.
     pub fn state_hash(&self, range: RangeId) -> Option<u64> {
         let Some(r) = self.replicas.get(&range) else {
-            return self.loans.workers().find_map(|w| w.state_hash(range));
+            return self.assignments.workers().find_map(|w| w.state_hash(range));
         };
         let d = r.descriptor.as_ref()?;
         let mut hash = crc32fast::Hasher::new();

@@ -15,7 +15,7 @@
 //! - The log has a tombstone of this replica: its destruction is finished.
 //! - The state says that the range was merged into another: its log gets its tombstone.
 
-use super::{Durable, Evaluators, Loans, Taken, Worker};
+use super::{Assignments, Durable, Evaluators, Taken, Worker};
 use crate::clocks::Clocks;
 use crate::config::{Config, DrawElectionTicks};
 use crate::engine::{StateEngine, WriteBatch};
@@ -75,7 +75,7 @@ impl Worker {
             engine,
             log,
             applying: Arc::default(),
-            loans: Loans::default(),
+            assignments: Assignments::default(),
             latest: Now::default(),
             is_helper: false,
             shared,

@@ -65,7 +65,7 @@ pub struct Cluster {
     small_log: bool,
     /// The log on disk keeps what is collected.
     keeps_log: bool,
-    small_parts: bool,
+    small_chunks: bool,
     /// How long a message takes, ns.
     delay_ns: u64,
     /// Messages that take so long: when they arrive, their sender, and their receiver.
@@ -111,7 +111,7 @@ impl Cluster {
             writes: BTreeMap::new(),
             small_log: false,
             keeps_log: false,
-            small_parts: false,
+            small_chunks: false,
             delay_ns: 0,
             under_way: Vec::new(),
             held: None,
@@ -132,7 +132,7 @@ impl Cluster {
             ["small-log"] => self.small_log = true,
             ["keep-log"] => self.keeps_log = true,
             // An entry holds three records of a command, and two records are enough to clear a span.
-            ["small-parts"] => self.small_parts = true,
+            ["small-parts"] => self.small_chunks = true,
             // From now on snapshots take until `deliver`.
             ["slow-snapshots"] => self.held = Some(Vec::new()),
             ["deliver", r] => {
@@ -387,8 +387,8 @@ impl Cluster {
             config.log_keep_bytes = 64;
             config.log_max_bytes = 128;
         }
-        if self.small_parts {
-            config.part_records_max = 3;
+        if self.small_chunks {
+            config.chunk_records_max = 3;
             config.clear_records_min = 2;
         }
         config

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, State};
 use rangekv_proto::internal::txn_request::{self as txn, Kind};
-use rangekv_proto::internal::{Attempt, PartAddress, TxnReply, TxnRequest};
+use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::*;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -28,7 +28,7 @@ const DOOR: u64 = 9;
 #[derive(Clone, Default)]
 pub struct Txn {
     /// The parts by their anchors: addresses, stores, and steps so far.
-    parts: BTreeMap<String, (PartAddress, StoreId, u32)>,
+    participants: BTreeMap<String, (ParticipantAddress, StoreId, u32)>,
 }
 
 fn text(bytes: &Bytes) -> String {
@@ -64,9 +64,13 @@ fn show_state(state: &State) -> String {
     if let Some(head) = &state.head {
         let _ = write!(shown, ", head {}", text(&head.anchor));
     }
-    if !state.parts.is_empty() {
-        let parts: Vec<Bytes> = state.parts.iter().map(|p| p.anchor.clone()).collect();
-        let _ = write!(shown, ", parts {}", list(&parts));
+    if !state.participants.is_empty() {
+        let participants: Vec<Bytes> = state
+            .participants
+            .iter()
+            .map(|p| p.anchor.clone())
+            .collect();
+        let _ = write!(shown, ", parts {}", list(&participants));
     }
     if let Some(replies) = &state.replies {
         let _ = write!(shown, ", replies {}", list(&replies.replies));
@@ -112,13 +116,14 @@ impl Cluster {
         let mut txn = Txn::default();
         for anchor in anchors {
             let (d, store, term) = self.leader_of(anchor).expect("a leader");
-            let address = PartAddress {
+            let address = ParticipantAddress {
                 anchor: Bytes::copy_from_slice(anchor.as_bytes()),
                 range: d.id.0,
                 version: d.epoch.version,
                 term,
             };
-            txn.parts.insert(anchor.to_string(), (address, store, 0));
+            txn.participants
+                .insert(anchor.to_string(), (address, store, 0));
         }
         self.txns.insert(name.to_owned(), txn);
     }
@@ -126,8 +131,8 @@ impl Cluster {
     /// `ahead T1 a term`
     pub(super) fn address_ahead(&mut self, name: &str, anchor: &str, what: &str) {
         let txn = self.txns.get_mut(name);
-        let part = txn.and_then(|txn| txn.parts.get_mut(anchor));
-        let (address, ..) = part.expect("a part of a transaction that has begun");
+        let participant = txn.and_then(|txn| txn.participants.get_mut(anchor));
+        let (address, ..) = participant.expect("a part of a transaction that has begun");
         match what {
             "term" => address.term += 1,
             "version" => address.version += 1,
@@ -147,8 +152,9 @@ impl Cluster {
             .txns
             .get_mut(name)
             .expect("a transaction that has begun");
-        let all: Vec<PartAddress> = txn.parts.values().map(|(a, ..)| a.clone()).collect();
-        let (address, store, steps) = txn.parts.get_mut(anchor).expect("one of its parts");
+        let all: Vec<ParticipantAddress> =
+            txn.participants.values().map(|(a, ..)| a.clone()).collect();
+        let (address, store, steps) = txn.participants.get_mut(anchor).expect("one of its parts");
         let commands = txn::Commands {
             evaluator: EvaluatorId::REDIS.0.into(),
             commands: rest.iter().map(|c| c.to_string().into()).collect(),
@@ -176,7 +182,7 @@ impl Cluster {
         let kind = match verb {
             "prepare" => Kind::Prepare(txn::Prepare {
                 commands: Some(commands),
-                parts: if *address == all[0] {
+                participants: if *address == all[0] {
                     all.clone()
                 } else {
                     Vec::new()

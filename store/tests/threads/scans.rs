@@ -1,14 +1,14 @@
 //! Scans that skip stretches without records, while the worker moves a record about.
 
-#[path = "../../src/engine/stretches.rs"]
-mod stretches;
+#[path = "../../src/engine/tombstone_spans.rs"]
+mod tombstone_spans;
 
 use crate::engine::WriteBatch;
 use crate::sync::{explore, AtomicU64};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use stretches::{OnRecord, Records, Stretches};
+use tombstone_spans::{OnRecord, Records, TombstoneSpans};
 
 /// Enough tombstones for a stretch to be remembered.
 const TOMBSTONES: u64 = 1_000;
@@ -19,7 +19,7 @@ const BOUNDS: (&[u8], &[u8]) = (&[1], &[9]);
 struct Engine {
     /// The record's key.
     place: AtomicU64,
-    stretches: Stretches,
+    tombstone_spans: TombstoneSpans,
 }
 
 struct Newest<'a>(&'a Engine);
@@ -50,7 +50,7 @@ impl Engine {
     fn move_to(&self, place: u8) {
         let mut batch = WriteBatch::default();
         batch.put(vec![place], "x");
-        let _writing = self.stretches.writing(&batch, None);
+        let _writing = self.tombstone_spans.writing(&batch, None);
         self.place.store(place.into(), Ordering::Release);
     }
 
@@ -62,20 +62,21 @@ impl Engine {
             ControlFlow::Continue(())
         };
         let (newest, freeze) = (Newest(self), || self.freeze());
-        self.stretches.scan(&newest, freeze, BOUNDS, reverse, visit);
+        self.tombstone_spans
+            .scan(&newest, freeze, BOUNDS, reverse, visit);
         assert_eq!(found.len(), 1, "found {found:?}");
     }
 
     /// Finds the record in a snapshot.
     fn scan_snapshot(&self) {
-        let moment = self.stretches.moment();
+        let moment = self.tombstone_spans.moment();
         let frozen = self.freeze();
         let mut found = 0;
         let visit = &mut |_: &[u8], _: &[u8]| {
             found += 1;
             ControlFlow::Continue(())
         };
-        self.stretches
+        self.tombstone_spans
             .scan_at(moment, &frozen, BOUNDS, false, visit);
         assert_eq!(found, 1);
     }
@@ -95,7 +96,7 @@ fn a_scan_finds_a_record_that_moves() {
         Engine::scan_snapshot,
         |engine| {
             // Ends while another write may be under way.
-            drop(engine.stretches.writing(&WriteBatch::default(), None));
+            drop(engine.tombstone_spans.writing(&WriteBatch::default(), None));
             engine.scan_snapshot();
         },
     ];

@@ -1,7 +1,7 @@
 //! Money moves between accounts in many ranges, and jobs go through a queue, while nodes are killed and paused and ranges
 //! are split and merged.
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::operator::{ask, stop_balancing};
 use crate::resp::{describe, CallError, Door, Reply};
 use rand::rngs::SmallRng;
@@ -110,12 +110,12 @@ impl<T: Send + 'static> Clients<T> {
             thread::spawn(move || {
                 let mut random = SmallRng::seed_from_u64(n as u64);
                 let mut state = S::default();
-                let mut door = Door::new(home, PATIENCE);
+                let mut door = Door::new(home, TIME_BUDGET);
                 while !stop.load(Ordering::Relaxed) {
                     if each(&mut door, &mut random, &mut state) {
                         done.fetch_add(1, Ordering::Relaxed);
                     } else {
-                        door = Door::new(home, PATIENCE);
+                        door = Door::new(home, TIME_BUDGET);
                         thread::sleep(Duration::from_millis(5));
                     }
                 }
@@ -138,7 +138,10 @@ impl<T: Send + 'static> Clients<T> {
             if done() > seen {
                 (seen, since) = (done(), Instant::now());
             }
-            assert!(since.elapsed() < PATIENCE, "the clients make no progress");
+            assert!(
+                since.elapsed() < TIME_BUDGET,
+                "the clients make no progress"
+            );
             thread::sleep(Duration::from_millis(10));
         }
     }

@@ -1,7 +1,7 @@
 //! Wall clocks that jump. Leases are measured by the monotonic clock, so no jump may cause a stale
 //! read. Keys expire by the clocks of the majority.
 
-use crate::cluster::{rangekv, until, Cluster, PATIENCE};
+use crate::cluster::{rangekv, until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::gauge;
 use crate::resp::{describe, Door, Reply};
 use crate::stale::Probe;
@@ -69,7 +69,7 @@ fn wall_clocks_jump_and_reads_stay_linearizable() {
             }
         }
         for _ in 0..WRITES_PER_JUMP {
-            probe.wait_for_writes(PATIENCE);
+            probe.wait_for_writes(TIME_BUDGET);
         }
     }
     probe.finish();

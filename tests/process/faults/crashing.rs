@@ -1,6 +1,6 @@
 //! Some or all nodes are killed with SIGKILL, and restart.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
 use crate::operator::{ask, leader_of};
 use crate::resp::{describe, Reply};
@@ -14,7 +14,7 @@ fn the_leader_is_killed_right_after_its_acknowledgement() {
     let mut cluster = Cluster::serving(5);
     let writers = Writers::start("killed", 4, &cluster.doors());
     for round in 0..6 {
-        writers.wait_for(50, PATIENCE);
+        writers.wait_for(50, TIME_BUDGET);
         let key = format!("just-acknowledged-{round}");
         let leader = leader_of(&cluster, &key);
         let mut door = cluster.nodes[leader].door();
@@ -35,7 +35,7 @@ fn the_leader_is_killed_right_after_its_acknowledgement() {
         });
         println!("{key}: read {:?} after n{}", killed.elapsed(), leader + 1);
         assert_eq!(value.as_deref(), Some(&b"ok"[..]), "{key}");
-        writers.wait_for(50, PATIENCE);
+        writers.wait_for(50, TIME_BUDGET);
         cluster.start_all();
         cluster.wait_until_serving();
     }
@@ -49,11 +49,11 @@ fn two_of_five_are_killed_and_come_back() {
     let mut cluster = Cluster::serving(5);
     let writers = Writers::start("two", 4, &cluster.doors());
     for victims in [[0, 1], [2, 3], [4, 0], [1, 2]] {
-        writers.wait_for(50, PATIENCE);
+        writers.wait_for(50, TIME_BUDGET);
         for victim in victims {
             cluster.nodes[victim].kill();
         }
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         cluster.start_all();
         cluster.wait_until_serving();
     }
@@ -73,7 +73,7 @@ fn nodes_with_slow_disks_are_killed_and_come_back() {
     cluster.wait_until_serving();
     let writers = Writers::start("slow", 8, &cluster.doors());
     for victims in [&[0][..], &[1], &[2], &[0, 1, 2]] {
-        writers.wait_for(200, PATIENCE);
+        writers.wait_for(200, TIME_BUDGET);
         let beside = metric(
             cluster.nodes[victims[0]].http,
             "rangekv_log_syncs_beside_total",
@@ -98,7 +98,7 @@ fn all_are_killed_and_come_back() {
     let mut ledger = crate::ledger::Ledger::default();
     for round in 0..3 {
         let writers = Writers::start(&format!("all{round}-"), 4, &doors);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         for node in &mut cluster.nodes {
             node.pause();
         }
@@ -177,7 +177,7 @@ fn without_a_quorum_commands_fail_and_a_third_node_brings_it_back() {
 fn a_wiped_node_is_refused_until_it_is_replaced() {
     let mut cluster = Cluster::serving(5);
     let writers = Writers::start("wiped", 3, &cluster.doors());
-    writers.wait_for(50, PATIENCE);
+    writers.wait_for(50, TIME_BUDGET);
     cluster.nodes[4].stop();
     std::fs::remove_dir_all(&cluster.nodes[4].data_dir).unwrap();
     let before = cluster.nodes[4].output().len();
@@ -200,7 +200,7 @@ fn a_wiped_node_is_refused_until_it_is_replaced() {
     }
 
     // Two more nodes are down: only with the wiped node's vote would there be a quorum.
-    writers.wait_for(50, PATIENCE);
+    writers.wait_for(50, TIME_BUDGET);
     let ledger = writers.finish();
     cluster.nodes[2].kill();
     cluster.nodes[3].kill();

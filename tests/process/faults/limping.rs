@@ -3,7 +3,7 @@
 //! A store is slow only in comparison with the others, and a busy machine slows them all. So the handicaps here are far
 //! above the thresholds. The simulation checks how soon leaders move (`tests/sim/src/measures/limp.rs`).
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::interfaces::status::metric;
 use crate::operator::ask;
 use crate::process::send;
@@ -57,7 +57,7 @@ fn a_node_with_a_slow_disk_leads_no_data_until_it_is_well() {
         let slow = metric(cluster.nodes[0].http, "rangekv_store_slow", None);
         (slow == 1).then_some(()).ok_or(slow.to_string())
     });
-    writers.wait_for(500, PATIENCE);
+    writers.wait_for(500, TIME_BUDGET);
     cluster.nodes[0].kill();
     cluster.nodes[0].sync_ms = None;
     cluster.nodes[0].start();

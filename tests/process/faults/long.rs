@@ -1,6 +1,6 @@
 //! Long commands delay no other client, and do not cost the leader its leadership.
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::resp::{Door, Reply};
 use crate::writers::Writers;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,7 +48,7 @@ fn long_commands_succeed_and_leaders_stay() {
     };
     let before = elections();
     let writers = Writers::start("beside", 2, &cluster.doors());
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     let mut door = cluster.nodes[1].door();
     let members: Vec<String> = (0..MEMBERS).map(|n| n.to_string()).collect();
     let mut sadd = vec!["SADD", "{t}set"];
@@ -91,7 +91,7 @@ fn long_commands_succeed_and_leaders_stay() {
             let (door, over) = (cluster.nodes[n % 3].door(), &over);
             scope.spawn(move || write_long_values(door, &format!("{{t}}long{n}"), over));
         }
-        writers.wait_for(1_000, PATIENCE);
+        writers.wait_for(1_000, TIME_BUDGET);
         over.store(true, Ordering::Relaxed);
     });
     assert_eq!(writers.failed(), 0, "writes of others");

@@ -1,6 +1,6 @@
 //! Stores in control groups whose memory is short.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::writers::Writers;
 use std::io::Write;
 use std::net::TcpStream;
@@ -78,7 +78,7 @@ fn stores_stay_below_the_limit_of_their_control_group() {
         let found: Vec<Vec<u8>> = commands.query(&mut client).expect("the store answers");
         assert!(found.iter().all(|one| *one == value));
     }
-    writers.wait_for(200, PATIENCE);
+    writers.wait_for(200, TIME_BUDGET);
     writers.finish().verify(&cluster.doors());
     for group in &groups {
         assert_eq!(group.kills(), 0);

@@ -1,6 +1,6 @@
 //! A node is paused while it serves requests, and resumes without knowing that it was paused.
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::resp::{describe, Door};
 use crate::stale::Probe;
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn a_leader_paused_during_reads_answers_nothing_old() {
     let probe = Probe::start("paused", 10, 2, &cluster.doors());
     let mut answered = 0;
     for round in 0..7 {
-        probe.wait_for_writes(PATIENCE);
+        probe.wait_for_writes(TIME_BUDGET);
         let victim = round % 5;
         let mut doors: Vec<Door> = (0..WAITING_READS)
             .map(|_| cluster.nodes[victim].door())
@@ -32,7 +32,7 @@ fn a_leader_paused_during_reads_answers_nothing_old() {
         if round % 3 == 2 {
             std::thread::sleep(Duration::from_millis(700));
         } else {
-            probe.wait_for_writes(PATIENCE);
+            probe.wait_for_writes(TIME_BUDGET);
         }
         let registers = probe.registers();
         let mut reads = Vec::new();

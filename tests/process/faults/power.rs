@@ -1,7 +1,7 @@
 //! Power cuts: a node is killed, and all data that its system had not yet written to the disk is
 //! lost.
 
-use crate::cluster::{until, Cluster, PATIENCE};
+use crate::cluster::{until, Cluster, TIME_BUDGET};
 use crate::disk::{own_mounts, Disk};
 use crate::ledger::{Ledger, Outcome};
 use crate::resp::{describe, Reply};
@@ -80,7 +80,7 @@ fn a_single_node_survives_power_cuts() {
         machines.cluster.start_all();
         ledger.verify(&doors);
         let writers = Writers::start(&format!("cut{cut}-"), 3, &doors);
-        writers.wait_for(20 + 60 * cut, PATIENCE);
+        writers.wait_for(20 + 60 * cut, TIME_BUDGET);
         machines.cut_all();
         ledger.merge(writers.finish());
     }
@@ -99,7 +99,7 @@ fn a_cluster_survives_a_power_cut_of_all_its_nodes() {
         machines.cluster.start_all();
         ledger.verify(&doors);
         let writers = Writers::start(&format!("cuts{cut}-"), 4, &doors);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         machines.cut_all();
         ledger.merge(writers.finish());
     }
@@ -124,7 +124,7 @@ fn a_node_remembers_through_a_power_cut_what_it_acknowledged() {
         // Both remaining nodes have all writes that are acknowledged from here on.
         let two = [doors[cut], doors[witness]];
         let writers = Writers::start(&format!("lonely{round}-"), 3, &two);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         machines.cut(cut);
         machines.cluster.nodes[witness].kill();
         ledger.merge(writers.finish());
@@ -151,7 +151,7 @@ fn without_fsync_a_power_cut_loses_acknowledged_writes() {
     // Begin with real syncs, so that the node has a valid state to return to.
     machines.cluster.start_all();
     let writers = Writers::start("honest-", 3, &doors);
-    writers.wait_for(100, PATIENCE);
+    writers.wait_for(100, TIME_BUDGET);
     machines.cluster.nodes[0].stop();
     let honest = writers.finish();
     machines.disks[0].cut();
@@ -162,7 +162,7 @@ fn without_fsync_a_power_cut_loses_acknowledged_writes() {
         machines.cluster.start_all();
         honest.verify(&doors);
         let writers = Writers::start(&format!("lie{attempt}-"), 3, &doors);
-        writers.wait_for(100, PATIENCE);
+        writers.wait_for(100, TIME_BUDGET);
         machines.cut_all();
         let ledger = writers.finish();
         machines.cluster.start_all();

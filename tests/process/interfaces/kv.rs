@@ -1,6 +1,6 @@
 //! The key-value API over HTTP: every node serves the same keys as Redis does.
 
-use crate::cluster::{Cluster, Node, PATIENCE};
+use crate::cluster::{Cluster, Node, TIME_BUDGET};
 use crate::resp::Reply;
 use serde_json::{json, Value};
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ fn address(node: &Node) -> SocketAddr {
 
 fn ask(node: &Node, method: &str, path: &str, body: &str) -> (u16, Value) {
     let mut stream = TcpStream::connect(address(node)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIME_BUDGET)).unwrap();
     let length = body.len();
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n\

@@ -61,7 +61,7 @@ fn of_many_ranges() -> Cluster {
 fn scripts_and_large_values_over_many_ranges() {
     let mut cluster = of_many_ranges();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
-    run("apart.py", &nodes, &mut cluster);
+    run("cross_range.py", &nodes, &mut cluster);
 }
 
 /// Celery, RQ, BullMQ and three kinds of locks.

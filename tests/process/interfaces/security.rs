@@ -1,7 +1,7 @@
 //! `--secure`, as real clients see it. The scripts in tests/security start their own nodes.
 
 use super::grpc::python;
-use crate::cluster::{rangekv, until, Cluster, PATIENCE};
+use crate::cluster::{rangekv, until, Cluster, TIME_BUDGET};
 use crate::process::Process;
 use ::redis::cluster::ClusterClientBuilder;
 use ::redis::{cmd, Client, ClientTlsConfig, TlsCertificates, TypedCommands};
@@ -102,7 +102,7 @@ pub fn check(script: &str) {
         .arg(rangekv().get_program())
         .current_dir(turn.root());
     let mut process = Process::spawn(script, &mut command, &turn.root().join("output"));
-    let status = process.wait(PATIENCE * 5);
+    let status = process.wait(TIME_BUDGET * 5);
     println!("{}", process.output());
     assert!(
         status.is_some_and(|status| status.success()),

@@ -1,7 +1,7 @@
 //! Status over HTTP from real nodes: metrics, Raft state, a node that dies, and the status page.
 
 use crate::browser::Browser;
-use crate::cluster::{rangekv, until, Cluster, Node, PATIENCE};
+use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
 use serde_json::{json, Value};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -29,8 +29,8 @@ impl Answer {
 
 /// Sends one request on a connection of its own.
 pub fn request(to: SocketAddr, head: &str, body: &str) -> std::io::Result<Answer> {
-    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&to, TIME_BUDGET)?;
+    stream.set_read_timeout(Some(TIME_BUDGET))?;
     let length = body.len();
     let text = format!(
         "{head}\r\nhost: {to}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"

@@ -1,13 +1,13 @@
 //! Which requests a store accepts from a web page in a browser, and which it refuses.
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, TIME_BUDGET};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 /// Sends a request. Returns the status, and the whole answer in lower case.
 fn ask(to: SocketAddr, line: &str, headers: &[&str], body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIME_BUDGET)).unwrap();
     let mut text = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|header| header.starts_with("Host:")) {
         text += &format!("Host: {to}\r\n");
@@ -31,7 +31,7 @@ fn pages_of_other_sites_change_nothing() {
     let kv = SocketAddr::new(node.grpc.ip(), 9080);
     let pair = r#"{"key":"page","value":"x"}"#;
     let setting = r#"{"name":"leader-balance-tolerance","value":"7"}"#;
-    let stranger = "Origin: http://stranger.example";
+    let unauthenticated = "Origin: http://stranger.example";
     let form = "Content-Type: text/plain";
     let json = "Content-Type: application/json";
     let rebound = "Host: stranger.example";
@@ -39,26 +39,38 @@ fn pages_of_other_sites_change_nothing() {
     let config = "POST /pd/api/v1/config";
     for (to, line, headers, body, status) in [
         // Requests that an HTML form can send.
-        (kv, "POST /kv/set", vec![stranger, form], pair, 403),
-        (kv, "POST /kv/delete?key=page", vec![stranger], "", 403),
-        (node.http, config, vec![stranger, form], setting, 403),
-        (node.grpc, "POST /", vec![stranger, form], "", 421),
+        (kv, "POST /kv/set", vec![unauthenticated, form], pair, 403),
+        (
+            kv,
+            "POST /kv/delete?key=page",
+            vec![unauthenticated],
+            "",
+            403,
+        ),
+        (node.http, config, vec![unauthenticated, form], setting, 403),
+        (node.grpc, "POST /", vec![unauthenticated, form], "", 421),
         // The preflight request, which a browser sends before any other kind of request.
-        (kv, "OPTIONS /kv/set", vec![stranger], "", 405),
+        (kv, "OPTIONS /kv/set", vec![unauthenticated], "", 405),
         (
             node.http,
             "OPTIONS /pd/api/v1/config",
-            vec![stranger],
+            vec![unauthenticated],
             "",
             405,
         ),
         // A page whose host name was changed to resolve to this node (DNS rebinding).
-        (kv, "POST /kv/set", vec![rebound, stranger, json], pair, 421),
+        (
+            kv,
+            "POST /kv/set",
+            vec![rebound, unauthenticated, json],
+            pair,
+            421,
+        ),
         (kv, "GET /kv/list", vec![rebound, browser], "", 421),
         (
             node.http,
             config,
-            vec![rebound, stranger, json],
+            vec![rebound, unauthenticated, json],
             setting,
             421,
         ),
@@ -101,7 +113,7 @@ fn sdks_in_pages_reach_the_dynamodb_door() {
     let table = r#"{"TableName":"tab","BillingMode":"PAY_PER_REQUEST",
         "AttributeDefinitions":[{"AttributeName":"k","AttributeType":"S"}],
         "KeySchema":[{"AttributeName":"k","KeyType":"HASH"}]}"#;
-    for stranger in [
+    for unauthenticated in [
         "Origin: https://stranger.example",
         "Origin: https://localhost.stranger.example",
         "Origin: null",
@@ -109,7 +121,7 @@ fn sdks_in_pages_reach_the_dynamodb_door() {
         // The second host name is one that was changed to resolve to this node (DNS rebinding).
         for host in [format!("Host: {to}"), "Host: stranger.example".into()] {
             for line in ["OPTIONS /", "POST /"] {
-                let (status, answer) = ask(to, line, &[stranger, &host, create], table);
+                let (status, answer) = ask(to, line, &[unauthenticated, &host, create], table);
                 assert_eq!(status, 403, "{answer}");
                 assert!(answer.contains("--dynamo-pages"), "{answer}");
                 assert!(!answer.contains("access-control-"), "{answer}");

@@ -29,10 +29,10 @@ enum Without {
     SplitOff,
 }
 
-const PARTS_MAX: usize = 3;
+const PARTICIPANTS_MAX: usize = 3;
 /// The last unit belongs to the first part, and may be split off.
-const UNITS: usize = PARTS_MAX + 1;
-const EXTRA: usize = PARTS_MAX;
+const UNITS: usize = PARTICIPANTS_MAX + 1;
+const EXTRA: usize = PARTICIPANTS_MAX;
 const ATTEMPTS: usize = 2;
 const RECOVERERS_MAX: usize = 2;
 
@@ -72,7 +72,7 @@ struct Unit {
 struct Attempt {
     begun: bool,
     /// Range, version and term of each part.
-    sent: [(u8, u8, u8); PARTS_MAX],
+    sent: [(u8, u8, u8); PARTICIPANTS_MAX],
     /// Bits of parts whose `Prepare` has arrived; has said yes; has refused.
     arrived: u8,
     yes: u8,
@@ -95,7 +95,7 @@ struct Recoverer {
 }
 
 struct Commit {
-    parts: usize,
+    participants: usize,
     recoverers: usize,
     leaders: u8,
     reshapes: u8,
@@ -104,7 +104,7 @@ struct Commit {
 
 impl Commit {
     fn all(&self) -> u8 {
-        (1 << self.parts) - 1
+        (1 << self.participants) - 1
     }
 
     fn id(&self, attempt: usize) -> u8 {
@@ -115,20 +115,22 @@ impl Commit {
     }
 
     /// The units of a part, its anchor first.
-    fn units(&self, part: usize) -> Vec<usize> {
-        match part {
+    fn units(&self, participant: usize) -> Vec<usize> {
+        match participant {
             0 if self.reshapes > 0 => vec![0, EXTRA],
-            _ => vec![part],
+            _ => vec![participant],
         }
     }
 
     fn all_units(&self) -> Vec<usize> {
-        (0..self.parts).flat_map(|part| self.units(part)).collect()
+        (0..self.participants)
+            .flat_map(|participant| self.units(participant))
+            .collect()
     }
 
     fn begin(&self, state: &mut State, attempt: usize) {
-        let sent = std::array::from_fn(|part| {
-            let range = state.home[part];
+        let sent = std::array::from_fn(|participant| {
+            let range = state.home[participant];
             let Range { version, term, .. } = state.ranges[usize::from(range)];
             (range, version, term)
         });
@@ -139,31 +141,31 @@ impl Commit {
         };
     }
 
-    fn apply(&self, state: &mut State, (attempt, part): (u8, u8)) {
-        for unit in self.units(part.into()) {
+    fn apply(&self, state: &mut State, (attempt, participant): (u8, u8)) {
+        for unit in self.units(participant.into()) {
             state.units[unit].lock = Some(self.id(attempt.into()));
         }
     }
 
-    fn arrive(&self, state: &State, attempt: usize, part: usize) -> State {
+    fn arrive(&self, state: &State, attempt: usize, participant: usize) -> State {
         let mut next = state.clone();
         let a = &mut next.attempts[attempt];
-        a.arrived |= 1 << part;
-        let (range, version, term) = a.sent[part];
+        a.arrived |= 1 << participant;
+        let (range, version, term) = a.sent[participant];
         let r = &mut next.ranges[usize::from(range)];
         let free = |unit: &usize| state.units[*unit].lock.is_none();
         let is_addressed = (r.version, r.term) == (version, term);
         if is_addressed
             && r.fences & 1 << self.id(attempt) == 0
             && r.proposed.is_none()
-            && self.units(part).iter().all(free)
+            && self.units(participant).iter().all(free)
         {
-            r.proposed = Some((attempt as u8, part as u8));
+            r.proposed = Some((attempt as u8, participant as u8));
             if self.without == Without::YesWhenApplied {
-                a.yes |= 1 << part;
+                a.yes |= 1 << participant;
             }
         } else {
-            a.no |= 1 << part;
+            a.no |= 1 << participant;
         }
         next
     }
@@ -171,21 +173,23 @@ impl Commit {
     /// The messages of doors to ranges, and the door's decisions.
     fn door(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
-            for part in 0..self.parts {
-                if a.arrived & 1 << part == 0 {
+            for participant in 0..self.participants {
+                if a.arrived & 1 << participant == 0 {
                     next(
-                        format!("{n}: Prepare arrives at {part}"),
-                        self.arrive(state, n, part),
+                        format!("{n}: Prepare arrives at {participant}"),
+                        self.arrive(state, n, participant),
                     );
-                } else if self.without == Without::SentOnce && (a.yes | a.no) & 1 << part != 0 {
+                } else if self.without == Without::SentOnce
+                    && (a.yes | a.no) & 1 << participant != 0
+                {
                     let mut again = state.clone();
-                    let range = again.home[part];
+                    let range = again.home[participant];
                     let r = again.ranges[usize::from(range)];
-                    again.attempts[n].sent[part] = (range, r.version, r.term);
-                    again.attempts[n].no &= !(1 << part);
+                    again.attempts[n].sent[participant] = (range, r.version, r.term);
+                    again.attempts[n].no &= !(1 << participant);
                     next(
-                        format!("{n}: Prepare again at {part}"),
-                        self.arrive(&again, n, part),
+                        format!("{n}: Prepare again at {participant}"),
+                        self.arrive(&again, n, participant),
                     );
                 }
             }
@@ -213,29 +217,29 @@ impl Commit {
     fn resolve(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         for (n, a) in state.attempts.iter().enumerate().filter(|(_, a)| a.begun) {
             let id = self.id(n);
-            for part in 0..self.parts {
-                let here = state.home[part];
+            for participant in 0..self.participants {
+                let here = state.home[participant];
                 let busy = state.ranges[usize::from(here)].proposed.is_some();
                 if a.commit && !busy {
                     let mut done = state.clone();
-                    for unit in self.units(part) {
+                    for unit in self.units(participant) {
                         if state.home[unit] == here {
                             done.attempts[n].done |= 1 << unit;
                             if state.units[unit].lock == Some(id) {
                                 done.units[unit].lock = None;
                                 done.units[unit].value = Some(id);
                                 if self.without != Without::Mark {
-                                    done.units[part].marks |= 1 << id;
+                                    done.units[participant].marks |= 1 << id;
                                 }
                             }
                         }
                     }
-                    next(format!("{n}: Commit at {part}"), done);
+                    next(format!("{n}: Commit at {participant}"), done);
                 }
                 if a.abort && !busy {
                     let mut done = state.clone();
                     let mut locked = false;
-                    for unit in self.units(part) {
+                    for unit in self.units(participant) {
                         if state.units[unit].lock == Some(id) {
                             done.units[unit].lock = None;
                             locked = true;
@@ -244,12 +248,12 @@ impl Commit {
                     if !locked {
                         done.ranges[usize::from(here)].fences |= 1 << id;
                     }
-                    next(format!("{n}: Abort at {part}"), done);
+                    next(format!("{n}: Abort at {participant}"), done);
                 }
-                if a.forget && state.units[part].marks & 1 << id != 0 {
+                if a.forget && state.units[participant].marks & 1 << id != 0 {
                     let mut done = state.clone();
-                    done.units[part].marks &= !(1 << id);
-                    next(format!("{n}: Forget at {part}"), done);
+                    done.units[participant].marks &= !(1 << id);
+                    next(format!("{n}: Forget at {participant}"), done);
                 }
             }
             // A unit that lies apart from its anchor is named by the answer to the anchor's Commit.
@@ -280,20 +284,22 @@ impl Commit {
     fn recover(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         let (id, a) = (self.id(0), &state.attempts[0]);
         for (n, recoverer) in state.recoverers.iter().enumerate().take(self.recoverers) {
-            for part in (0..self.parts).filter(|part| recoverer.prepared & 1 << part == 0) {
-                let here = usize::from(state.home[part]);
+            for participant in (0..self.participants)
+                .filter(|participant| recoverer.prepared & 1 << participant == 0)
+            {
+                let here = usize::from(state.home[participant]);
                 let r = &state.ranges[here];
                 if r.proposed.is_some() && self.without != Without::AppliedState {
                     continue;
                 }
                 let mut told = state.clone();
-                let unit = &state.units[part];
+                let unit = &state.units[participant];
                 let answer = if unit.marks & 1 << id != 0 {
                     told.attempts[0].commit = true;
                     "committed"
                 } else if unit.lock == Some(id) {
                     let prepared = &mut told.recoverers[n].prepared;
-                    *prepared |= 1 << part;
+                    *prepared |= 1 << participant;
                     if *prepared == self.all() {
                         told.attempts[0].commit = true;
                     }
@@ -311,7 +317,7 @@ impl Commit {
                 {
                     continue;
                 }
-                next(format!("recoverer {n}: {part} is {answer}"), told);
+                next(format!("recoverer {n}: {participant} is {answer}"), told);
             }
         }
     }
@@ -327,8 +333,8 @@ impl Commit {
                 let mut applied = state.clone();
                 applied.ranges[range].proposed = None;
                 self.apply(&mut applied, entry);
-                let (attempt, part) = entry;
-                applied.attempts[usize::from(attempt)].yes |= 1 << part;
+                let (attempt, participant) = entry;
+                applied.attempts[usize::from(attempt)].yes |= 1 << participant;
                 next(format!("range {range} applies, and says yes"), applied);
             }
             if state.leaders_left == 0 {
@@ -431,7 +437,7 @@ const STATES_MAX: usize = 20_000_000;
 
 fn model(without: Without) -> Commit {
     Commit {
-        parts: 2,
+        participants: 2,
         recoverers: 1,
         leaders: 2,
         reshapes: 1,
@@ -449,16 +455,17 @@ fn all_parts_happen_or_none() {
 #[test]
 #[ignore = "long tier"]
 fn all_parts_happen_or_none_in_larger_worlds() {
-    for (parts, recoverers, leaders, reshapes) in [(3, 1, 2, 0), (2, 2, 2, 2), (3, 1, 1, 1)] {
+    for (participants, recoverers, leaders, reshapes) in [(3, 1, 2, 0), (2, 2, 2, 2), (3, 1, 1, 1)]
+    {
         let model = Commit {
-            parts,
+            participants,
             recoverers,
             leaders,
             reshapes,
             without: Without::Nothing,
         };
         let states = assert_safe(&model, 10 * STATES_MAX);
-        println!("{parts} parts, {recoverers} recoverers, {leaders} elections, {reshapes} reshapes: {states} states");
+        println!("{participants} parts, {recoverers} recoverers, {leaders} elections, {reshapes} reshapes: {states} states");
     }
 }
 

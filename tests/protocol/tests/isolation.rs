@@ -39,7 +39,7 @@ enum Op {
     /// Moves the value of key 0 to key 1 (`RENAME`).
     Move,
     /// Finds the keys that exist, one range after the other (`KEYS` in `MULTI`). A key whose value is 0 does not.
-    Walk,
+    KeyspaceScan,
 }
 
 const OPS_MAX: usize = 4;
@@ -173,7 +173,7 @@ impl Isolation {
     }
 
     /// Looks at one range after the other, keeps what it has seen from changing, and prepares both.
-    fn walk(&self, state: &State, op: usize, next: &mut dyn FnMut(String, State)) {
+    fn keyspace_scan(&self, state: &State, op: usize, next: &mut dyn FnMut(String, State)) {
         let p = &state.ops[op];
         for (k, key) in state.keys.iter().enumerate() {
             let mut to = state.clone();
@@ -323,7 +323,7 @@ impl Model for Isolation {
                 }
                 Op::Get(k) => self.get(state, n, *k, next),
                 Op::GetBoth => self.get_both(state, n, next),
-                Op::Walk => self.walk(state, n, next),
+                Op::KeyspaceScan => self.keyspace_scan(state, n, next),
             }
         }
         if state.elections_left > 0 {
@@ -364,7 +364,7 @@ impl Isolation {
                 Op::Get(k) => (p.seen[0] == now[k], now),
                 Op::GetBoth => (p.seen == now, now),
                 Op::Move => (p.seen[0] == now[0], [0, now[0]]),
-                Op::Walk => (p.seen == now.map(|value| u8::from(value != 0)), now),
+                Op::KeyspaceScan => (p.seen == now.map(|value| u8::from(value != 0)), now),
             };
             let rest = left.iter().copied().filter(|other| *other != n).collect();
             fits && self.explains(state, rest, then, last)
@@ -384,8 +384,8 @@ fn scenes() -> Vec<(Vec<Op>, bool, u8)> {
         (vec![SetBoth, GetBoth, GetBoth], true, 0),
         (vec![SetFirst, Move, GetBoth], false, 1),
         (vec![SetBoth, Move, SetFirst], false, 1),
-        (vec![SetBoth, Walk, SetFirst], false, 1),
-        (vec![SetFirst, Move, Walk], false, 1),
+        (vec![SetBoth, KeyspaceScan, SetFirst], false, 1),
+        (vec![SetFirst, Move, KeyspaceScan], false, 1),
     ]
 }
 
@@ -431,7 +431,7 @@ fn each_rule_is_needed() {
             false,
             0,
         ),
-        (Without::GapsHeld, vec![SetBoth, Walk], false, 0),
+        (Without::GapsHeld, vec![SetBoth, KeyspaceScan], false, 0),
         (Without::StepsCounted, vec![SetFirst, Move], false, 1),
     ] {
         let model = Isolation {

@@ -12,7 +12,7 @@
 //! - At any true time, at most one store may answer reads of a key without asking others.
 
 use crate::world::clock::Clock;
-use crate::world::log::{EntryHash, Mirror};
+use crate::world::log::{EntryHash, LogCopy};
 use crate::world::schedule::Time;
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
@@ -98,7 +98,7 @@ impl Checks {
         node: usize,
         now: Time,
         groups: &[GroupView],
-        mirror: &Mirror,
+        log_copy: &LogCopy,
         clock: &Clock,
         shared: &StoreShared,
         changed: &mut Vec<Changed>,
@@ -141,7 +141,7 @@ impl Checks {
             }
             // Entries applied before this process started have been compared already.
             let before = was.map_or(is.applied, |was| was.applied);
-            self.compare_applied(node, group, mirror, before)?;
+            self.compare_applied(node, group, log_copy, before)?;
         }
         if self.seen[node].len() > groups.len() {
             self.seen[node].retain(|range, _| groups.iter().any(|g| g.range == *range));
@@ -177,10 +177,10 @@ impl Checks {
         &mut self,
         node: usize,
         group: &GroupView,
-        mirror: &Mirror,
+        log_copy: &LogCopy,
         before: u64,
     ) -> Result<(), String> {
-        let Some(log) = mirror.written.get(&group.range) else {
+        let Some(log) = log_copy.written.get(&group.range) else {
             return Ok(());
         };
         let applied = self.applied.entry(group.range).or_default();
@@ -264,7 +264,7 @@ impl Checks {
 /// Checks that the claims of a message are durable when it leaves its store.
 pub fn check_departure(
     envelope: &Envelope,
-    mirror: &Mirror,
+    log_copy: &LogCopy,
     applied: Option<u64>,
 ) -> Result<(), String> {
     let Payload::Raft(message) = &envelope.payload else {
@@ -280,7 +280,7 @@ pub fn check_departure(
     }
     let range = envelope.range;
     let nothing = Default::default();
-    let log = mirror.durable.get(&range).unwrap_or(&nothing);
+    let log = log_copy.durable.get(&range).unwrap_or(&nothing);
     let complain = |what: String| {
         Err(format!(
             "range {range}: {kind:?} of replica {} to {} in term {} leaves, but {what}",

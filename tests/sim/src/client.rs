@@ -141,7 +141,7 @@ pub struct Client {
     /// Share of reads sent to a random member, as by a client that doesn't know the new leader.
     astray: f64,
     /// Time limit of an operation.
-    pub patience: Time,
+    pub time_budget: Time,
     /// Names its writes, and counts what became of them.
     pub names: Arc<WriteNames>,
     rng: SmallRng,
@@ -164,7 +164,7 @@ impl Client {
             busy: None,
             policy,
             astray,
-            patience: 2_500 * MS,
+            time_budget: 2_500 * MS,
             names: Arc::new(WriteNames::new(number.into())),
             rng,
         }
@@ -197,7 +197,7 @@ impl Client {
             once,
             read_only: op.is_read_only(),
             repeatable: op.is_repeatable(),
-            deadline: now + self.patience,
+            deadline: now + self.time_budget,
             tries: 0,
             at_once: 0,
             attempt: None,
@@ -404,19 +404,13 @@ impl Client {
             now_ms: now / MS,
             deadline_ms: op.deadline / MS,
             tries: op.tries,
-            at_once: op.at_once,
             read_only: op.read_only,
             asked,
             news,
         };
-        match self.policy.next(error, &attempt) {
+        match self.policy.next(error, &attempt, &mut op.at_once) {
             Action::RetryAt { when_ms, ask } => {
                 op.another = ask == Ask::Another;
-                op.at_once = if when_ms <= now / MS {
-                    op.at_once + 1
-                } else {
-                    0
-                };
                 Step::Wait(now.max(when_ms * MS))
             }
             Action::GiveUp(DoorError::Invalid(why)) => self.end(Ended::Wrong(why)),

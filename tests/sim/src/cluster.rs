@@ -17,7 +17,7 @@ use crate::history::History;
 use crate::node::{Node, Tuning};
 use crate::placement::NO_CONNECTION;
 use crate::snapshots::Transfers;
-use crate::workloads::apart::Apart;
+use crate::workloads::cross_range::CrossRange;
 use crate::workloads::groups::Groups;
 use crate::workloads::queues::Queues;
 use crate::workloads::workload::Workload;
@@ -165,7 +165,7 @@ pub struct Counts {
     /// Local reads that were answered without the worker.
     pub local_reads: u64,
     /// Parts of long values that were sent ahead of their command.
-    pub uploaded_parts: u64,
+    pub uploaded_chunks: u64,
     /// Strings that were fetched in parts.
     pub downloads: u64,
     /// Local reads that failed validation.
@@ -201,13 +201,13 @@ pub struct Counts {
     /// Quiesced replicas that woke.
     pub woken: u64,
     /// Walks over all ranges that were completed.
-    pub walks: u64,
+    pub keyspace_scans: u64,
     /// Times that all keys were removed.
     pub flushes: u64,
     /// Transactions that were executed.
     pub transactions: u64,
     /// Writes and transactions over keys in several ranges that took effect.
-    pub apart: u64,
+    pub cross_range: u64,
     /// Elements that were taken from queues.
     pub queued: u64,
     /// Entries of streams that were given to consumers.
@@ -248,7 +248,7 @@ pub struct Cluster {
     pub(crate) kept: usize,
     pub(crate) kept_at: BTreeMap<Bytes, u64>,
     /// Names of all keys that may exist.
-    pub(crate) walk_names: BTreeSet<Bytes>,
+    pub(crate) scan_names: BTreeSet<Bytes>,
     pub(crate) workload: Workload,
     pub(crate) tables: Option<crate::tables::Tables>,
     pub(crate) admin: Admin,
@@ -291,8 +291,8 @@ fn draw_door(seed: u64) -> DoorConfig {
     let mut rng = stream(seed, "long values");
     let mut config = DoorConfig::default();
     if rng.random_bool(1.0 / 3.0) {
-        config.limits.long_bytes_min = rng.random_range(0..5);
-        config.upload_part_bytes = rng.random_range(1..8);
+        config.limits.large_bytes_min = rng.random_range(0..5);
+        config.upload_chunk_bytes = rng.random_range(1..8);
         config.whole_reply_bytes_max = rng.random_range(0..10);
         config.downloads_bytes_max = rng.random_range(1..40);
     }
@@ -331,12 +331,12 @@ impl Cluster {
             log_keep_bytes: if small { 1 << 10 } else { 64 << 10 },
             log_max_bytes: if small { 4 << 10 } else { 1 << 20 },
             syncs_later: [0.0, 0.7, 1.0][rng.random_range(0..3)],
-            part_records_max: [1_000, 2, 1][rng.random_range(0..3)],
+            chunk_records_max: [1_000, 2, 1][rng.random_range(0..3)],
             evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
             segment_bytes: if small { 8 << 10 } else { 256 << 10 },
             collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
             // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
-            reserved_ms: match workload.apart {
+            reserved_ms: match workload.cross_range {
                 Some(_) if seed.is_multiple_of(5) => 0,
                 _ => 6_000,
             },
@@ -351,10 +351,10 @@ impl Cluster {
                 Connection::new(number as u32, stream_of(seed, "connection", n as u64))
             })
             .collect();
-        let walk_names = workload.keys.iter().flat_map(|key| key.names());
-        let walk_names = walk_names.chain(workload.apart.iter().flat_map(Apart::names));
-        let walk_names = walk_names.chain(workload.queues.iter().flat_map(Queues::names));
-        let walk_names = walk_names.chain(workload.groups.iter().flat_map(Groups::names));
+        let scan_names = workload.keys.iter().flat_map(|key| key.names());
+        let scan_names = scan_names.chain(workload.cross_range.iter().flat_map(CrossRange::names));
+        let scan_names = scan_names.chain(workload.queues.iter().flat_map(Queues::names));
+        let scan_names = scan_names.chain(workload.groups.iter().flat_map(Groups::names));
         let door_config = DoorConfig {
             deadline_ms: rng.random_range(700..4_000),
             ..draw_door(seed)
@@ -362,7 +362,7 @@ impl Cluster {
         let mut cluster = Cluster {
             seed,
             transacts: crate::workloads::transactions::used(seed),
-            walk_names: walk_names.collect(),
+            scan_names: scan_names.collect(),
             kept: 0,
             kept_at: BTreeMap::new(),
             connections,

@@ -12,9 +12,9 @@
 
 use crate::cluster::{trace, Cluster, Event};
 use crate::history::{Op, OpId, Outcome, Reply};
-use crate::workloads::apart::Asked;
+use crate::workloads::cross_range::Asked;
+use crate::workloads::keyspace_scans::{KeyspaceScan, KeyspaceScans};
 use crate::workloads::transactions::{Swap, Transaction};
-use crate::workloads::walks::{Walk, Walking};
 use crate::workloads::workload::Kind;
 use crate::workloads::{groups, queues};
 use crate::world::random::exponential;
@@ -65,9 +65,9 @@ pub enum Expected {
     /// The write of a permanent key.
     Keep(usize),
     /// `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`.
-    Walk(Walk),
+    KeyspaceScan(KeyspaceScan),
     /// A command over keys that lie apart.
-    Apart(Asked),
+    CrossRange(Asked),
     /// A command over queues.
     Queues(queues::Asked),
     /// A command over a stream.
@@ -98,7 +98,7 @@ pub struct Connection {
     heard: BytesMut,
     owed: VecDeque<Owed>,
     depth: usize,
-    walking: Walking,
+    keyspace_scans: KeyspaceScans,
     /// Removals of all keys whose outcome is unknown.
     lost_flushes: usize,
     /// A compare-and-set in progress.
@@ -123,7 +123,7 @@ impl Connection {
             heard: BytesMut::new(),
             owed: VecDeque::new(),
             depth: rng.random_range(1..=6),
-            walking: Walking::default(),
+            keyspace_scans: KeyspaceScans::default(),
             lost_flushes: 0,
             swap: None,
             rng,
@@ -188,7 +188,7 @@ impl Connection {
         self.swap = None;
         for owed in std::mem::take(&mut self.owed) {
             match owed.what {
-                Expected::Walk(_) => self.walking.lost(),
+                Expected::KeyspaceScan(_) => self.keyspace_scans.lost(),
                 Expected::Flush(_) => self.lost_flushes += 1,
                 _ => {}
             }
@@ -313,9 +313,9 @@ impl Cluster {
     fn command(&mut self, c: usize) {
         let connection = &mut self.connections[c];
         // Not within a compare-and-set: an `EXEC` would end its `WATCH`.
-        let may_lie_apart = self.workload.apart.is_some() && connection.swap.is_none();
-        if may_lie_apart && connection.rng.random_bool(0.9) {
-            self.send_apart(c);
+        let may_cross_ranges = self.workload.cross_range.is_some() && connection.swap.is_none();
+        if may_cross_ranges && connection.rng.random_bool(0.9) {
+            self.send_cross_range(c);
             return;
         }
         let has_queues = self.workload.queues.is_some() && connection.swap.is_none();
@@ -331,18 +331,18 @@ impl Cluster {
             return;
         }
         let connection = &mut self.connections[c];
-        let behind_walk = connection
+        let behind_scan = connection
             .owed
             .iter()
-            .any(|o| matches!(o.what, Expected::Walk(_)));
-        let may_walk = !behind_walk && !self.workload.keeps.is_empty();
+            .any(|o| matches!(o.what, Expected::KeyspaceScan(_)));
+        let may_scan = !behind_scan && !self.workload.keeps.is_empty();
         match connection.rng.random_range(0..100) {
-            0..=2 if may_walk => self.begin_walk(c),
+            0..=2 if may_scan => self.begin_scan(c),
             3..=8 if self.kept < self.workload.keeps.len() => {
                 let keep = self.kept;
                 self.kept += 1;
                 let name = self.workload.keeps[keep].0.clone();
-                self.walk_names.insert(name.clone());
+                self.scan_names.insert(name.clone());
                 let args = ["SET".into(), name, Bytes::from_static(b"kept")];
                 self.owe(c, Expected::Keep(keep), &args);
             }
@@ -439,11 +439,13 @@ impl Cluster {
         }
     }
 
-    fn begin_walk(&mut self, c: usize) {
+    fn begin_scan(&mut self, c: usize) {
         let position = self.position;
         let connection = &mut self.connections[c];
-        let (walk, args) = connection.walking.next(&mut connection.rng, position);
-        self.owe(c, Expected::Walk(walk), &args);
+        let (keyspace_scan, args) = connection
+            .keyspace_scans
+            .next(&mut connection.rng, position);
+        self.owe(c, Expected::KeyspaceScan(keyspace_scan), &args);
     }
 
     pub(crate) fn note_begin(&mut self, c: usize, name: &Bytes, op: Op) -> OpId {
@@ -464,24 +466,24 @@ impl Cluster {
         );
         let deadline = self.answer_time_max();
         // Nothing overtakes a transaction over several ranges.
-        let apart = ["EXEC", "MGET", "MSET", "DEL", "EXISTS", "RENAME"];
-        let is_apart = apart.iter().any(|name| args[0] == name.as_bytes());
+        let cross_range = ["EXEC", "MGET", "MSET", "DEL", "EXISTS", "RENAME"];
+        let is_cross_range = cross_range.iter().any(|name| args[0] == name.as_bytes());
         let is_script = args[0].starts_with(b"EVAL");
-        let patience = waits_for(args);
-        let waits = patience > 0;
+        let time_budget = waits_for(args);
+        let waits = time_budget > 0;
         let holds_back =
-            args[0][..] == *b"WATCH" || self.takes_parts() || is_apart || is_script || waits;
+            args[0][..] == *b"WATCH" || self.takes_chunks() || is_cross_range || is_script || waits;
         let connection = &mut self.connections[c];
         // Each step of a transaction puts its deadline off. A walk through all ranges has many, and so may a script.
         let is_long = matches!(
             what,
-            Expected::Walk(_)
+            Expected::KeyspaceScan(_)
                 | Expected::Flush(_)
-                | Expected::Apart(Asked::Found | Asked::Lists { counts: true, .. })
+                | Expected::CrossRange(Asked::Found | Asked::Lists { counts: true, .. })
         ) || is_script;
         // After its last wait, a command has as much time again.
         let deadline = if waits {
-            2 * deadline + patience * 5 / 4
+            2 * deadline + time_budget * 5 / 4
         } else {
             deadline
         };
@@ -508,15 +510,15 @@ impl Cluster {
     /// Time limit for the reply to a command that the store has received.
     fn answer_time_max(&self) -> Time {
         // A value in parts has this time for each part, and there may be several attempts.
-        let times = if self.takes_parts() { 20 } else { 1 };
+        let times = if self.takes_chunks() { 20 } else { 1 };
         // The store's clock may be slow, by less than a quarter.
         // A transaction over several ranges has more time, to find out its outcome.
         times * self.door_config.deadline_ms * MS * 5 / 4 + 4 * SEC
     }
 
     /// Whether short values travel like long ones.
-    fn takes_parts(&self) -> bool {
-        self.door_config.limits.long_bytes_min < 100
+    fn takes_chunks(&self) -> bool {
+        self.door_config.limits.large_bytes_min < 100
     }
 
     /// The store receives all or part of the sent bytes, and executes the complete commands.
@@ -629,16 +631,18 @@ impl Cluster {
             history.end(id, outcome, now);
         };
         match (&owed.what, ended, parsed) {
-            (Expected::Walk(walk), _, _) => {
-                let walk = walk.clone();
-                let names = (&self.walk_names, &self.kept_at);
+            (Expected::KeyspaceScan(keyspace_scan), _, _) => {
+                let keyspace_scan = keyspace_scan.clone();
+                let names = (&self.scan_names, &self.kept_at);
                 let connection = &mut self.connections[c];
-                let over = connection.walking.heard(walk, reply, names)?;
-                self.counts.walks += u64::from(over);
+                let over = connection
+                    .keyspace_scans
+                    .heard(keyspace_scan, reply, names)?;
+                self.counts.keyspace_scans += u64::from(over);
             }
-            (Expected::Apart(asked), _, _) => {
+            (Expected::CrossRange(asked), _, _) => {
                 let asked = asked.clone();
-                self.apart_replied(&asked, reply, at)?;
+                self.cross_range_replied(&asked, reply, at)?;
             }
             (Expected::Queues(asked), _, _) => {
                 let asked = asked.clone();
@@ -743,8 +747,8 @@ impl Cluster {
             self.read_queues(c);
             self.read_groups(c);
             let position = self.position;
-            for (walk, args) in Walking::last(position) {
-                self.owe(c, Expected::Walk(walk), &args);
+            for (keyspace_scan, args) in KeyspaceScans::last(position) {
+                self.owe(c, Expected::KeyspaceScan(keyspace_scan), &args);
             }
             self.receive_all(c, deadline)?;
         }

@@ -64,7 +64,7 @@ struct GatewayState {
     sent: Vec<(StoreId, Request, u64)>,
     route_wanted: bool,
     local_reads: u64,
-    uploaded_parts: u64,
+    uploaded_chunks: u64,
     downloads: u64,
 }
 
@@ -78,7 +78,7 @@ impl Stores for Gateway {
         if let Some((_, _, command)) = request.body.command() {
             // A question about the leader of a range has no command.
             if let Ok(command) = decode_command(command) {
-                state.uploaded_parts += u64::from(command.args[0][..] == *Internal::Upload.name());
+                state.uploaded_chunks += u64::from(command.args[0][..] == *Internal::Upload.name());
                 state.downloads += u64::from(command.args[0][..] == *Internal::Seal.name());
             }
         }
@@ -110,7 +110,7 @@ impl Stores for Gateway {
 
 impl Gateway {
     /// Whether somebody has missed a route since the last call.
-    fn takes_wish(&self) -> bool {
+    fn takes_subscriptions(&self) -> bool {
         std::mem::take(&mut self.state.lock().route_wanted)
     }
 }
@@ -256,7 +256,7 @@ impl Cluster {
         let timer = session.next_timer();
         let state = std::mem::take(&mut *gateway.state.lock());
         self.counts.local_reads += state.local_reads;
-        self.counts.uploaded_parts += state.uploaded_parts;
+        self.counts.uploaded_chunks += state.uploaded_chunks;
         self.counts.downloads += state.downloads;
         if state.route_wanted {
             gateway.state.lock().route_wanted = true;
@@ -414,7 +414,7 @@ impl Cluster {
             front.routes_generation = Some(generation);
             front.cache.apply_routes(front.gateway.shared.routes());
         }
-        let wanted = front.gateway.takes_wish();
+        let wanted = front.gateway.takes_subscriptions();
         if self.has_placement() {
             if wanted || changed {
                 self.nodes[node].process().placement.changed();

@@ -55,8 +55,8 @@ impl Cluster {
         let clients: Vec<_> = self.clients.iter().map(|c| c.names.clone()).collect();
         clients.iter().for_each(|names| self.count_found(names));
         self.judge_states()?;
-        if let Some(apart) = &self.workload.apart {
-            apart.judge()?;
+        if let Some(cross_range) = &self.workload.cross_range {
+            cross_range.judge()?;
         }
         if let Some(queues) = &self.workload.queues {
             queues.judge()?;
@@ -287,7 +287,7 @@ impl Cluster {
     /// Reads each key once, with a client that does nothing else.
     fn read_everything(&mut self, deadline: Time) -> Result<(), String> {
         for key in 0..self.workload.keys.len() {
-            self.clients[0].patience = 10 * SEC;
+            self.clients[0].time_budget = 10 * SEC;
             let read = self.workload.keys[key].read();
             self.begin_operation(0, key, read);
             self.wake(0, self.schedule.now());

@@ -8,7 +8,7 @@
 //! - [`cluster`] is the event loop; [`stores`] and [`requests`] handle most of its events. [`node`] is one machine.
 //! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
-//!   DynamoDB clients. [`apart`](workloads::apart), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
+//!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tables` is a DynamoDB table with indexes.
 //! - [`placement`] is the placement driver. [`versions`] simulates rolling upgrades. [`admin`] changes ranges, too.
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and

@@ -52,12 +52,12 @@ struct Args {
     items: bool,
     /// Let clients use keys in several ranges at once.
     #[arg(long, conflicts_with = "items")]
-    apart: bool,
+    cross_range: bool,
     /// Let clients wait for elements of queues, and for entries of streams as consumers of a group.
-    #[arg(long, conflicts_with_all = ["items", "apart"])]
+    #[arg(long, conflicts_with_all = ["items", "cross_range"])]
     queues: bool,
     /// Let clients use a DynamoDB table and its stream while indexes are added, filled and removed.
-    #[arg(long, conflicts_with_all = ["items", "apart", "queues"])]
+    #[arg(long, conflicts_with_all = ["items", "cross_range", "queues"])]
     tables: bool,
     /// Switch off a class of faults; may be repeated.
     #[arg(long)]
@@ -84,7 +84,7 @@ impl Args {
         Run {
             seed,
             items: self.items,
-            apart: self.apart,
+            cross_range: self.cross_range,
             queues: self.queues,
             tables: self.tables,
             without: self.without.clone(),

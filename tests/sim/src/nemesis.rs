@@ -335,9 +335,9 @@ impl Cluster {
                     // two see the same one.
                     (true, _) => {
                         let at = |x: usize| order.iter().position(|o| *o == x).unwrap_or(0);
-                        let apart = at(from).abs_diff(at(to));
+                        let cross_range = at(from).abs_diff(at(to));
                         from != to
-                            && apart.min(n - apart) > n / 4
+                            && cross_range.min(n - cross_range) > n / 4
                             && (n > 3
                                 || (from, to) == (order[0], order[1])
                                 || (to, from) == (order[0], order[1]))

@@ -8,7 +8,7 @@ use crate::door::Front;
 use crate::placement::Placement;
 use crate::workloads::items::Items;
 use crate::world::clock::Clock;
-use crate::world::log::{DiskFailure, Mirror, ObservedLog, SharedMirror};
+use crate::world::log::{DiskFailure, LogCopy, ObservedLog, SharedLogCopy};
 use crate::world::random::{stream_of, Fnv};
 use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
@@ -60,7 +60,7 @@ pub struct Tuning {
     /// Share of the optional waits for a sync that rounds skip.
     pub syncs_later: f64,
     /// Maximum number of records that a command writes in one log entry.
-    pub part_records_max: usize,
+    pub chunk_records_max: usize,
     /// Steps after which an evaluation continues outside the worker.
     pub evaluation_steps_max: u64,
     /// How long reservations last without a sign of their transaction, ms.
@@ -125,7 +125,7 @@ pub struct Node {
     /// The disk of the log. It outlives the process.
     pub disk: SimDisk,
     /// A copy of the log's contents.
-    pub mirror: SharedMirror,
+    pub log_copy: SharedLogCopy,
     /// The running process, if any.
     pub process: Option<Process>,
     /// Number of processes started so far. Events for an earlier process are ignored.
@@ -184,7 +184,7 @@ impl Node {
             clock,
             engine: Arc::new(MemEngine::new()),
             disk: SimDisk::new(),
-            mirror: SharedMirror::default(),
+            log_copy: SharedLogCopy::default(),
             process: None,
             incarnation: 0,
             sync_mean,
@@ -212,7 +212,7 @@ impl Node {
             overlay_bytes_max: 64 << 10,
             waiting_max: 64,
             reserved_ms: self.tuning.reserved_ms,
-            part_records_max: self.tuning.part_records_max,
+            chunk_records_max: self.tuning.chunk_records_max,
             evaluation_steps_max: self.tuning.evaluation_steps_max,
             clear_records_min: (self.seed % 3).max(1) as usize,
             entry_bytes_max: 4 << 10,
@@ -246,8 +246,8 @@ impl Node {
         let (log, recovered) = SegmentedLog::open(self.disk.clone(), sizes)
             .map_err(|e| format!("store {} can't open its log: {e}", self.store))?;
         self.check_recovered(&recovered)?;
-        self.mirror = Arc::new(Mutex::new(Mirror::recovered(&recovered)));
-        let log = Box::new(ObservedLog::new(log, self.mirror.clone()));
+        self.log_copy = Arc::new(Mutex::new(LogCopy::recovered(&recovered)));
+        let log = Box::new(ObservedLog::new(log, self.log_copy.clone()));
         let shared = Arc::new(StoreShared::default());
         shared.raise_cluster_version(self.cluster);
         let seed = self.seed ^ self.incarnation;
@@ -309,8 +309,8 @@ impl Node {
 
     /// Checks that the log still has everything that was durable.
     fn check_recovered(&self, found: &rangekv_store::log::Recovered) -> Result<(), String> {
-        let mirror = self.mirror.lock().expect("one thread");
-        for (range, durable) in &mirror.durable {
+        let log_copy = self.log_copy.lock().expect("one thread");
+        for (range, durable) in &log_copy.durable {
             let Some(group) = found.groups.get(range) else {
                 let buried = found.tombstones.contains_key(range);
                 if durable.term > 0 && !buried {

@@ -257,7 +257,7 @@ impl Cluster {
         if self.history.is_spent(&self.workload.keys[key].name) {
             let fresh = self.workload.replace(key).names();
             self.removed_meanwhile(&fresh);
-            self.walk_names.extend(fresh);
+            self.scan_names.extend(fresh);
         }
     }
 

@@ -17,7 +17,7 @@ pub struct Run {
     /// Clients use only counters in items of a DynamoDB table.
     pub items: bool,
     /// Clients use keys in several ranges at once.
-    pub apart: bool,
+    pub cross_range: bool,
     /// Clients wait for elements of queues and entries of streams.
     pub queues: bool,
     /// Clients use a DynamoDB table with indexes.
@@ -36,7 +36,7 @@ impl Run {
         Run {
             seed,
             items: false,
-            apart: false,
+            cross_range: false,
             queues: false,
             tables: false,
             without: Vec::new(),
@@ -54,9 +54,9 @@ impl Run {
     }
 
     /// The run of `seed` with transactions over several ranges.
-    pub fn of_apart(seed: u64) -> Run {
+    pub fn of_cross_range(seed: u64) -> Run {
         Run {
-            apart: true,
+            cross_range: true,
             ..Run::of(seed)
         }
     }
@@ -80,7 +80,7 @@ impl Run {
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
-        if self.apart || self.queues || self.tables {
+        if self.cross_range || self.queues || self.tables {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
@@ -99,8 +99,8 @@ impl Run {
         if self.items {
             command += " --items";
         }
-        if self.apart {
-            command += " --apart";
+        if self.cross_range {
+            command += " --cross-range";
         }
         if self.queues {
             command += " --queues";
@@ -175,7 +175,9 @@ pub fn run(run: &Run) -> Report {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let workload = match run {
             Run { items: true, .. } => Workload::items(run.seed),
-            Run { apart: true, .. } => Workload::apart(run.seed),
+            Run {
+                cross_range: true, ..
+            } => Workload::cross_range(run.seed),
             Run { queues: true, .. } => Workload::queues(run.seed),
             Run { tables: true, .. } => Workload::beside_tables(run.seed),
             _ => Workload::draw(run.seed),

@@ -239,13 +239,13 @@ impl Cluster {
         let process = n.process.as_ref().expect("it has just run");
         let groups = process.groups(n.now(now));
         {
-            let mirror = n.mirror.lock().expect("one thread");
+            let log_copy = n.log_copy.lock().expect("one thread");
             let changed = &mut self.changed;
             self.checks.observe(
                 node,
                 now,
                 &groups,
-                &mirror,
+                &log_copy,
                 &n.clock,
                 process.shared(),
                 changed,
@@ -255,10 +255,10 @@ impl Cluster {
                     .iter()
                     .find(|g| g.range == envelope.range)
                     .map(|g| g.applied.0);
-                check_departure(envelope, &mirror, applied)?;
+                check_departure(envelope, &log_copy, applied)?;
             }
             for snapshot in &out.snapshots {
-                check_departure(&snapshot.envelope, &mirror, None)?;
+                check_departure(&snapshot.envelope, &log_copy, None)?;
             }
         }
         for change in std::mem::take(&mut self.changed) {

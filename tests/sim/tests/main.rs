@@ -105,7 +105,7 @@ fn three_hundred_seeds() {
         ),
         (
             "parts of values sent ahead of their command",
-            sum(|r| r.counts.uploaded_parts),
+            sum(|r| r.counts.uploaded_chunks),
             5_000,
         ),
         (
@@ -134,7 +134,11 @@ fn three_hundred_seeds() {
         ("snapshots", sum(|r| r.counts.snapshots), 200),
         ("groups quiesced", sum(|r| r.counts.quiesced), 500),
         ("replicas woken", sum(|r| r.counts.woken), 500),
-        ("walks over all ranges", sum(|r| r.counts.walks), 2_000),
+        (
+            "walks over all ranges",
+            sum(|r| r.counts.keyspace_scans),
+            2_000,
+        ),
         ("removals of all keys", sum(|r| r.counts.flushes), 100),
         ("transactions", sum(|r| r.counts.transactions), 500),
         (
@@ -193,9 +197,13 @@ fn a_hundred_seeds_of_items() {
 /// Transactions over several ranges have one order, which agrees with real time.
 #[test]
 fn a_hundred_seeds_of_keys_that_lie_apart() {
-    let sum = sums(100, Run::of_apart);
+    let sum = sums(100, Run::of_cross_range);
     at_least(&[
-        ("writes over several ranges", sum(|r| r.counts.apart), 5_000),
+        (
+            "writes over several ranges",
+            sum(|r| r.counts.cross_range),
+            5_000,
+        ),
         (
             "transactions that others were to end",
             sum(|r| r.counts.orphans),
@@ -216,7 +224,7 @@ fn a_hundred_seeds_of_tables() {
         ("changes in streams", sum(|r| r.counts.changes), 5_000),
         ("closed shards", sum(|r| r.counts.shards), 5),
         ("items of backfills", sum(|r| r.counts.backfilled), 2_000),
-        ("transactions", sum(|r| r.counts.apart), 2_000),
+        ("transactions", sum(|r| r.counts.cross_range), 2_000),
         ("splits", sum(|r| r.counts.splits), 50),
         ("absorbed ranges", sum(|r| r.counts.absorbed), 10),
         ("crashes", sum(|r| r.counts.crashes), 50),
@@ -248,7 +256,7 @@ fn a_hundred_seeds_of_queues() {
 fn a_seed_does_the_same_each_time() {
     let once = |seed: u64| match seed {
         // Some seeds run with items, some with queues, some with scripts.
-        11.. => run(&Run::of_apart(seed)),
+        11.. => run(&Run::of_cross_range(seed)),
         9.. => run(&Run::of_items(seed)),
         7.. => run(&Run::of_queues(seed)),
         6 => run(&Run::of_tables(seed)),
@@ -377,7 +385,7 @@ mod planted {
     #[test]
     #[ignore = "long tier"]
     fn those_of_transactions_are_found_where_keys_lie_apart() {
-        all_are_found(of_transactions(), Run::of_apart);
+        all_are_found(of_transactions(), Run::of_cross_range);
     }
 
     #[test]

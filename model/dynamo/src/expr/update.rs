@@ -32,12 +32,12 @@ pub enum UpdateError {
 pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
     let mut puts: Vec<(&Path, Value)> = Vec::new();
     let mut gone: Vec<&Path> = update.remove.iter().collect();
-    let mut room = Room(2 * ITEM_BYTES_MAX);
+    let mut budget = CopyBudget(2 * ITEM_BYTES_MAX);
     for (path, value) in &update.set {
-        puts.push((path, evaluate(value, item, &mut room)?));
+        puts.push((path, evaluate(value, item, &mut budget)?));
     }
     for (path, value) in &update.add {
-        puts.push((path, add(path.find(item), &room.copy(value)?)?));
+        puts.push((path, add(path.find(item), &budget.copy(value)?)?));
     }
     for (path, value) in &update.delete {
         let Some(old) = path.find(item) else {
@@ -66,9 +66,9 @@ pub fn apply(update: &Update, item: &Item) -> Result<Item, UpdateError> {
 
 /// Bytes that an update may still copy. Nearly all of them end in the new item, so an update that copies twice the most
 /// of an item would be refused anyway. It must be refused before it has made the copies.
-struct Room(usize);
+struct CopyBudget(usize);
 
-impl Room {
+impl CopyBudget {
     fn copy(&mut self, value: &Value) -> Result<Value, UpdateError> {
         let left = self.0.checked_sub(value.size());
         self.0 = left.ok_or(UpdateError::TooLarge)?;
@@ -76,16 +76,20 @@ impl Room {
     }
 }
 
-fn evaluate(operand: &SetOperand, item: &Item, room: &mut Room) -> Result<Value, UpdateError> {
+fn evaluate(
+    operand: &SetOperand,
+    item: &Item,
+    budget: &mut CopyBudget,
+) -> Result<Value, UpdateError> {
     Ok(match operand {
-        SetOperand::Value(value) => room.copy(value)?,
-        SetOperand::Path(path) => room.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
+        SetOperand::Value(value) => budget.copy(value)?,
+        SetOperand::Path(path) => budget.copy(path.find(item).ok_or(UpdateError::Missing)?)?,
         SetOperand::IfNotExists(path, otherwise) => match path.find(item) {
-            Some(value) => room.copy(value)?,
-            None => evaluate(otherwise, item, room)?,
+            Some(value) => budget.copy(value)?,
+            None => evaluate(otherwise, item, budget)?,
         },
         SetOperand::ListAppend(a, b) => {
-            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
+            match (evaluate(a, item, budget)?, evaluate(b, item, budget)?) {
                 (Value::L(mut a), Value::L(b)) => {
                     a.extend(b);
                     Value::L(a)
@@ -94,7 +98,7 @@ fn evaluate(operand: &SetOperand, item: &Item, room: &mut Room) -> Result<Value,
             }
         }
         SetOperand::Plus(a, b) | SetOperand::Minus(a, b) => {
-            match (evaluate(a, item, room)?, evaluate(b, item, room)?) {
+            match (evaluate(a, item, budget)?, evaluate(b, item, budget)?) {
                 (Value::N(a), Value::N(b)) if matches!(operand, SetOperand::Plus(..)) => {
                     Value::N(a.plus(b)?)
                 }

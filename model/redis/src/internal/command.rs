@@ -1,6 +1,6 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, flush, migrate, paging, parcel, records, sweep, upload};
+use super::{download, flush, migrate, paging, piece, records, serialized, sweep, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys;
@@ -30,7 +30,7 @@ enum Keys {
 
 /// Whether a command may make the data larger.
 #[derive(Clone, Copy)]
-enum Grows {
+enum MayGrow {
     No,
     Yes,
     If(fn(&[Bytes]) -> bool),
@@ -40,7 +40,7 @@ struct Row {
     /// Number of arguments, including the name.
     arity: RangeInclusive<usize>,
     keys: Keys,
-    grows: Grows,
+    grows: MayGrow,
     evaluate: fn(&mut Call<'_, '_>) -> Outcome,
 }
 
@@ -84,64 +84,66 @@ const ANY: usize = usize::MAX;
 
 commands! {
     /// The keys of a [page](paging).
-    Keys = b"\0KEYS", 5..=5, Keys::All, Grows::No, paging::page_of_keys;
+    Keys = b"\0KEYS", 5..=5, Keys::All, MayGrow::No, paging::page_of_keys;
     /// The number of keys in a [page](paging).
-    Count = b"\0COUNT", 3..=3, Keys::All, Grows::No, paging::count;
+    Count = b"\0COUNT", 3..=3, Keys::All, MayGrow::No, paging::count;
     /// Numbers about the keys of a [page](paging), in all databases.
-    Figures = b"\0FIGURES", 3..=4, Keys::Unnamed, Grows::No, paging::figures;
+    Figures = b"\0FIGURES", 3..=4, Keys::Unnamed, MayGrow::No, paging::figures;
     /// Some key of the range, see [`paging`].
-    Random = b"\0RANDOM", 2..=2, Keys::All, Grows::No, |call| Ok(paging::random(call));
+    Random = b"\0RANDOM", 2..=2, Keys::All, MayGrow::No, |call| Ok(paging::random(call));
     /// Deletes the keys of a page, see [`flush`].
-    Flush = b"\0FLUSH", 3..=5, Keys::All, Grows::No, flush::evaluate;
+    Flush = b"\0FLUSH", 3..=5, Keys::All, MayGrow::No, flush::evaluate;
     /// Removes the garbage of a page, see [`sweep`].
-    Sweep = b"\0SWEEP", 3..=3, Keys::Unnamed, Grows::No, sweep::evaluate;
+    Sweep = b"\0SWEEP", 3..=3, Keys::Unnamed, MayGrow::No, sweep::evaluate;
 
     /// Carries a transaction, see [`exec`].
-    Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), Grows::If(exec::may_grow), exec::evaluate;
+    Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::If(exec::may_grow), exec::evaluate;
     /// Carries one range's share of a read-only transaction, see [`exec`].
-    Look = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), Grows::No, exec::look;
+    Look = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::No, exec::look;
     /// Refuses a transaction if one of the keys exists, see [`exec`].
-    Absent = b"\0ABSENT", 1..=ANY, Keys::Each, Grows::No, exec::absent;
+    Absent = b"\0ABSENT", 1..=ANY, Keys::Each, MayGrow::No, exec::absent;
 
     /// Waits for a write to a list or a sorted set, see [`blocking`]. Without keys, it ends the wait.
-    Await = b"\0AWAIT", 3..=ANY, Keys::Records(3, 1), Grows::No, blocking::wait;
+    Await = b"\0AWAIT", 3..=ANY, Keys::Records(3, 1), MayGrow::No, blocking::wait;
     /// The last ids of streams, see [`follow`].
-    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), Grows::No, follow::ends;
+    Ends = b"\0ENDS", 1..=ANY, Keys::Records(1, 1), MayGrow::No, follow::ends;
     /// Waits for new entries of streams, see [`follow`].
-    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), Grows::No, follow::follow;
+    Follow = b"\0FOLLOW", 1..=ANY, Keys::Records(4, 2), MayGrow::No, follow::follow;
 
     /// `GET` of a string that may be large, see [`download`].
-    Get = b"\0GET", 3..=3, Keys::First, Grows::No, download::get;
+    Get = b"\0GET", 3..=3, Keys::First, MayGrow::No, download::get;
     /// Some pieces of a large string, see [`download`].
-    Page = b"\0PAGE", 3..=3, Keys::First, Grows::No, download::page;
+    Page = b"\0PAGE", 3..=3, Keys::First, MayGrow::No, download::page;
     /// Says whether a large string is unchanged, see [`download`].
-    Seal = b"\0SEAL", 3..=3, Keys::First, Grows::No, download::seal;
+    Seal = b"\0SEAL", 3..=3, Keys::First, MayGrow::No, download::seal;
     /// The pieces of a large string that have changed, see [`download`].
-    Mend = b"\0MEND", 4..=4, Keys::First, Grows::No, download::mend;
+    Mend = b"\0MEND", 4..=4, Keys::First, MayGrow::No, download::mend;
     /// A chunk of a large value, see [`upload`].
-    Upload = b"\0UPLOAD", 5..=5, Keys::First, Grows::Yes, upload::evaluate;
+    Upload = b"\0UPLOAD", 5..=5, Keys::First, MayGrow::Yes, upload::evaluate;
     /// A command whose values were uploaded. Its name goes on after these bytes, see [`upload`].
-    With = b"\0WITH ", 1..=ANY, Keys::Found(upload::record_keys), Grows::Yes, upload::evaluate_with;
+    With = b"\0WITH ", 1..=ANY, Keys::Found(upload::record_keys), MayGrow::Yes, upload::evaluate_with;
 
+    /// A [`piece`] of a command across ranges.
+    Piece = b"\0PIECE", 3..=ANY, Keys::Found(piece::record_keys), MayGrow::If(piece::may_grow), piece::evaluate;
     /// The records of keys, for a command that the router evaluates, see [`records`].
-    Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, Grows::No, records::evaluate;
+    Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate;
     /// The strings and fields that the patterns of a `SORT` name, see [`records`].
-    Named = b"\0NAMED", 1..=ANY, Keys::Unnamed, Grows::No, records::evaluate_named;
-    /// Serializes a value for another range, see [`parcel`].
-    Take = b"\0TAKE", 2..=2, Keys::First, Grows::No, parcel::take;
-    /// Serializes the value that a command would store, see [`parcel`].
-    Make = b"\0MAKE", 3..=ANY, Keys::Found(parcel::record_keys), Grows::No, parcel::make;
-    /// Stores a serialized value, see [`parcel`].
-    Put = b"\0PUT", 4..=4, Keys::First, Grows::Yes, parcel::put;
-    /// Removes a key whose value another range has stored, see [`parcel`].
-    Moved = b"\0MOVED", 2..=3, Keys::First, Grows::No, parcel::moved;
+    Named = b"\0NAMED", 1..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate_named;
+    /// Serializes a value for another range, see [`serialized`].
+    Take = b"\0TAKE", 2..=2, Keys::First, MayGrow::No, serialized::take;
+    /// Serializes the value that a command would store, see [`serialized`].
+    Make = b"\0MAKE", 3..=ANY, Keys::Found(serialized::record_keys), MayGrow::No, serialized::make;
+    /// Stores a serialized value, see [`serialized`].
+    Put = b"\0PUT", 4..=4, Keys::First, MayGrow::Yes, serialized::put;
+    /// Removes a key whose value another range has stored, see [`serialized`].
+    Moved = b"\0MOVED", 2..=3, Keys::First, MayGrow::No, serialized::moved;
     /// Says that a `MIGRATE` has removed a key, see [`migrate`].
-    Migrated = b"\0MIGRATED", 2..=2, Keys::First, Grows::No, migrate::evaluate;
+    Migrated = b"\0MIGRATED", 2..=2, Keys::First, MayGrow::No, migrate::evaluate;
 
     /// Changes the libraries of [`functions`].
-    Function = b"\0FUNCTION", 2..=ANY, Keys::Functions, Grows::If(functions::may_grow), functions::evaluate;
+    Function = b"\0FUNCTION", 2..=ANY, Keys::Functions, MayGrow::If(functions::may_grow), functions::evaluate;
     /// The record of all libraries of [`functions`].
-    Libraries = b"\0LIBRARIES", 1..=1, Keys::Functions, Grows::No, functions::record;
+    Libraries = b"\0LIBRARIES", 1..=1, Keys::Functions, MayGrow::No, functions::record;
 }
 
 impl Internal {
@@ -176,9 +178,9 @@ impl Internal {
     /// Whether the command may make the data larger.
     pub(crate) fn may_grow(self, args: &[Bytes]) -> bool {
         match self.row().grows {
-            Grows::No => false,
-            Grows::Yes => true,
-            Grows::If(grows) => grows(args),
+            MayGrow::No => false,
+            MayGrow::Yes => true,
+            MayGrow::If(grows) => grows(args),
         }
     }
 

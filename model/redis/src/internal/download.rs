@@ -35,7 +35,7 @@ const DIGEST_STEPS: u64 = 4;
 /// Bytes of a piece's number and digest.
 const KNOWN_BYTES: usize = 4 + 16;
 
-/// First byte of an [`Answer`].
+/// First byte of an [`Fetched`].
 pub(crate) const TAG: u8 = 0;
 
 const LONG: u8 = 1;
@@ -48,9 +48,9 @@ pub type Pieces = Vec<(u32, Bytes)>;
 
 /// An answer for the router.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum Fetched {
     /// The string is to be fetched in parts.
-    Long {
+    Large {
         /// Length of the string in bytes.
         length: u64,
         /// The stamp to send with `\0SEAL`.
@@ -71,7 +71,7 @@ pub enum Answer {
 }
 
 /// Reads an answer; `None` if the reply is for the client.
-pub fn parse(reply: &Bytes) -> Option<Answer> {
+pub fn parse(reply: &Bytes) -> Option<Fetched> {
     let [TAG, kind, rest @ ..] = &reply[..] else {
         return None;
     };
@@ -79,7 +79,7 @@ pub fn parse(reply: &Bytes) -> Option<Answer> {
         .first_chunk::<8>()
         .map(|number| u64::from_be_bytes(*number));
     Some(match (*kind, number) {
-        (LONG, Some(length)) => Answer::Long {
+        (LONG, Some(length)) => Fetched::Large {
             length,
             stamp: reply.slice_ref(&rest[8..]),
         },
@@ -92,10 +92,10 @@ pub fn parse(reply: &Bytes) -> Option<Answer> {
                 pieces.push(((header >> 32) as u32, reply.slice_ref(piece)));
                 rest = after;
             }
-            Answer::Pieces { next, pieces }
+            Fetched::Pieces { next, pieces }
         }
-        (SEALED, _) => Answer::Sealed,
-        _ => Answer::Changed,
+        (SEALED, _) => Fetched::Sealed,
+        _ => Fetched::Changed,
     })
 }
 
@@ -153,8 +153,8 @@ fn number(arg: &[u8]) -> Result<u64, CommandError> {
     number.ok_or(CommandError::NotInteger)
 }
 
-fn answer(kind: u8, number: u64, room: usize) -> Vec<u8> {
-    let mut answer = Vec::with_capacity(10 + room);
+fn answer(kind: u8, number: u64, share: usize) -> Vec<u8> {
+    let mut answer = Vec::with_capacity(10 + share);
     answer.extend_from_slice(&[TAG, kind]);
     answer.extend_from_slice(&number.to_be_bytes());
     answer
@@ -167,7 +167,7 @@ fn push_piece(answer: &mut Vec<u8>, number: u32, piece: &[u8]) {
 }
 
 /// The string at `key`, or the reply if it is not long.
-fn long_string<'k>(
+fn large_string<'k>(
     call: &mut Call<'_, '_>,
     key: &'k Bytes,
 ) -> Result<Result<Text<'k>, Bytes>, CommandError> {
@@ -189,7 +189,7 @@ fn long_string<'k>(
 
 pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
-    let length = match long_string(call, &key)? {
+    let length = match large_string(call, &key)? {
         Ok(text) => text.len(),
         Err(reply) => return Ok(reply),
     };
@@ -229,7 +229,7 @@ pub(super) fn page(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn mend(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
-    let text = match long_string(call, &key)? {
+    let text = match large_string(call, &key)? {
         Ok(text) => text,
         Err(reply) => return Ok(reply),
     };
@@ -284,7 +284,7 @@ mod tests {
                 &[Internal::Page.name(), b"k", from.to_string().as_bytes()],
             );
             assert!(page.len() < PAGE_BYTES + 2 * PIECE_BYTES);
-            let Some(Answer::Pieces { next, pieces }) = parse(&page) else {
+            let Some(Fetched::Pieces { next, pieces }) = parse(&page) else {
                 panic!("{page:?}");
             };
             all.extend(pieces);
@@ -307,7 +307,7 @@ mod tests {
                 &known(pieces.iter()),
             ],
         );
-        let Some(Answer::Pieces {
+        let Some(Fetched::Pieces {
             next,
             pieces: other,
         }) = parse(&reply)
@@ -348,13 +348,13 @@ mod tests {
             run(&mut keyspace, &[Internal::Get.name(), b"s", &whole_max(5)])
                 .starts_with(b"-WRONGTYPE ")
         );
-        let long = parse(&run(
+        let large = parse(&run(
             &mut keyspace,
             &[Internal::Get.name(), b"k", &whole_max(4)],
         ));
         assert!(
-            matches!(long, Some(Answer::Long { length: 5, .. })),
-            "{long:?}"
+            matches!(large, Some(Fetched::Large { length: 5, .. })),
+            "{large:?}"
         );
         assert_eq!(parse(&Bytes::from("$1\r\n\0\r\n")), None);
     }
@@ -396,7 +396,7 @@ mod tests {
         keyspace.run("SADD s member");
         for key in [&b"none"[..], b"s"] {
             let page = run(&mut keyspace, &[Internal::Page.name(), key, b"0"]);
-            assert_eq!(parse(&page), Some(Answer::Changed));
+            assert_eq!(parse(&page), Some(Fetched::Changed));
         }
     }
 
@@ -406,7 +406,7 @@ mod tests {
             let mut keyspace = Keyspace::new();
             keyspace.set_whole("k", &vec![b'x'; length]);
             let page = parse(&run(&mut keyspace, &[Internal::Page.name(), b"k", b"0"]));
-            let Some(Answer::Pieces { next: 0, pieces }) = page else {
+            let Some(Fetched::Pieces { next: 0, pieces }) = page else {
                 panic!("{page:?}");
             };
             let bytes: usize = pieces.iter().map(|(_, piece)| piece.len()).sum();

@@ -6,8 +6,9 @@ pub mod download;
 pub(crate) mod flush;
 pub mod migrate;
 pub mod paging;
-pub mod parcel;
+pub mod piece;
 pub mod records;
+pub mod serialized;
 pub mod sweep;
 pub mod upload;
 

@@ -29,7 +29,7 @@ use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::internal::Internal;
 use crate::layout::keys;
-use crate::layout::text::{self, Long};
+use crate::layout::text::{self, Large};
 use crate::number::parse_int;
 use crate::table::spec;
 use crate::types::string::STRING_BYTES_MAX;
@@ -168,7 +168,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     if (offset..end).contains(&upload.length) {
         let fresh = &bytes[(upload.length - offset) as usize..];
         let Reference { version, length } = upload;
-        text::add_pieces(call, &key, Long { version, length }, fresh)?;
+        text::add_pieces(call, &key, Large { version, length }, fresh)?;
         upload.length = end;
         let now_ms = call.context.now_ms;
         let mark = [end.to_be_bytes(), now_ms.to_be_bytes()].concat();
@@ -219,7 +219,7 @@ impl Call<'_, '_> {
             return Err(GIVEN_UP);
         }
         self.txn.delete(mark_key(&key, version));
-        text::put_pieces(self, key, expires_at_ms, Long { version, length })
+        text::put_pieces(self, key, expires_at_ms, Large { version, length })
     }
 }
 
@@ -385,21 +385,21 @@ mod tests {
     fn parts_may_come_twice_but_never_leave_a_hole() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * PART, 1);
-        let parts: Vec<Bytes> = value
+        let chunks: Vec<Bytes> = value
             .chunks(PART)
             .map(|part| value.slice_ref(part))
             .collect();
-        let first = send(&mut keyspace, None, 0, &parts[0]);
+        let first = send(&mut keyspace, None, 0, &chunks[0]);
         let version = Some(first.version);
         assert_eq!(first.length, PART as u64);
         assert_eq!(
-            send(&mut keyspace, version, 2 * PART, &parts[2]),
+            send(&mut keyspace, version, 2 * PART, &chunks[2]),
             first,
             "too early"
         );
         assert_eq!(keyspace.writes, 0);
-        let second = send(&mut keyspace, version, PART, &parts[1]);
-        assert_eq!(send(&mut keyspace, version, 0, &parts[0]), second, "twice");
+        let second = send(&mut keyspace, version, PART, &chunks[1]);
+        assert_eq!(send(&mut keyspace, version, 0, &chunks[0]), second, "twice");
         assert_eq!(keyspace.writes, 0);
         for length in [0, PART, 2 * PART - 1, 3 * PART] {
             let length = length as u64;

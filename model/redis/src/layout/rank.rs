@@ -70,7 +70,7 @@ fn put_count(txn: &mut Txn<'_>, key: Vec<u8>, count: u64) {
 }
 
 /// The record of the stretch on `level` that a place lies in, where no stretch begins: its key and count.
-fn stretch_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (Vec<u8>, u64) {
+fn interval_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (Vec<u8>, u64) {
     let at = set.sub_key(COUNTS + level, &[place]);
     let mut found = None;
     let mut visit = |key: &[u8], record: &[u8]| {
@@ -87,7 +87,7 @@ fn stretch_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (Ve
 
 /// Visits the stretches of a level from the one on that begins at `from`: the place where each begins, which is
 /// empty for the first of the set, and its count.
-fn stretches(
+fn intervals(
     set: &Collection,
     view: &dyn View,
     level: u8,
@@ -128,7 +128,7 @@ pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], memb
         put_count(txn, key, set.meta.size);
     }
     for level in 1..=set.meta.height {
-        let (key, count) = stretch_of(set, txn, level, place);
+        let (key, count) = interval_of(set, txn, level, place);
         if level > own {
             put_count(txn, key, count + 1);
             continue;
@@ -158,7 +158,7 @@ pub(crate) fn remove(set: &Collection, txn: &mut Txn<'_>, place: &[u8], member: 
             moved = count_of(&txn.get(&key).expect("a member that stands out has a count"));
             txn.delete(key);
         }
-        let (key, count) = stretch_of(set, txn, level, place);
+        let (key, count) = interval_of(set, txn, level, place);
         put_count(txn, key, count + moved - 1);
     }
 }
@@ -177,7 +177,7 @@ fn count_between(set: &Collection, view: &dyn View, from: &[u8], to: &[u8]) -> u
 /// How many members are in the stretches on `level` that begin in `[from, to)`; one begins at `from`.
 fn sum_between(set: &Collection, view: &dyn View, level: u8, from: &[u8], to: &[u8]) -> u64 {
     let mut sum = 0;
-    stretches(set, view, level, from, &mut |begin, count| {
+    intervals(set, view, level, from, &mut |begin, count| {
         if begin >= to {
             return ControlFlow::Break(());
         }
@@ -198,7 +198,7 @@ pub(crate) fn rank_of(set: &Collection, view: &dyn View, place: &[u8]) -> u64 {
     for level in (1..=set.meta.height).rev() {
         // Of the last stretch that begins before the place: its members are counted on the level below.
         let mut last = 0;
-        stretches(set, view, level, &from.clone(), &mut |begin, count| {
+        intervals(set, view, level, &from.clone(), &mut |begin, count| {
             if begin >= place {
                 return ControlFlow::Break(());
             }
@@ -224,7 +224,7 @@ pub(crate) fn place_at(set: &Collection, view: &dyn View, rank: u64) -> Option<V
     let mut left = rank;
     let mut from = Vec::new();
     for level in (1..=set.meta.height).rev() {
-        stretches(set, view, level, &from.clone(), &mut |begin, count| {
+        intervals(set, view, level, &from.clone(), &mut |begin, count| {
             if left < count {
                 from = begin.to_vec();
                 return ControlFlow::Break(());
@@ -260,7 +260,7 @@ pub(crate) fn boundary(
     }
     let mut from = Vec::new();
     for level in (1..=set.meta.height).rev() {
-        stretches(set, view, level, &from.clone(), &mut |begin, _| {
+        intervals(set, view, level, &from.clone(), &mut |begin, _| {
             // The first stretch begins before all members.
             if !begin.get(8..).is_none_or(passed) {
                 return ControlFlow::Break(());
@@ -314,7 +314,7 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
             }
         }
         let mut found = Vec::new();
-        stretches(set, view, own, &[], &mut |begin, count| {
+        intervals(set, view, own, &[], &mut |begin, count| {
             found.push((begin.to_vec(), count));
             ControlFlow::Continue(())
         });

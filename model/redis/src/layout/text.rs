@@ -31,7 +31,7 @@ use crate::reply::{self, Reply};
 use crate::WRITTEN_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::{Txn, View, BYTES_PER_STEP};
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -51,22 +51,22 @@ pub(crate) type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> ControlFlow<
 
 /// The content of the own record of a string in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Long {
+pub(crate) struct Large {
     /// The version in the sub-keys of its pieces.
     pub version: u64,
     /// Length of the string in bytes.
     pub length: u64,
 }
 
-impl Long {
+impl Large {
     /// `None` if the value is not a string in pieces.
-    pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Long> {
-        if value.kind != Kind::LongString {
+    pub fn parse<B: AsRef<[u8]>>(value: &Value<B>) -> Option<Large> {
+        if value.kind != Kind::LargeString {
             return None;
         }
         let (version, rest) = value.payload().split_first_chunk::<8>()?;
         let (length, rest) = rest.split_first_chunk::<8>()?;
-        rest.is_empty().then_some(Long {
+        rest.is_empty().then_some(Large {
             version: u64::from_be_bytes(*version),
             length: u64::from_be_bytes(*length),
         })
@@ -74,7 +74,7 @@ impl Long {
 
     fn record(&self, expires_at_ms: Option<u64>) -> Bytes {
         let (version, length) = (self.version.to_be_bytes(), self.length.to_be_bytes());
-        value::long_string(expires_at_ms, &[&version, &length])
+        value::large_string(expires_at_ms, &[&version, &length])
     }
 
     /// The key of a piece.
@@ -113,23 +113,23 @@ pub(crate) struct Text<'k> {
     key: &'k Bytes,
     value: Value<Bytes>,
     /// Set if the string is in pieces.
-    long: Option<Long>,
+    large: Option<Large>,
 }
 
 impl<'k> Text<'k> {
     /// `None` if the value is not a string.
     pub fn new(key: &'k Bytes, value: Value<Bytes>) -> Option<Self> {
-        let long = match value.kind {
+        let large = match value.kind {
             Kind::String => None,
-            _ => Some(Long::parse(&value)?),
+            _ => Some(Large::parse(&value)?),
         };
-        Some(Text { key, value, long })
+        Some(Text { key, value, large })
     }
 
     /// Length in bytes.
     pub fn len(&self) -> u64 {
-        self.long
-            .map_or(self.value.payload().len() as u64, |long| long.length)
+        self.large
+            .map_or(self.value.payload().len() as u64, |large| large.length)
     }
 
     /// When the key ceases to exist, milliseconds since the Unix epoch.
@@ -144,7 +144,7 @@ impl<'k> Text<'k> {
 
     /// The string if it is in one record. A string in pieces is too long to be a number, for example.
     pub fn whole(&self) -> Option<&[u8]> {
-        self.long.is_none().then(|| self.value.payload())
+        self.large.is_none().then(|| self.value.payload())
     }
 
     /// All bytes of the string.
@@ -213,7 +213,7 @@ impl<'k> Text<'k> {
             }
         };
         let (first, last) = (number_of(from), number_of(to - 1));
-        let Some(long) = self.long else {
+        let Some(large) = self.large else {
             let pieces = self.value.payload().chunks(PIECE_BYTES).zip(0..);
             let wanted = pieces
                 .skip(first as usize)
@@ -224,14 +224,14 @@ impl<'k> Text<'k> {
             return;
         };
         if first == last {
-            if let Some(piece) = view.get(&long.piece_key(self.key, first)) {
+            if let Some(piece) = view.get(&large.piece_key(self.key, first)) {
                 let _ = clipped(first, &piece);
             }
             return;
         }
         let (start, end) = (
-            long.piece_key(self.key, first),
-            long.piece_key(self.key, last + 1),
+            large.piece_key(self.key, first),
+            large.piece_key(self.key, last + 1),
         );
         view.scan(
             &start,
@@ -245,11 +245,11 @@ impl<'k> Text<'k> {
 
     /// Writes the same string, with its expiry, under another record key.
     pub fn copy_to(&self, call: &mut Call<'_, '_>, to: Bytes) -> Result<(), CommandError> {
-        let Some(from) = self.long else {
+        let Some(from) = self.large else {
             call.put(to, self.value.with_expiry(self.value.expires_at_ms));
             return Ok(());
         };
-        let copy = Long {
+        let copy = Large {
             version: call.fresh_version(),
             ..from
         };
@@ -276,7 +276,7 @@ impl<'k> Text<'k> {
 enum Source {
     /// The bytes of one record; empty if there was no such key.
     Whole(Bytes),
-    Pieces(Long),
+    Pieces(Large),
 }
 
 /// A piece of a string that is being edited.
@@ -310,8 +310,8 @@ impl Edit {
         if let Some(found) = found {
             edit.length = length.max(found.len());
             edit.expires_at_ms = found.expires_at_ms();
-            edit.source = match found.long {
-                Some(long) => Source::Pieces(long),
+            edit.source = match found.large {
+                Some(large) => Source::Pieces(large),
                 None => Source::Whole(found.value.into_payload()),
             };
         }
@@ -328,8 +328,8 @@ impl Edit {
         self.pieces.entry(number).or_insert_with(|| {
             let bytes = match source {
                 Source::Whole(bytes) => piece_of(bytes, number).to_vec(),
-                Source::Pieces(long) => {
-                    let piece = view.get(&long.piece_key(key, number));
+                Source::Pieces(large) => {
+                    let piece = view.get(&large.piece_key(key, number));
                     piece.map_or(Vec::new(), Vec::from)
                 }
             };
@@ -382,7 +382,7 @@ impl Edit {
                 return Ok(());
             }
             Source::Whole(_) => None,
-            Source::Pieces(long) => Some(*long),
+            Source::Pieces(large) => Some(*large),
         };
         self.save_pieces(call, before)
     }
@@ -421,31 +421,31 @@ impl Edit {
     fn save_pieces(
         self,
         call: &mut Call<'_, '_>,
-        before: Option<Long>,
+        before: Option<Large>,
     ) -> Result<(), CommandError> {
         let length = self.length;
-        let long = match before {
-            Some(before) => Long { length, ..before },
+        let large = match before {
+            Some(before) => Large { length, ..before },
             None => self.begin(call),
         };
         debug_assert!(
             before.is_none_or(|before| before.length <= length),
-            "{before:?} → {long:?}"
+            "{before:?} → {large:?}"
         );
         if let (Source::Whole(bytes), None) = (&self.source, before) {
             for (start, number) in (0..bytes.len()).step_by(PIECE_BYTES).zip(0..) {
                 let length = trimmed(piece_of(bytes, number));
                 if length > 0 && !self.pieces.contains_key(&number) {
                     let piece = bytes.slice(start..start + length);
-                    call.txn.put(long.piece_key(&self.key, number), piece);
+                    call.txn.put(large.piece_key(&self.key, number), piece);
                 }
             }
         }
         let key = self.key.clone();
         let expires_at_ms = self.expires_at_ms;
-        self.write_pieces(call, long, before.is_some())?;
-        if before != Some(long) {
-            call.put(key, long.record(expires_at_ms));
+        self.write_pieces(call, large, before.is_some())?;
+        if before != Some(large) {
+            call.put(key, large.record(expires_at_ms));
         }
         Ok(())
     }
@@ -454,13 +454,13 @@ impl Edit {
     fn write_pieces(
         self,
         call: &mut Call<'_, '_>,
-        long: Long,
+        large: Large,
         removes: bool,
     ) -> Result<(), CommandError> {
         for (number, mut piece) in self.pieces {
-            let key = long.piece_key(&self.key, number);
+            let key = large.piece_key(&self.key, number);
             piece.bytes.truncate(trimmed(&piece.bytes));
-            debug_assert!(start_of(number) + piece.bytes.len() as u64 <= long.length);
+            debug_assert!(start_of(number) + piece.bytes.len() as u64 <= large.length);
             if !piece.bytes.is_empty() {
                 call.txn.put(key, piece.bytes);
             } else if removes {
@@ -479,12 +479,12 @@ impl Edit {
     ///
     /// If it replaces another string in pieces, it removes as many old pieces as it writes new ones. So a
     /// long value that is set again and again leaves nothing to the sweep.
-    fn begin(&self, call: &mut Call<'_, '_>) -> Long {
+    fn begin(&self, call: &mut Call<'_, '_>) -> Large {
         let (version, length) = (call.fresh_version(), self.length);
         let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
         let replaced = record
             .flatten()
-            .and_then(|record| Long::parse(&Value::parse(record)));
+            .and_then(|record| Large::parse(&Value::parse(record)));
         if let Some(replaced) = replaced {
             let removed_max = if replaced.version == version {
                 // `MSET` has named the key twice: no piece of the first value may stay.
@@ -497,22 +497,22 @@ impl Edit {
                 call.txn.delete(replaced.piece_key(&self.key, number));
             }
         }
-        Long { version, length }
+        Large { version, length }
     }
 }
 
-/// Appends bytes to the first `long.length` ones of a version that no key has.
+/// Appends bytes to the first `large.length` ones of a version that no key has.
 pub(crate) fn add_pieces(
     call: &mut Call<'_, '_>,
     key: &Bytes,
-    long: Long,
+    large: Large,
     bytes: &[u8],
 ) -> Result<(), CommandError> {
-    let length = long.length + bytes.len() as u64;
+    let length = large.length + bytes.len() as u64;
     let mut edit = Edit::new(key, None, length);
-    edit.source = Source::Pieces(long);
-    edit.write(&*call.txn, long.length, bytes);
-    edit.write_pieces(call, Long { length, ..long }, false)
+    edit.source = Source::Pieces(large);
+    edit.write(&*call.txn, large.length, bytes);
+    edit.write_pieces(call, Large { length, ..large }, false)
 }
 
 /// Sets a key to a string whose pieces already exist, under a version that no key has. A short string becomes one
@@ -521,21 +521,21 @@ pub(crate) fn put_pieces(
     call: &mut Call<'_, '_>,
     key: Bytes,
     expires_at_ms: Option<u64>,
-    long: Long,
+    large: Large,
 ) -> Result<(), CommandError> {
-    let record = long.record(expires_at_ms);
-    if long.length > WHOLE_BYTES_MAX as u64 {
+    let record = large.record(expires_at_ms);
+    if large.length > WHOLE_BYTES_MAX as u64 {
         call.put(key, record);
         return Ok(());
     }
     let text = Text {
         key: &key,
         value: Value::parse(record),
-        long: Some(long),
+        large: Some(large),
     };
     let bytes = text.all(&*call.txn).into();
-    for number in 0..long.length.div_ceil(PIECE_BYTES as u64) as u32 {
-        call.txn.delete(long.piece_key(&key, number));
+    for number in 0..large.length.div_ceil(PIECE_BYTES as u64) as u32 {
+        call.txn.delete(large.piece_key(&key, number));
     }
     call.put_string(key, expires_at_ms, &bytes)
 }
@@ -611,16 +611,16 @@ mod tests {
         &reply[header..reply.len() - 2]
     }
 
-    fn long(keyspace: &Keyspace, user_key: &str) -> Option<Long> {
+    fn large(keyspace: &Keyspace, user_key: &str) -> Option<Large> {
         let key = keys::record_key(0, user_key.as_bytes());
-        Long::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
+        Large::parse(&Value::parse(keyspace.records.get(&key)?.clone()))
     }
 
     /// The number of piece records that a string has.
     fn pieces(keyspace: &Keyspace, user_key: &str) -> usize {
-        let long = long(keyspace, user_key).expect("a string in pieces");
+        let large = large(keyspace, user_key).expect("a string in pieces");
         let key = keys::record_key(0, user_key.as_bytes());
-        let start = keys::version_prefix(&key, long.version);
+        let start = keys::version_prefix(&key, large.version);
         let of_version = keyspace
             .records
             .iter()
@@ -628,13 +628,13 @@ mod tests {
         of_version
             .map(|(key, piece)| {
                 let number = u32::from_be_bytes(*key.last_chunk::<4>().unwrap());
-                assert_eq!(&key[..], long.piece_key(&key[..start.len() - 8], number));
+                assert_eq!(&key[..], large.piece_key(&key[..start.len() - 8], number));
                 assert!(piece.len() <= PIECE);
                 assert!(
                     piece.last().is_some_and(|byte| *byte != 0),
                     "ends with a zero"
                 );
-                assert!(start_of(number) + piece.len() as u64 <= long.length);
+                assert!(start_of(number) + piece.len() as u64 <= large.length);
             })
             .count()
     }
@@ -858,7 +858,7 @@ mod tests {
                     }
                     _ => {}
                 }
-                if long(&keyspace, "k").is_some() {
+                if large(&keyspace, "k").is_some() {
                     pieces(&keyspace, "k");
                 }
                 let to = (offset + length).to_string();

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 /// The type bytes.
 const STRING: u8 = 0x01;
-const LONG_STRING: u8 = 0x21;
+const LARGE_STRING: u8 = 0x21;
 const HASH: u8 = 0x02;
 const LIST: u8 = 0x03;
 const SET: u8 = 0x04;
@@ -53,7 +53,7 @@ pub enum Kind {
     /// A byte string.
     String,
     /// A byte string in pieces.
-    LongString,
+    LargeString,
     /// Fields with values.
     Hash,
     /// A sequence.
@@ -72,7 +72,7 @@ impl Kind {
     /// The name that `TYPE` answers and `SCAN … TYPE` takes.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::String | Kind::LongString => "string",
+            Kind::String | Kind::LargeString => "string",
             Kind::Hash => "hash",
             Kind::List => "list",
             Kind::Set => "set",
@@ -90,7 +90,7 @@ impl Kind {
     fn byte(self) -> u8 {
         match self {
             Kind::String => STRING,
-            Kind::LongString => LONG_STRING,
+            Kind::LargeString => LARGE_STRING,
             Kind::Hash => HASH,
             Kind::List => LIST,
             Kind::Set => SET,
@@ -177,7 +177,7 @@ fn parse_header(bytes: &[u8]) -> (Kind, u8, Option<u64>, usize) {
     };
     let kind = match *kind {
         STRING => Kind::String,
-        LONG_STRING => Kind::LongString,
+        LARGE_STRING => Kind::LargeString,
         HASH => Kind::Hash,
         LIST => Kind::List,
         SET => Kind::Set,
@@ -198,8 +198,8 @@ pub fn string(flags: u8, expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
 }
 
 /// The own record of a string in pieces, whose payload is the concatenation of `parts`.
-pub(crate) fn long_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
-    encode(LONG_STRING, 0, expires_at_ms, parts)
+pub(crate) fn large_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes {
+    encode(LARGE_STRING, 0, expires_at_ms, parts)
 }
 
 /// The own record of a stream.

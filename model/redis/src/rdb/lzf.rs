@@ -13,7 +13,7 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     if length > input.len().saturating_mul(COPIED_MAX) {
         return None;
     }
-    rangekv_model::intake::make(length);
+    rangekv_model::memory::make(length);
     let mut output = Vec::with_capacity(length);
     while let [control, rest @ ..] = input {
         let (count, high) = (usize::from(control >> 5), usize::from(control & 31));

@@ -75,14 +75,14 @@ pub(super) struct Elements<'a> {
 
 impl Elements<'_> {
     pub fn push(&mut self, element: Bytes) -> Read<()> {
-        self.take_room(ELEMENT_BYTES)?;
+        self.count_memory(ELEMENT_BYTES)?;
         self.found.push(element);
         Ok(())
     }
 
-    fn take_room(&mut self, bytes: usize) -> Read<()> {
+    fn count_memory(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
-        rangekv_model::intake::make(bytes);
+        rangekv_model::memory::make(bytes);
         self.room = self.room.checked_sub(bytes).ok_or(CommandError::TooMuch)?;
         Ok(())
     }
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
 
     /// Counts an element that the caller keeps.
     pub fn note_element(&mut self) -> Read<()> {
-        self.elements.take_room(ELEMENT_BYTES)
+        self.elements.count_memory(ELEMENT_BYTES)
     }
 
     /// The elements of a `listpack`.
@@ -191,7 +191,7 @@ impl<'a> Reader<'a> {
             Prefix::Special(3) => {
                 let (from, to) = (self.length()?, self.length()?);
                 let compressed = self.take(from)?;
-                self.elements.take_room(to)?;
+                self.elements.count_memory(to)?;
                 return Ok(lzf::decompress(&compressed, to).ok_or(BAD)?.into());
             }
             Prefix::Special(width @ 0..3) => self.take(1 << width)?,
@@ -326,7 +326,7 @@ impl<'a> Reader<'a> {
         let mut members = Vec::new();
         for _ in 0..self.length()? {
             let member = self.text()?;
-            self.elements.take_room(ELEMENT_BYTES)?;
+            self.elements.count_memory(ELEMENT_BYTES)?;
             let score = if binary {
                 f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
             } else {

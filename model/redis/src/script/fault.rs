@@ -8,7 +8,7 @@ use super::interpreter::spend;
 use mlua::ffi;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 use rangekv_model::eval::BYTES_PER_STEP;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use std::ffi::c_int;
 
 /// Most bytes of a string that a function builds. The interpreter's limit does not see them until the string is whole.

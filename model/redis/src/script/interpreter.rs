@@ -19,7 +19,7 @@ use mlua::{
     Value, VmState,
 };
 use rangekv_model::eval::{give_up, is_given_up, BYTES_PER_STEP};
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use rangekv_model::time_budget::{self, Stopwatch};
 use sha1::{Digest, Sha1};
 use std::any::Any;
@@ -118,8 +118,8 @@ struct Now {
     stopwatch: Cell<Stopwatch>,
     /// Steps that are left to load a library, and the [time](time_budget::now_ns) at which it is too late.
     loading: Cell<Option<(u64, u64)>>,
-    /// See [`Start::long`].
-    long: Cell<Option<Since>>,
+    /// See [`Start::slow`].
+    slow: Cell<Option<Since>>,
     resp3: Cell<bool>,
     /// State of the random numbers, 48 bits.
     random: Cell<u64>,
@@ -220,9 +220,9 @@ pub fn allow(steps: u64) {
 pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     let now = NOW.with(Rc::clone);
     let (steps, resp3, random) = (now.steps.get(), now.resp3.get(), now.random.get());
-    let (long, worked) = (now.long.get(), now.worked.get());
+    let (slow, worked) = (now.slow.get(), now.worked.get());
     let result = pause();
-    now.begin(steps, long);
+    now.begin(steps, slow);
     now.worked.set(worked);
     now.resp3.set(resp3);
     now.random.set(random);
@@ -248,7 +248,7 @@ pub struct Start<'a> {
     /// Steps that the script may take before the evaluation is [given up](give_up).
     pub steps: u64,
     /// Since when `SCRIPT KILL` ends the script; `None` = it is short, and is left alone.
-    pub long: Option<Since>,
+    pub slow: Option<Since>,
     pub seed: u64,
 }
 
@@ -337,7 +337,7 @@ impl Now {
 
     fn spend(&self, steps: u64) {
         self.stay_ended();
-        if self.long.get().is_some_and(Since::is_killed) {
+        if self.slow.get().is_some_and(Since::is_killed) {
             self.end(Ending::Killed);
         }
         if let Some((left, until_ns)) = self.loading.get() {
@@ -356,13 +356,13 @@ impl Now {
         }
     }
 
-    fn begin(&self, steps: u64, long: Option<Since>) {
+    fn begin(&self, steps: u64, slow: Option<Since>) {
         self.steps.set(steps);
         self.worked.set(0);
         self.ending.set(None);
         self.stopwatch.take();
         self.loading.set(None);
-        self.long.set(long);
+        self.slow.set(slow);
         self.resp3.set(false);
     }
 }
@@ -411,8 +411,8 @@ impl Interpreter {
 
     /// Begins to count steps and instructions. What a script costs must not depend on the scripts before it, so Lua's own
     /// count begins anew as well.
-    fn begin(&self, steps: u64, long: Option<Since>) -> mlua::Result<()> {
-        self.now.begin(steps, long);
+    fn begin(&self, steps: u64, slow: Option<Since>) -> mlua::Result<()> {
+        self.now.begin(steps, slow);
         let hook = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
         let meter = self.now.clone();
         let most = Cell::new(self.lua.used_memory());
@@ -486,7 +486,7 @@ impl Interpreter {
             // Any number of functions may share one text in Lua.
             let name: LuaString = function.raw_get("name")?;
             let texts = description.iter().chain([&name]);
-            rangekv_model::intake::make(texts.map(|text| text.as_bytes().len()).sum());
+            rangekv_model::memory::make(texts.map(|text| text.as_bytes().len()).sum());
             let registered = Registered {
                 name: name.to_str()?.to_owned(),
                 description: description.map(|text| Bytes::copy_from_slice(&text.as_bytes())),
@@ -528,7 +528,7 @@ impl Interpreter {
         start: Start<'_>,
         host: &mut dyn Host,
     ) -> mlua::Result<Bytes> {
-        self.begin(start.steps, start.long)?;
+        self.begin(start.steps, start.slow)?;
         let script = match code.function {
             None => self.compile(code.source),
             Some(name) => self.function(code, name, host)?,

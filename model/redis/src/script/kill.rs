@@ -7,21 +7,21 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// How often [`kill`] has found scripts.
 static KILLS: AtomicU64 = AtomicU64::new(0);
-/// How many [`Long`] exist.
-static LONG: AtomicUsize = AtomicUsize::new(0);
+/// How many [`Slow`] exist.
+static SLOW: AtomicUsize = AtomicUsize::new(0);
 
 /// Ends the scripts of this process that run for long, and returns how many there were. They have no effect.
 pub fn kill() -> usize {
-    let long = LONG.load(Ordering::Acquire);
-    if long > 0 {
+    let slow = SLOW.load(Ordering::Acquire);
+    if slow > 0 {
         KILLS.fetch_add(1, Ordering::Relaxed);
     }
-    long
+    slow
 }
 
 /// Counts a script that runs for long, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Long(pub Since);
+pub(super) struct Slow(pub Since);
 
 /// The moment since which a script runs for long.
 #[derive(Clone, Copy, Debug)]
@@ -34,16 +34,16 @@ impl Since {
     }
 }
 
-impl Long {
-    pub fn new() -> Long {
+impl Slow {
+    pub fn new() -> Slow {
         let since = Since(KILLS.load(Ordering::Relaxed));
-        LONG.fetch_add(1, Ordering::Release);
-        Long(since)
+        SLOW.fetch_add(1, Ordering::Release);
+        Slow(since)
     }
 }
 
-impl Drop for Long {
+impl Drop for Slow {
     fn drop(&mut self) {
-        LONG.fetch_sub(1, Ordering::Relaxed);
+        SLOW.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! The leader of the range that holds the script's keys runs it. If the script touches a key of another range, its
 //! evaluation has no effect, and the router runs the script itself, as a transaction across ranges: see
-//! `router/redis/src/cross_range/apart.rs`. It gives the commands to the ranges step by step.
+//! `router/redis/src/cross_range/execution.rs`. It gives the commands to the ranges step by step.
 //!
 //! The router also runs a script that [asks about nodes](asks_nodes), since a range can't answer that.
 //!
@@ -54,7 +54,7 @@ use bytes::Bytes;
 pub use interpreter::{limit_memory, memory_max, Registered, FLAGS};
 use interpreter::{Code, Ended, Host, Start};
 pub use kill::kill;
-use kill::{Long, Since};
+use kill::{Since, Slow};
 use messages::Message;
 use rangekv_model::eval::{Context, Txn, SEED_STEP};
 use rangekv_model::quarantine;
@@ -533,7 +533,7 @@ impl Host for InRange<'_, '_> {
         if self.txn.size().1 > super::WRITTEN_BYTES_MAX && super::may_grow(&args) {
             return CommandError::TooMuch.to_reply();
         }
-        if !self.txn.has_room() && super::may_grow(&args) {
+        if !self.txn.has_disk_space() && super::may_grow(&args) {
             self.is_refused = true;
             interpreter::abandon();
         }
@@ -594,13 +594,13 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         is_outside: false,
         is_refused: false,
     };
-    let long = (steps > u64::MAX / 2).then(Long::new);
+    let slow = (steps > u64::MAX / 2).then(Slow::new);
     let start = Start {
         keys: asked.keys,
         args: asked.args,
         reply: Reply::new(call.protocol),
         steps,
-        long: long.as_ref().map(|long| long.0),
+        slow: slow.as_ref().map(|slow| slow.0),
         seed: context.seed,
     };
     let code = asked.code(call.name.ends_with("_ro"));
@@ -663,7 +663,7 @@ pub struct Replies {
     /// Of all of them.
     bytes: usize,
     ticket: Ticket,
-    long: OnceLock<Long>,
+    slow: OnceLock<Slow>,
 }
 
 impl Replies {
@@ -693,7 +693,7 @@ pub enum Progress {
     /// It has passed a limit that Redis does not have. So nothing of its transaction may have an effect.
     Exceeded(Bytes),
     /// It computes for longer than a thread with other connections may.
-    TakesLong,
+    IsSlow,
 }
 
 /// Steps of Lua that a script may take between two commands when the router runs it, while other connections wait,
@@ -738,11 +738,11 @@ impl Rerun {
             all,
             bytes,
             ticket,
-            long,
+            slow,
         } = replies;
-        let is_long = at_leisure || all.len() > COMMANDS_LONG;
-        let long = is_long.then(|| long.get_or_init(Long::new).0);
-        if long.is_some_and(Since::is_killed) {
+        let is_slow = at_leisure || all.len() > COMMANDS_LONG;
+        let slow = is_slow.then(|| slow.get_or_init(Slow::new).0);
+        if slow.is_some_and(Since::is_killed) {
             return Progress::Killed(reply::error(KILLED));
         }
         if all.len() > COMMANDS_MAX {
@@ -755,19 +755,19 @@ impl Rerun {
         }
         // Many scripts may queue for the keys of their first command. They would take all places.
         if all.is_empty() {
-            return self.run(all, at_leisure, long, None);
+            return self.run(all, at_leisure, slow, None);
         }
         let script = || {
             let (script, replies) = (self.clone(), all.clone());
-            move |pause: &Pause| script.run(&replies, at_leisure, long, Some(pause))
+            move |pause: &Pause| script.run(&replies, at_leisure, slow, Some(pause))
         };
         match ticket
             .resume(all)
             .or_else(|| ticket.start(all.len(), script))
         {
             Some(progress) => progress,
-            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, long, None),
-            None => Progress::TakesLong,
+            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, slow, None),
+            None => Progress::IsSlow,
         }
     }
 
@@ -776,7 +776,7 @@ impl Rerun {
         &self,
         replies: &[Bytes],
         at_leisure: bool,
-        long: Option<Since>,
+        slow: Option<Since>,
         pause: Option<&Pause>,
     ) -> Progress {
         let asked = match asked(&self.args) {
@@ -808,7 +808,7 @@ impl Rerun {
             args: asked.args,
             reply: Reply::new(self.protocol),
             steps,
-            long,
+            slow,
             seed: self.seed,
         };
         let code = asked.code(self.is_read_only);
@@ -824,7 +824,7 @@ impl Rerun {
             (Some(Ended::Abandoned), Some(next)) => next,
             (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),
             (Some(Ended::Abandoned), None) => unreachable!("it was abandoned at a command"),
-            (None, _) if !at_leisure => Progress::TakesLong,
+            (None, _) if !at_leisure => Progress::IsSlow,
             (None, _) => Progress::Exceeded(reply::error(
                 "ERR the script computes for too long over keys of several ranges; use a {hash tag}",
             )),

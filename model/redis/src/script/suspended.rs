@@ -46,16 +46,16 @@ thread_local! {
 /// Runs a script that is never suspended on a stack that is large enough for any script.
 pub(super) fn on_own_stack<T>(script: impl FnOnce() -> T) -> T {
     /// Is kept for the next script, also if this one is given up.
-    struct Lent(Option<DefaultStack>);
-    impl Drop for Lent {
+    struct BorrowedStack(Option<DefaultStack>);
+    impl Drop for BorrowedStack {
         fn drop(&mut self) {
             STACKS.with_borrow_mut(|stacks| stacks.extend(self.0.take()));
         }
     }
     let spare = STACKS.with_borrow_mut(Vec::pop);
     let new = || DefaultStack::new(STACK_BYTES).expect("the process is out of memory");
-    let mut lent = Lent(spare);
-    corosensei::on_stack(lent.0.get_or_insert_with(new), script)
+    let mut borrowed = BorrowedStack(spare);
+    corosensei::on_stack(borrowed.0.get_or_insert_with(new), script)
 }
 
 /// Frees what this thread keeps of scripts that have ended on other threads.

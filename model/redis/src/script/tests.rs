@@ -251,7 +251,7 @@ fn a_script_that_takes_too_long_is_given_up_and_begins_anew() {
 fn on_a_full_disk_scripts_read_and_delete() {
     let mut keyspace = Keyspace::new();
     keyspace.run("MSET k 1 l 2 m 3");
-    keyspace.has_room = false;
+    keyspace.has_disk_space = false;
     for (script, expected) in [
         ("return redis.call('get','k')", "$1\r\n1\r\n"),
         ("return redis.call('del','l')", ":1\r\n"),
@@ -307,10 +307,7 @@ fn the_router_can_run_a_script_step_by_step() {
         (1, &b"*2\r\n:7\r\n$1\r\nx\r\n"[..])
     );
     let endless = Rerun::new(Protocol::Resp2, 0, args("while true do end").to_vec(), 5, 1);
-    assert_eq!(
-        endless.go_on(&Replies::default(), false),
-        Progress::TakesLong
-    );
+    assert_eq!(endless.go_on(&Replies::default(), false), Progress::IsSlow);
     assert!(matches!(
         endless.go_on(&Replies::default(), true),
         Progress::Exceeded(_)
@@ -384,5 +381,5 @@ fn a_script_over_ranges_saves_up_no_steps() {
     let script = "for i = 1, 100 do redis.call('incr', i) end for i = 1, 1e7 do end";
     let (script, mut replies) = (over_ranges(script, 1), Replies::default());
     (0..100).for_each(|_| replies.push(reply::int(1)));
-    assert_eq!(script.go_on(&replies, false), Progress::TakesLong);
+    assert_eq!(script.go_on(&replies, false), Progress::IsSlow);
 }

@@ -198,12 +198,15 @@ pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
 }
 
 /// The record keys that a command names to read them, sorted. Each gets a `keymiss` event if it is missing. As in Redis,
-/// `WATCH` and commands with subcommands report none.
-pub(crate) fn read_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    if spec.flags.contains(Flags::CONTAINER) || spec.flags.contains(Flags::ONLY_READS) {
+/// `WATCH` reports none, nor do subcommands that only look at a key's metadata.
+pub fn read_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    if spec.flags.contains(Flags::ONLY_READS) {
         return Vec::new();
     }
-    let is_read = |n: usize| matches!(use_of(spec, args, n), READS | LOOKS | CACHES);
+    let is_read = |n: usize| match use_of(spec, args, n) {
+        LOOKS => !spec.flags.contains(Flags::CONTAINER),
+        other => matches!(other, READS | CACHES),
+    };
     let keys = spec::record_keys(spec, db, args).into_iter().enumerate();
     let mut keys: Vec<Bytes> = keys
         .filter_map(|(n, key)| is_read(n).then_some(key))

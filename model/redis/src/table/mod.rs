@@ -2,9 +2,10 @@
 //!
 //! The table imports the [types](crate::types). They and the [layout](crate::layout) never import the table.
 
+pub mod action;
 pub mod command_docs;
 pub(crate) mod commands;
-pub(crate) mod key_specs;
+pub mod key_specs;
 pub mod plan;
 pub(crate) mod row;
 pub mod spec;

@@ -3,6 +3,7 @@
 //! Invariant: a row that has keys says how the command uses them. A row that may have several keys also names its
 //! [`Plan`]. Neither has a default, so a row without them does not compile.
 
+use super::action::Action;
 use super::key_specs::{Movable, Use, Uses, NOT_KEY};
 use super::plan::Plan;
 use super::spec::{Channels, Flags, Group, InScript, Scope, Spec};
@@ -104,6 +105,7 @@ pub(crate) const fn in_range(
         group: docs.0,
         since: docs.1,
         scope: Scope::Data,
+        action: Action::Forward,
         summary: docs.2,
         evaluate,
         only_reads: |_| false,
@@ -118,10 +120,10 @@ pub(crate) const fn in_router(
     arity: i8,
     flags: Flags,
     keys: Keys,
-    scope: Scope,
+    action: Action,
     docs: Docs,
 ) -> Spec {
-    let evaluate: Handler = match scope {
+    let evaluate: Handler = match action.scope() {
         // In a transaction or a script. The router then visits all ranges.
         Scope::Keyspace => |call| {
             call.outside = true;
@@ -129,12 +131,18 @@ pub(crate) const fn in_router(
         },
         _ => |call| Err(CommandError::NotEvaluated(call.name)),
     };
-    let mut spec = in_range(name, arity, flags, keys, evaluate, docs);
-    spec.scope = scope;
+    let mut spec = in_range(name, arity, flags, keys, evaluate, docs).with_action(action);
+    spec.scope = action.scope();
     spec
 }
 
 impl Spec {
+    /// For a command on data that the router does more for than to forward it.
+    pub(crate) const fn with_action(mut self, action: Action) -> Self {
+        self.action = action;
+        self
+    }
+
     /// For a write command that only reads if it has certain arguments.
     pub(super) const fn only_reads_if(mut self, only_reads: fn(&[Bytes]) -> bool) -> Self {
         self.only_reads = only_reads;

@@ -2,6 +2,7 @@
 //!
 //! The commands themselves are in [`commands`](super::commands), a row for each.
 
+use super::action::Action;
 use super::commands::TABLE;
 use super::key_specs::{Movable, Uses, NOT_KEY};
 use super::plan::Plan;
@@ -227,6 +228,8 @@ pub struct Spec {
     pub since: &'static str,
     /// Who answers it.
     pub scope: Scope,
+    /// What the router does for it.
+    pub action: Action,
     /// One sentence about it.
     pub summary: &'static str,
     /// Carries it out in a range. A command that the router answers is refused.

@@ -5,9 +5,10 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
+use super::action::{Action, Broadcast, Local, OnNode};
 use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
 use super::row::{in_router, NONE};
-use super::spec::{Flags, Group, Scope, Spec};
+use super::spec::{Flags, Group, Spec};
 use crate::error::{printable, CommandError};
 use bytes::Bytes;
 
@@ -389,36 +390,47 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
     }
 }
 
-/// How the router treats a subcommand that another part of the system answers than the command's row says.
-const fn instead(name: &'static str, group: Group, scope: Scope) -> Spec {
-    in_router(name, -2, Flags::CONTAINER, NONE, scope, (group, "", ""))
+/// The row of subcommands that have another action than their command.
+const fn instead(name: &'static str, group: Group, action: Action) -> Spec {
+    in_router(name, -2, Flags::CONTAINER, NONE, action, (group, "", ""))
 }
 
-static MEMORY_OF_NODE: Spec = instead("memory", Group::Server, Scope::Connection);
-static DEBUG_OF_NODE: Spec = instead("debug", Group::Server, Scope::Node);
-/// These two change users and settings, which are replicated.
-static ACL_OF_CLUSTER: Spec = instead("acl", Group::Server, Scope::Node);
-static CONFIG_OF_CLUSTER: Spec = instead("config", Group::Server, Scope::Node);
-/// All nodes are asked, as for a message.
-static CLIENT_OF_CLUSTER: Spec = instead("client", Group::PubSub, Scope::Connection);
+/// The subcommands that a row of [`OTHER_ACTIONS`] is for.
+enum Which {
+    These(&'static [&'static str]),
+    AllBut(&'static [&'static str]),
+    /// All but this one, if it has a key and no further argument.
+    AllButOnKey(&'static str),
+}
+
+#[rustfmt::skip]
+static OTHER_ACTIONS: [(Spec, Which); 7] = [
+    (instead("acl", Group::Server, Action::OnNode(OnNode::ChangeUsers)), Which::These(&["setuser", "deluser"])),
+    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Clients)), Which::These(&["kill", "pause", "unblock", "unpause"])),
+    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Listen(Local::Client))), Which::These(&["tracking"])),
+    (instead("config", Group::Server, Action::OnNode(OnNode::ConfigSet)), Which::These(&["set"])),
+    (instead("debug", Group::Server, Action::OnNode(OnNode::Debug)), Which::AllButOnKey("object")),
+    (instead("function", Group::Scripting, Action::Broadcast(Broadcast::KillFunction)), Which::These(&["kill"])),
+    (instead("memory", Group::Server, Action::Local(Local::Memory)), Which::AllBut(&["usage", "help"])),
+];
 
 /// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.
 pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
     if !spec.flags.contains(Flags::CONTAINER) {
         return spec;
     }
-    let is = |names: &[&str]| {
-        let sub = args.get(1);
-        sub.is_some_and(|sub| names.iter().any(|n| sub.eq_ignore_ascii_case(n.as_bytes())))
+    let is = |name: &&str| {
+        args.get(1)
+            .is_some_and(|sub| sub.eq_ignore_ascii_case(name.as_bytes()))
     };
-    match spec.name {
-        "memory" if !is(&["usage", "help"]) => &MEMORY_OF_NODE,
-        "debug" if args.len() != 3 || !is(&["object"]) => &DEBUG_OF_NODE,
-        "client" if is(&["kill", "pause", "unblock", "unpause"]) => &CLIENT_OF_CLUSTER,
-        "acl" if is(&["setuser", "deluser"]) => &ACL_OF_CLUSTER,
-        "config" if is(&["set"]) => &CONFIG_OF_CLUSTER,
-        _ => spec,
-    }
+    let applies = |which: &Which| match which {
+        Which::These(names) => names.iter().any(is),
+        Which::AllBut(names) => !names.iter().any(is),
+        Which::AllButOnKey(name) => args.len() != 3 || !is(name),
+    };
+    let mut rows = OTHER_ACTIONS.iter();
+    let found = rows.find(|(row, which)| row.name == spec.name && applies(which));
+    found.map_or(spec, |(row, _)| row)
 }
 
 /// The value that a `CONFIG SET` gives to `requirepass`.

@@ -18,7 +18,7 @@ use data_type::DataType;
 /// The type of the values of a kind; `None` if only a later version knows it.
 pub(crate) fn of(kind: Kind) -> Option<&'static dyn DataType> {
     Some(match kind {
-        Kind::String | Kind::LongString => &string::Strings,
+        Kind::String | Kind::LargeString => &string::Strings,
         Kind::Hash => &hash::Hashes,
         Kind::List => &list::Lists,
         Kind::Set => &set::Sets,

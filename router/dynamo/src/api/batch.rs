@@ -4,9 +4,9 @@
 //! failed and no operation was carried out, the request fails.
 
 use super::items::{about, key_of, usable};
-use crate::apart;
 use crate::backend::{not_understood, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
+use crate::cross_range;
 use crate::error::{DynamoError, Exception};
 use crate::indexes;
 use crate::json::{self, item_json};
@@ -34,7 +34,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const ROUNDS_MAX: usize = 8;
 
 /// One operation.
-struct Part {
+struct BatchItem {
     /// The place of its table in the request.
     table: usize,
     key: Bytes,
@@ -42,7 +42,7 @@ struct Part {
     encoded: Vec<u8>,
 }
 
-impl Part {
+impl BatchItem {
     fn operation(&self) -> Operation {
         Operation::decode(&self.encoded).expect("it was encoded here")
     }
@@ -87,7 +87,7 @@ pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Jso
             if !seen.insert(key.clone()) {
                 return Err(duplicates());
             }
-            parts.push(Part {
+            parts.push(BatchItem {
                 table: at,
                 key,
                 verb: Verb::Get,
@@ -211,7 +211,7 @@ pub async fn write_all<B: Backend>(
             if !seen.insert(key.clone()) {
                 return Err(duplicates());
             }
-            parts.push(Part {
+            parts.push(BatchItem {
                 table: at,
                 key,
                 verb,
@@ -270,7 +270,7 @@ fn duplicates() -> DynamoError {
 /// Carries out the operations at these places of `parts`, which seem to lie in one range.
 async fn send<B: Backend>(
     backend: &B,
-    parts: &[Part],
+    parts: &[BatchItem],
     group: &[usize],
     read_only: bool,
 ) -> Result<Reply> {
@@ -280,10 +280,10 @@ async fn send<B: Backend>(
     let command = Command::encode_each(&encoded);
     let reply = backend.encoded_command(place, read_only, command).await?;
     match backend.decode(&reply, read_only)? {
-        Reply::Spreads => {
-            Box::pin(apart::each(
+        Reply::NeedsOtherRanges => {
+            Box::pin(cross_range::each(
                 backend,
-                of_group().map(Part::operation).collect(),
+                of_group().map(BatchItem::operation).collect(),
             ))
             .await
         }
@@ -296,9 +296,9 @@ async fn send<B: Backend>(
 /// disk is full carries out nothing else.
 async fn run<'p, B: Backend>(
     backend: &B,
-    parts: &'p [Part],
+    parts: &'p [BatchItem],
     read_only: bool,
-) -> Result<(Vec<(&'p Part, Done)>, Vec<&'p Part>)> {
+) -> Result<(Vec<(&'p BatchItem, Done)>, Vec<&'p BatchItem>)> {
     let mut todo: Vec<usize> = (0..parts.len()).collect();
     let mut results: Vec<Option<Done>> = vec![None; parts.len()];
     let mut failure = None;

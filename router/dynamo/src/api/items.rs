@@ -1,8 +1,8 @@
 //! PutItem, GetItem, UpdateItem, DeleteItem.
 
-use crate::apart;
 use crate::backend::{not_understood, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
+use crate::cross_range;
 use crate::error::{DynamoError, Exception};
 use crate::expressions::{self, check_update_keys, Parsed};
 use crate::indexes;
@@ -184,7 +184,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
     operation.want_old = matches!(returned, Return::AllOld | Return::UpdatedOld);
     operation.want_new = matches!(returned, Return::AllNew | Return::UpdatedNew);
     let done = if will_spread(backend, &record, &operation)? {
-        only(Box::pin(apart::each(backend, vec![operation])).await?)?
+        only(Box::pin(cross_range::each(backend, vec![operation])).await?)?
     } else {
         one(backend, operation).await?
     };
@@ -241,8 +241,8 @@ pub async fn one<B: Backend>(backend: &B, operation: Operation) -> Result<Done> 
     let read_only = operation.verb == Verb::Get;
     let command = Command::One(operation);
     match (backend.command(place, read_only, &command).await?, command) {
-        (Reply::Spreads, Command::One(one)) => {
-            only(Box::pin(apart::each(backend, vec![one])).await?)
+        (Reply::NeedsOtherRanges, Command::One(one)) => {
+            only(Box::pin(cross_range::each(backend, vec![one])).await?)
         }
         (reply, _) => only(reply),
     }
@@ -256,7 +256,9 @@ pub async fn each<B: Backend>(backend: &B, operations: Vec<Operation>) -> Result
     let (place, read_only) = (Destination::At(key_of(first)), first.verb == Verb::Get);
     let command = Command::Each(operations.clone());
     let reply = match backend.command(place, read_only, &command).await? {
-        Reply::Spreads | Reply::OutsideRange => apart::each(backend, operations).await?,
+        Reply::NeedsOtherRanges | Reply::OutsideRange => {
+            cross_range::each(backend, operations).await?
+        }
         reply => reply,
     };
     match reply {

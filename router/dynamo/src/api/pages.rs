@@ -88,11 +88,11 @@ pub async fn scan<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<St
         None => keys::table_start(source.id())..keys::table_end(source.id()),
         Some((segment, total)) => keys::segment(source.id(), segment, total),
     };
-    let misfit = match source.index {
+    let invalid_key = match source.index {
         Some(_) => INVALID_START.to_owned(),
         None => format!("{INVALID_START}: {NOT_THE_SCHEMA}"),
     };
-    let start = options.start_key(&source, &misfit)?;
+    let start = options.start_key(&source, &invalid_key)?;
     if start.as_ref().is_some_and(|key| !bounds.contains(key)) {
         return Err(DynamoError::validation(format!(
             "{INVALID_START}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct Segment. TotalSegments and Segment do not match the key"
@@ -293,11 +293,11 @@ impl PageOptions {
         Ok(source)
     }
 
-    /// The key of `ExclusiveStartKey`. `misfit` is the error for one with other attributes or types than `source` has.
-    fn start_key(&self, source: &Source, misfit: &str) -> Result<Option<Bytes>> {
+    /// The key of `ExclusiveStartKey`. `invalid_key` is the error for one with other attributes or types than `source` has.
+    fn start_key(&self, source: &Source, invalid_key: &str) -> Result<Option<Bytes>> {
         let key = |item| {
             let key = source.key_of(item);
-            key.ok_or_else(|| DynamoError::validation(misfit))
+            key.ok_or_else(|| DynamoError::validation(invalid_key))
         };
         self.start.as_ref().map(key).transpose()
     }

@@ -1,7 +1,7 @@
 //! TransactWriteItems and TransactGetItems.
 //!
 //! Items of one range are one command and one Raft entry. Others are a transaction across ranges
-//! ([`apart`]).
+//! ([`cross_range`]).
 //!
 //! A transaction with a token leaves a record at a place that follows from the token, so that a
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
@@ -12,9 +12,9 @@
 //! repetition is recognized even if the cluster was upgraded minutes ago. No new marks are made.
 
 use super::items::{self, key_of, usable, Draft};
-use crate::apart::{self, Items};
 use crate::backend::{not_understood, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
+use crate::cross_range::{self, Items};
 use crate::error::{DynamoError, Exception};
 use crate::indexes;
 use crate::json::item_json;
@@ -208,12 +208,12 @@ async fn operations<B: Backend>(
     let mut operations = Vec::new();
     let mut records = Vec::new();
     let mut seen = BTreeSet::new();
-    let mut misfit = None;
+    let mut invalid_key = None;
     for (at, draft) in drafts.iter().enumerate() {
         let (record, table) = usable(backend, &draft.table).await?;
         // A key that does not fit is the fault of its operation. DynamoDB reports only the first.
         if let Err(error) = check_key(&table.schema, &draft.item, draft.verb != Verb::Put) {
-            misfit = misfit.or(Some((at, error.message)));
+            invalid_key = invalid_key.or(Some((at, error.message)));
             continue;
         }
         let operation = draft.operation(&table)?;
@@ -225,7 +225,7 @@ async fn operations<B: Backend>(
         records.push(record);
         operations.push(operation);
     }
-    if let Some((at, why)) = misfit {
+    if let Some((at, why)) = invalid_key {
         let mut reasons = vec![Ended::Done(Done::default()); drafts.len()];
         reasons[at] = Ended::Invalid(why);
         return Err(refusal(&reasons));
@@ -249,10 +249,11 @@ async fn run<B: Backend>(
         None => Reply::OutsideRange,
     };
     let reply = match reply {
-        Reply::OutsideRange | Reply::Spreads => {
-            let spreads = !read_only && records.iter().any(|record| record.plan_version > 0);
+        Reply::OutsideRange | Reply::NeedsOtherRanges => {
+            let has_remote_effects =
+                !read_only && records.iter().any(|record| record.plan_version > 0);
             let items = Items::new(operations.to_vec(), memory, read_only);
-            apart::run(backend, items.spreading(spreads)).await?
+            cross_range::run(backend, items.with_remote_effects(has_remote_effects)).await?
         }
         reply => reply,
     };

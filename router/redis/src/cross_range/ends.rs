@@ -57,7 +57,7 @@ impl Work for Ends {
         if !self.asked.is_empty() {
             let error = replies.iter().find(|reply| parse::is_error(reply)).cloned();
             let reply = error.or_else(|| self.in_order(&replies));
-            return Next::Reply(reply.unwrap_or_else(super::apart::unreadable));
+            return Next::Reply(reply.unwrap_or_else(super::execution::unreadable));
         }
         let groups = gather::group_all(routes, &self.keys);
         self.asked = groups.into_iter().map(|(_, of)| of).collect();

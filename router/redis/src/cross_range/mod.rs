@@ -1,6 +1,6 @@
 //! Redis commands over several ranges, as the work of a [`Run`](rangekv_router::txn::Run): one command, or those of an `EXEC`.
 //!
-//! Each command is cut into pieces ([`apart`]). The pieces of successive commands travel together, in their order within
+//! Each command is cut into pieces ([`execution`]). The pieces of successive commands travel together, in their order within
 //! each range, until one command needs a reply before it can go on. So an `EXEC` whose commands each lie in one range is
 //! prepared at once, and most others take one more hop.
 //!
@@ -8,8 +8,8 @@
 //! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
 //! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
 
-pub mod apart;
 mod ends;
+pub mod execution;
 mod streams;
 mod wait;
 mod watch;
@@ -21,8 +21,8 @@ pub use watch::Watch;
 use crate::reply as parse;
 use crate::session::commands::scripting::Inquiry;
 use crate::session::Door;
-use apart::{Apart, Piece, Round};
 use bytes::Bytes;
+use execution::{Execution, Piece, Round};
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
 use rangekv_model_redis::exec;
@@ -80,6 +80,8 @@ pub struct Origin {
     pub author: u64,
     /// Somebody sees all commands, those of scripts included.
     pub is_monitored: bool,
+    /// Somebody listens for `keymiss`, so [pieces](rangekv_model_redis::internal::piece) say which keys to report.
+    pub reports_misses: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,7 +102,7 @@ struct One {
     /// The reply of a script that was killed. Later tries go without the script.
     killed: Option<Bytes>,
     // Of the current try:
-    apart: Option<Apart>,
+    execution: Option<Execution>,
     /// The replies to its pieces in this round.
     pieces: Vec<Bytes>,
     reply: Option<Bytes>,
@@ -231,8 +233,8 @@ impl Commands {
             }
             let one = &mut self.commands[command];
             let pieces = std::mem::take(&mut one.pieces);
-            if let Some(apart) = &mut one.apart {
-                match apart.next(pieces, routes) {
+            if let Some(execution) = &mut one.execution {
+                match execution.next(pieces, routes) {
                     Round::Reply(reply) => one.reply = Some(reply),
                     round => unreachable!("after its last pieces: {round:?}"),
                 }
@@ -244,9 +246,9 @@ impl Commands {
     fn go_on(&mut self, routes: &Routes) -> Next {
         while let Some(one) = self.commands.get_mut(self.at) {
             let (at, pieces) = (self.at, std::mem::take(&mut one.pieces));
-            let round = match (&one.killed, &mut one.apart) {
+            let round = match (&one.killed, &mut one.execution) {
                 (Some(reply), _) => Round::Reply(reply.clone()),
-                (None, Some(apart)) => apart.next(pieces, routes),
+                (None, Some(execution)) => execution.next(pieces, routes),
                 (None, None) => {
                     self.messages.push(Message::Turn);
                     Round::Reply(reply::nil(self.protocol))
@@ -263,16 +265,22 @@ impl Commands {
                     return Next::Again;
                 }
                 Round::Killed(reply) | Round::GiveUp(reply) => return Next::GiveUp(reply),
-                Round::Aside => {
+                Round::Offload => {
                     self.resumes = true;
-                    return Next::Aside;
+                    return Next::Offload;
                 }
                 Round::Inquire(protocol, args) => {
                     let inquiry = Inquiry::new(&self.door, &args, protocol);
                     return Next::Inquire(self.inquiry.insert(inquiry).question());
                 }
                 Round::Last(pieces) => self.add(at, pieces, routes),
-                Round::More(_) if self.looks && one.apart.as_ref().is_some_and(Apart::walks) => {
+                Round::More(_)
+                    if self.looks
+                        && one
+                            .execution
+                            .as_ref()
+                            .is_some_and(Execution::scans_keyspace) =>
+                {
                     self.reads = false;
                     return Next::Again;
                 }
@@ -439,7 +447,7 @@ impl One {
             args,
             origin,
             killed: None,
-            apart: None,
+            execution: None,
             pieces: Vec::new(),
             reply: None,
         }
@@ -453,16 +461,16 @@ impl Work for Commands {
 
     fn begin(&mut self, repeats: u32) {
         for one in &mut self.commands {
-            let apart = |spec| {
+            let execution = |spec| {
                 let args = one.args.clone();
-                Apart::new(one.protocol, one.db, spec, args, !self.is_exec, one.origin)
+                Execution::new(one.protocol, one.db, spec, args, !self.is_exec, one.origin)
             };
-            let before = one.apart.take();
-            one.apart = one.spec.map(apart);
-            if let (true, Some(apart), Some(before)) =
-                (bugs::active(Bug::ScriptGoesOn), &mut one.apart, before)
+            let before = one.execution.take();
+            one.execution = one.spec.map(execution);
+            if let (true, Some(execution), Some(before)) =
+                (bugs::active(Bug::ScriptGoesOn), &mut one.execution, before)
             {
-                apart.go_on_as(before);
+                execution.go_on_as(before);
             }
             one.pieces.clear();
             one.reply = None;
@@ -481,7 +489,8 @@ impl Work for Commands {
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
         if self.stage == Stage::Confirming {
-            let is_same = |reply: &Bytes| reply[..] == b"*0\r\n"[..];
+            let is_same =
+                |reply: &Bytes| parse::array(reply).is_some_and(|replies| replies.is_empty());
             return if replies.iter().all(is_same) {
                 Next::Reply(self.reply())
             } else {
@@ -520,7 +529,7 @@ impl Work for Commands {
 
     fn without_replies(&self) -> Option<Bytes> {
         let one = self.commands.first().filter(|_| !self.is_exec)?;
-        let certain = || one.apart.as_ref().and_then(Apart::certain);
+        let certain = || one.execution.as_ref().and_then(Execution::certain);
         one.reply.clone().or_else(certain)
     }
 }

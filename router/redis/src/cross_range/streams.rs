@@ -1,9 +1,10 @@
-//! `XREAD` and `XREADGROUP` over streams in several ranges. See [`apart`](super::apart).
+//! `XREAD` and `XREADGROUP` over streams in several ranges. See [`execution`](super::execution).
 
-use super::apart::{unreadable, Apart, Piece, Round};
+use super::execution::{unreadable, Execution, Piece, Round};
 use crate::reply as parse;
 use crate::session::jobs::gather;
 use bytes::Bytes;
+use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::codec::encode_command;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::types::stream::follow;
@@ -14,15 +15,15 @@ use std::collections::VecDeque;
 /// The keys of a range's streams with their entries, in the order of its reply.
 type StreamEntries = VecDeque<(Bytes, Bytes)>;
 
-impl Apart {
+impl Execution {
     pub(super) fn read_streams(&mut self, groups: Vec<Vec<u32>>, in_group: bool) -> Round {
         // Over no keys, the command answers what is wrong with its arguments, or that there is no group.
         let empty = records::evaluate_over(&Default::default(), self.protocol, self.db, &self.args);
-        if parse::is_error(&empty) && !empty.starts_with(b"-NOGROUP") {
+        if matches!(Verdict::of(&empty), Verdict::Failed | Verdict::WrongType) {
             return Round::Reply(empty);
         }
         if !in_group {
-            return self.read_in_parts(groups);
+            return self.read_by_range(groups);
         }
         // A group can be in any range, so all are asked before anything is delivered.
         self.then = |this, replies, routes| {
@@ -35,15 +36,16 @@ impl Apart {
                 }
             }
             let groups = gather::group_all(routes, &this.keys);
-            this.read_in_parts(groups.into_iter().map(|(_, of)| of).collect())
+            this.read_by_range(groups.into_iter().map(|(_, of)| of).collect())
         };
         let group = follow::group_of(&self.args);
+        let keys = 0..self.keys.len();
         let ask = |key| self.on(key, true, b"XPENDING", &follow::nothing_of(&group));
-        Round::More((0..self.keys.len()).map(ask).collect())
+        Round::More(keys.map(ask).collect())
     }
 
     /// The same command for the keys of each range.
-    fn read_in_parts(&mut self, groups: Vec<Vec<u32>>) -> Round {
+    fn read_by_range(&mut self, groups: Vec<Vec<u32>>) -> Round {
         let count = self.positions.len();
         let write = !self.spec.is_readonly();
         let piece = |of: &Vec<u32>| {
@@ -59,7 +61,7 @@ impl Apart {
         };
         let pieces = groups.iter().map(piece).collect();
         self.groups = groups;
-        self.then = Apart::streams_read;
+        self.then = Execution::streams_read;
         Round::Last(pieces)
     }
 

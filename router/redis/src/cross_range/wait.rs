@@ -48,7 +48,7 @@ impl Wait {
 
 /// Whether a leader has seen no write in the time for which it waits.
 fn is_nothing(reply: &Bytes) -> bool {
-    matches!(&reply[..], b"" | b":0\r\n")
+    reply.is_empty() || crate::reply::int(reply) == Some(0)
 }
 
 impl Work for Wait {

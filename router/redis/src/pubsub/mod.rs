@@ -18,7 +18,7 @@ pub mod registry;
 pub mod wire;
 
 pub use outbox::{Limit, Outbox};
-pub use registry::Space;
+pub use rangekv_model_redis::table::action::Space;
 pub use wire::{Answer, Ask};
 
 use crate::functions::Functions;
@@ -29,7 +29,7 @@ use bytes::Bytes;
 use caches::Caches;
 use events::News;
 use parking_lot::{Mutex, RwLock};
-use rangekv_model::intake::is_safe;
+use rangekv_model::memory::is_safe;
 use rangekv_model_redis::events::{self as key_events, Classes, Event};
 use rangekv_model_redis::glob;
 use rangekv_model_redis::script::{self, Source};

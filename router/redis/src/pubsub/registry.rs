@@ -1,23 +1,8 @@
 //! Subscriptions: names and their subscribers, ordered by name and connection.
 
 use bytes::Bytes;
+use rangekv_model_redis::table::action::Space;
 use std::collections::BTreeMap;
-
-/// Kinds of names, each with a name space of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Space {
-    /// Channels: `SUBSCRIBE`, `PUBLISH`.
-    Channel,
-    /// Glob patterns of channels: `PSUBSCRIBE`.
-    Pattern,
-    /// Shard channels: `SSUBSCRIBE`, `SPUBLISH`.
-    Shard,
-}
-
-impl Space {
-    /// All of them.
-    pub const ALL: [Space; 3] = [Space::Channel, Space::Pattern, Space::Shard];
-}
 
 /// Subscribers of a name, by connection.
 pub type Subscribers<S> = BTreeMap<u64, S>;

@@ -19,8 +19,8 @@ impl Backlog {
     }
 
     /// When the connection will be closed, if nothing changes.
-    pub(super) fn ends_ms(&self, patience_ms: u64) -> Option<u64> {
-        self.since_ms.map(|since_ms| since_ms + patience_ms)
+    pub(super) fn ends_ms(&self, time_budget_ms: u64) -> Option<u64> {
+        self.since_ms.map(|since_ms| since_ms + time_budget_ms)
     }
 }
 

@@ -5,14 +5,15 @@
 
 use super::backlog::Backlog;
 use super::inbox::Mailbox;
-use super::stranger::{Stranger, OWN_BYTES};
+use super::unauthenticated::{Unauthenticated, OWN_BYTES};
 use crate::resp::Parser;
 use crate::session::{Client, Door, HangUp, Session};
 use bytes::{Buf, Bytes, BytesMut};
-use rangekv_model::intake::is_safe;
+use rangekv_model::memory::is_safe;
 use rangekv_net::poll::ports::Next;
 use rangekv_net::poll::Readiness;
 use rangekv_net::socket::Socket;
+use rangekv_proto::reservation::{copies, overhead};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::Stores;
 use std::io::{self, ErrorKind, Write};
@@ -30,10 +31,6 @@ const CLIENTS_MIN: usize = 64;
 /// A connection that has moved more bytes than this in a turn frees its buffers when it has been quiet for [`TIDY_MS`].
 const TIDY_BYTES: usize = 16 << 10;
 const TIDY_MS: u64 = 1_000;
-/// Memory of an argument while its command is carried out, besides its bytes.
-const ARGUMENT_BYTES: usize = 100;
-/// Further copies of a command that the process holds while it carries the command out.
-const COMMAND_COPIES: usize = 4;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// See the module's documentation.
@@ -60,7 +57,7 @@ pub(super) struct Connection {
     /// See [`TIDY_BYTES`].
     tidy_at_ms: Option<u64>,
     /// While the client must log in.
-    stranger: Option<Stranger>,
+    unauthenticated: Option<Unauthenticated>,
     /// Until when the client may read the error that ends the connection; `None` = the connection
     /// goes on.
     pub(super) farewell_until_ms: Option<u64>,
@@ -112,16 +109,16 @@ impl Connection {
         let sink: Arc<dyn ReplySink> = mailbox.clone();
         let seed = door.node.unix_micros() ^ client.id.rotate_left(32);
         let session = Session::new(door.clone(), client.clone(), sink, seed);
-        let stranger = session
-            .is_stranger()
-            .then(|| Stranger::new(door, client.id, now_ms));
+        let unauthenticated = session
+            .is_unauthenticated()
+            .then(|| Unauthenticated::new(door, client.id, now_ms));
         // Commands may have come with the handshake.
         let read = stream.is_tls();
         Some(Connection {
             id: mailbox.id,
             stream,
             session,
-            stranger,
+            unauthenticated,
             door: door.clone(),
             client,
             parser: Parser::new(door.config.limits),
@@ -191,7 +188,7 @@ impl Connection {
         self.session.begin_turn(now_us);
         let mut executed = self.execute_buffered(now_ms, stores);
         let (unread, mut received) = (self.buffer.len(), 0);
-        let room = if self.session.is_stranger() {
+        let room = if self.session.is_unauthenticated() {
             OWN_BYTES
         } else {
             scratch.len()
@@ -233,7 +230,8 @@ impl Connection {
         let replies = self.session.replies().capacity();
         self.client.capacities(self.buffer.capacity(), replies);
         if self.session.is_finished() && self.session.replies().is_empty() {
-            return if self.session.is_refused() && self.stranger.is_none() && !self.is_broken {
+            return if self.session.is_refused() && self.unauthenticated.is_none() && !self.is_broken
+            {
                 self.bid_farewell(scratch, now_ms)
             } else {
                 Ok(Next::Close)
@@ -264,20 +262,22 @@ impl Connection {
             self.backlog_ends_ms(),
             self.farewell_until_ms,
             self.tidy_at_ms,
-            self.stranger.as_ref().map(|stranger| stranger.until_ms),
+            self.unauthenticated
+                .as_ref()
+                .map(|unauthenticated| unauthenticated.until_ms),
         ];
         timers.into_iter().flatten().min()
     }
 
     /// Counts the bytes of a turn if the client must log in. Returns whether it is within its limits.
     fn may_stay(&mut self, bytes: usize, now_ms: u64) -> bool {
-        if !self.session.is_stranger() {
-            self.stranger = None;
-        } else if let Some(stranger) = &mut self.stranger {
-            return stranger.spend(bytes, now_ms);
+        if !self.session.is_unauthenticated() {
+            self.unauthenticated = None;
+        } else if let Some(unauthenticated) = &mut self.unauthenticated {
+            return unauthenticated.spend(bytes, now_ms);
         } else if self.session.is_idle() {
             // The client has logged out, and its earlier commands are answered.
-            self.stranger = Some(Stranger::new(&self.door, self.client.id, now_ms));
+            self.unauthenticated = Some(Unauthenticated::new(&self.door, self.client.id, now_ms));
         }
         true
     }
@@ -303,7 +303,8 @@ impl Connection {
     /// buffer grows. A command is also copied into the log and the state engine.
     #[cold]
     fn end_if_memory_is_short(&mut self) -> Option<Next> {
-        let command = COMMAND_COPIES * self.buffer.len() + ARGUMENT_BYTES * self.parser.arguments();
+        let command =
+            copies::REQUEST * self.buffer.len() + overhead::ARGUMENT * self.parser.arguments();
         let fits = self.door.node.has_memory_for(self.held_bytes + command);
         (!fits).then(|| self.end_for_memory())
     }

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_model::intake::Guard;
+use rangekv_model::memory::Guard;
 use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
-use rangekv_router::stores::{Claim, SentCall, Stores};
+use rangekv_router::stores::{Reservation, SentCall, Stores};
 use std::sync::Arc;
 
 /// [`Stores`] for the sessions of one thread: keeps their requests until [`flush`](Self::flush).
@@ -70,12 +70,12 @@ impl Stores for Outgoing {
         self.keep(store, batch.drain(..).map(call));
     }
 
-    fn aside(&self, job: Box<dyn FnOnce() + Send>) {
-        self.stores.aside(job);
+    fn offload(&self, job: Box<dyn FnOnce() + Send>) {
+        self.stores.offload(job);
     }
 
-    fn claim_memory(&self, bytes: usize) -> Option<Claim> {
-        self.stores.claim_memory(bytes)
+    fn reserve_memory(&self, bytes: usize) -> Option<Reservation> {
+        self.stores.reserve_memory(bytes)
     }
 
     fn give_back_memory(&self) {

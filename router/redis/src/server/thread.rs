@@ -4,8 +4,9 @@ use super::connection::Connection;
 use super::inbox::{Inbox, Mail};
 use super::outgoing::Outgoing;
 use super::Workplace;
-use rangekv_model::intake::{guarded, is_safe, Guard};
+use rangekv_model::memory::{guarded, is_safe, Guard};
 use rangekv_net::poll::ports::{Next, Ports};
+use rangekv_proto::reservation::copies;
 use rangekv_router::dispatch::IdHasher;
 use rangekv_router::stores::Stores;
 use std::cmp::Reverse;
@@ -59,7 +60,7 @@ pub(super) fn start(
         queue: Vec::new(),
         timers: BinaryHeap::new(),
         scratch: vec![0; READ_BYTES_MAX],
-        guard: Arc::new(|intake| is_safe(2 * intake.next_bytes as usize)),
+        guard: Arc::new(|usage| is_safe(copies::MADE_AT_DOOR * usage.next_bytes as usize)),
         stopping: false,
     };
     std::thread::Builder::new()

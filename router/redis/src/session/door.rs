@@ -45,9 +45,9 @@ pub struct Config {
     pub keys_reply_bytes_max: usize,
     /// Bytes of a long value in one request to its range: a few [pieces](rangekv_model_redis::layout::text::PIECE_BYTES),
     /// which fit into one entry of the log.
-    pub upload_part_bytes: usize,
+    pub upload_chunk_bytes: usize,
     /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the
-    /// bound is [`Limits::long_bytes_min`].
+    /// bound is [`Limits::large_bytes_min`].
     pub whole_reply_bytes_max: usize,
     /// Most bytes of all strings that are fetched in parts or wait for slow clients. A single string may be longer.
     pub downloads_bytes_max: usize,
@@ -103,7 +103,7 @@ impl Default for Config {
             window_bytes: 16 << 20,
             replies_bytes: 512 << 20,
             keys_reply_bytes_max: 256 << 20,
-            upload_part_bytes: 192 << 10,
+            upload_chunk_bytes: 192 << 10,
             whole_reply_bytes_max: 64 << 20,
             downloads_bytes_max: 1 << 30,
             clients_max: 10_000,
@@ -156,8 +156,13 @@ pub trait Node: Send + Sync {
 
     /// Runs a command that needs more than this door. Returns the reply, or `None`; then the reply
     /// goes to `sink` later, once, as the response to `token`.
-    fn run(&self, errand: NodeRequest, sink: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        let (_, _, _) = (errand, sink, token);
+    fn run(
+        &self,
+        node_request: NodeRequest,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+    ) -> Option<Bytes> {
+        let (_, _, _) = (node_request, sink, token);
         Some(reply::error("ERR this process is no part of a cluster"))
     }
 }
@@ -187,7 +192,7 @@ pub struct Door {
     pub(super) users_generation: AtomicU64,
     pub(super) refusals: Refusals,
     /// Bytes that clients who must log in have used beyond their own.
-    pub(crate) strangers_bytes: AtomicUsize,
+    pub(crate) unauthenticated_bytes: AtomicUsize,
     pub(super) slow: SlowLog,
     pub(super) latency: Latency,
     pub(super) since: Mutex<Since>,
@@ -224,7 +229,7 @@ impl Door {
             users: Mutex::default(),
             users_generation: AtomicU64::new(0),
             refusals: Refusals::default(),
-            strangers_bytes: AtomicUsize::new(0),
+            unauthenticated_bytes: AtomicUsize::new(0),
             slow: SlowLog::default(),
             latency: Latency::default(),
             since: Mutex::default(),

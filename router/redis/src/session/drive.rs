@@ -3,7 +3,7 @@
 use super::commands::transaction;
 use super::jobs::blocking::Blocked;
 use super::jobs::download::Download;
-use super::jobs::{Env, Heard, Job, Step};
+use super::jobs::{Job, JobContext, JobInput, Step};
 use super::pipeline::{Pending, Stage};
 use super::{invalidations, token, Client, Session};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ impl Session {
         if token & txn::run::TOKENS == txn::run::TOKENS {
             // The token does not name a command. Each transaction knows its own tokens.
             return self.each_holder(|session, number| {
-                let heard = Heard::Transaction(token, response.clone());
+                let heard = JobInput::Transaction(token, response.clone());
                 session.hear(number, heard, now_ms, stores);
             });
         }
@@ -57,11 +57,16 @@ impl Session {
             if self.reads_functions(number) {
                 return self.functions_read(number, reply, now_ms);
             }
-            self.hear(number, Heard::OwnNode { place, reply }, now_ms, stores);
+            self.hear(number, JobInput::OwnNode { place, reply }, now_ms, stores);
         } else if place == invalidations::PLACE {
             self.on_redirect(token, Some(response), now_ms, stores);
         } else {
-            self.hear(number, Heard::OtherNode { place, response }, now_ms, stores);
+            self.hear(
+                number,
+                JobInput::OtherNode { place, response },
+                now_ms,
+                stores,
+            );
         }
     }
 
@@ -70,9 +75,9 @@ impl Session {
     pub(super) fn settle(&mut self, outcome: Outcome, now_ms: u64, stores: &dyn Stores) {
         let number = outcome.id.command;
         if self.is_arriving(number) {
-            return self.part_ended(outcome);
+            return self.chunk_ended(outcome);
         }
-        self.hear(number, Heard::Call(outcome), now_ms, stores);
+        self.hear(number, JobInput::Call(outcome), now_ms, stores);
     }
 
     /// Lets the jobs do what is due.
@@ -86,14 +91,12 @@ impl Session {
 
     /// Lets the job of one command do what is due.
     pub(super) fn poll(&mut self, number: u64, now_ms: u64, stores: &dyn Stores) {
-        self.drive(number, now_ms, stores, |job, env| job.on_timer(env));
+        self.drive(number, now_ms, stores, |job, cx| job.on_timer(cx));
     }
 
     #[inline]
-    fn hear(&mut self, number: u64, heard: Heard, now_ms: u64, stores: &dyn Stores) {
-        self.drive(number, now_ms, stores, |job, env| {
-            job.on_response(heard, env)
-        });
+    fn hear(&mut self, number: u64, heard: JobInput, now_ms: u64, stores: &dyn Stores) {
+        self.drive(number, now_ms, stores, |job, cx| job.on_response(heard, cx));
     }
 
     #[inline]
@@ -112,14 +115,14 @@ impl Session {
         number: u64,
         now_ms: u64,
         stores: &dyn Stores,
-        input: impl FnOnce(&mut dyn Job, &mut Env<'_>) -> Step,
+        input: impl FnOnce(&mut dyn Job, &mut JobContext<'_>) -> Step,
     ) {
         let is_first = number == self.pipeline.first();
         let Some((command, job)) = self.pipeline.get_mut(number).and_then(|entry| entry.job())
         else {
             return;
         };
-        let mut env = Env {
+        let mut cx = JobContext {
             command,
             is_first,
             door: &self.door,
@@ -130,7 +133,7 @@ impl Session {
             now_ms,
             stores,
         };
-        match input(job, &mut env) {
+        match input(job, &mut cx) {
             Step::Running => {}
             Step::Evaluated(answer) => self.evaluated(number, answer, now_ms),
             Step::Reply(reply) => self.set_reply(number, reply, now_ms),

@@ -150,7 +150,7 @@ impl Session {
         now_ms: u64,
         stores: &dyn Stores,
     ) -> bool {
-        let Some(id) = named_target(args).filter(|_| !self.is_stranger()) else {
+        let Some(id) = named_target(args).filter(|_| !self.is_unauthenticated()) else {
             return false;
         };
         if self.transaction.queued().is_none() {
@@ -221,7 +221,7 @@ impl Session {
             self.release_own();
         }
         let redirected = self.client.redirected.take();
-        if redirected.is_empty() || self.is_stranger() {
+        if redirected.is_empty() || self.is_unauthenticated() {
             return;
         }
         // RESP2 has messages only for subscribers.

@@ -101,7 +101,7 @@ pub(crate) struct Entry {
     /// `None` if the command was answered when it was taken in, and while it starts.
     pub command: Option<Pending>,
     stage: Stage,
-    uses: Uses,
+    uses: KeysUsed,
     bytes: usize,
     /// What the reply is [expected](super::expected) to take; 0 once it is there.
     awaited_bytes: usize,
@@ -115,12 +115,12 @@ pub(crate) struct Pending {
     pub context: Context,
     pub deadline_ms: u64,
     /// Few commands have one. It ends with the reply.
-    pub history: Option<Box<History>>,
+    pub state: Option<Box<CommandState>>,
 }
 
 /// What a command remembers from one job to the next.
 #[derive(Default)]
-pub(crate) struct History {
+pub(crate) struct CommandState {
     /// Its range has said that it uses keys of other ranges.
     pub needs_other_ranges: bool,
     /// It is a blocking command that has found nothing.
@@ -161,7 +161,7 @@ pub(crate) enum Stage {
 
 /// The keys that a command may have used so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Uses {
+pub(crate) enum KeysUsed {
     NoKey,
     /// Those that it names, or any if it runs a script.
     ItsKeys,
@@ -170,7 +170,7 @@ pub(crate) enum Uses {
 
 /// What commands may have done to a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Did {
+pub(crate) enum Access {
     Nothing,
     Read,
     Write,
@@ -178,8 +178,8 @@ pub(crate) enum Did {
 
 impl Pending {
     /// The command's history, which is created if there is none.
-    pub fn history(&mut self) -> &mut History {
-        self.history.get_or_insert_default()
+    pub fn state(&mut self) -> &mut CommandState {
+        self.state.get_or_insert_default()
     }
 }
 
@@ -202,12 +202,12 @@ impl Stage {
 
     /// `None` if the command uses what it used before this stage.
     #[inline]
-    fn uses(&self) -> Option<Uses> {
+    fn uses(&self) -> Option<KeysUsed> {
         match self {
-            Stage::Waiting => Some(Uses::NoKey),
+            Stage::Waiting => Some(KeysUsed::NoKey),
             Stage::OneRange(job) => Some(job.uses()),
             Stage::Running(job) => Some(job.uses()),
-            Stage::Answered(_) => Some(Uses::ItsKeys),
+            Stage::Answered(_) => Some(KeysUsed::ItsKeys),
             Stage::Streaming(_) | Stage::Done(_) => None,
         }
     }
@@ -238,16 +238,16 @@ impl Entry {
     }
 
     /// What the command may have done to a record key.
-    fn did(&self, key: &Bytes) -> Did {
+    fn access(&self, key: &Bytes) -> Access {
         let Some(Pending { spec, args, .. }) = &self.command else {
-            return Did::Nothing;
+            return Access::Nothing;
         };
         let names = || spec::record_keys(spec, self.context.db, args).contains(key);
         match self.uses {
-            Uses::NoKey => Did::Nothing,
-            Uses::ItsKeys if !runs_scripts(spec, args) && !names() => Did::Nothing,
-            _ if spec.is_readonly() => Did::Read,
-            _ => Did::Write,
+            KeysUsed::NoKey => Access::Nothing,
+            KeysUsed::ItsKeys if !runs_scripts(spec, args) && !names() => Access::Nothing,
+            _ if spec.is_readonly() => Access::Read,
+            _ => Access::Write,
         }
     }
 }
@@ -368,10 +368,10 @@ impl Pipeline {
         let context = command.context;
         let bytes_of = |arg: &Bytes| arg.len() + size_of::<Bytes>();
         let bytes = ENTRY_BYTES + command.args.iter().map(bytes_of).sum::<usize>();
-        let uses = stage.uses().unwrap_or(Uses::NoKey);
+        let uses = stage.uses().unwrap_or(KeysUsed::NoKey);
         let awaited_bytes = match stage {
             Stage::Answered(_) => 0,
-            Stage::Running(_) if uses == Uses::NoKey => 0,
+            Stage::Running(_) if uses == KeysUsed::NoKey => 0,
             _ => self.expected.bytes(context.command),
         };
         self.held_bytes += bytes;
@@ -397,7 +397,7 @@ impl Pipeline {
             began_us,
             command: None,
             stage: Stage::Done(reply),
-            uses: Uses::NoKey,
+            uses: KeysUsed::NoKey,
             bytes,
             awaited_bytes: 0,
         });
@@ -411,7 +411,7 @@ impl Pipeline {
         let (was_waiting, held) = (matches!(entry.stage, Stage::Waiting), entry.stage.holds());
         entry.uses = stage.uses().unwrap_or(entry.uses);
         if let (Stage::Done(_), Some(command)) = (&stage, &mut entry.command) {
-            command.history = None;
+            command.state = None;
         }
         if was_waiting {
             let place = self.waiting.partition_point(|other| *other < number);
@@ -624,10 +624,10 @@ impl Pipeline {
 
     /// What the commands behind this one may have done to a record key. Long strings that are still to be fetched have not
     /// read it yet.
-    pub fn did_behind(&self, number: u64, key: &Bytes) -> Did {
+    pub fn access_behind(&self, number: u64, key: &Bytes) -> Access {
         let behind = self.entries.iter().skip((number + 1 - self.first) as usize);
-        let did = behind.map(|entry| entry.did(key));
-        did.max().unwrap_or(Did::Nothing)
+        let access = behind.map(|entry| entry.access(key));
+        access.max().unwrap_or(Access::Nothing)
     }
 
     /// Panics unless the lists agree with the stages of the entries.

@@ -2,7 +2,7 @@
 //!
 //! Each start looks up the ranges of the keys again, since ranges may have split or merged.
 
-use super::commands::pubsub::{asks_others, Asking};
+use super::commands::pubsub::Asking;
 use super::commands::transaction;
 use super::jobs::cross_range::{self, CrossRange};
 use super::jobs::keyspace_scan::Scanning;
@@ -12,7 +12,8 @@ use super::pipeline::{Entry, Pending, Stage, WaitsFor};
 use super::Session;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::table::spec::{Scope, Spec};
+use rangekv_model_redis::table::action::Action;
+use rangekv_model_redis::table::spec::Spec;
 use rangekv_proto::Route;
 use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
 use rangekv_router::stores::Stores;
@@ -54,14 +55,17 @@ impl Session {
         if command.context.is_tracked {
             self.remember(command);
         }
-        if asks_others(spec, &command.args) {
-            return Asking::start(self, command, now_ms, stores);
-        }
-        match spec.scope {
-            Scope::Node => self.start_for_node(command, stores),
-            // Of the commands about the connection, only an `INFO` that counts keys gets here.
-            Scope::Keyspace | Scope::Connection => Scanning::start(self, command, stores),
-            _ => self.start_on_keys(command, now_ms, stores),
+        match spec.action {
+            Action::Forward | Action::Get | Action::Multi(_) => {
+                self.start_on_keys(command, now_ms, stores)
+            }
+            Action::Subscription(action) => self.start_subscription(action, command),
+            Action::Broadcast(action) => Asking::start(self, action, command, now_ms, stores),
+            Action::OnNode(action) => self.start_for_node(action, command, stores),
+            // Of the commands that the session answers, only an `INFO` that counts keys gets here.
+            Action::Visit(_) | Action::Local(_) | Action::Upkeep(_) => {
+                Scanning::start(self, command, stores)
+            }
         }
     }
 
@@ -74,7 +78,7 @@ impl Session {
         let record_keys = cross_range::record_keys(spec, db, args);
         let first_key = match (record_keys.first(), args.get(first)) {
             (Some(key), _) => key.clone(),
-            (None, Some(key)) if spec.name == "get" => {
+            (None, Some(key)) if spec.action == Action::Get => {
                 let short = self.short_gets.record_key(db, key);
                 short.unwrap_or_else(|| keys::record_key(db, key))
             }
@@ -96,7 +100,7 @@ impl Session {
             self.last_write = Some(first_key.clone());
         }
         let needs_coordinator = command
-            .history
+            .state
             .as_ref()
             .is_some_and(|it| it.needs_other_ranges)
             || self.transaction.has_turns(command.number)

@@ -9,7 +9,7 @@ use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Units};
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Step};
-use rangekv_proto::internal::{Attempt, PartAddress, TxnReply, TxnRequest};
+use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::{Body, Fate, RangeId, Request, Response, WriteId};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +33,8 @@ struct Lock {
 #[derive(Clone)]
 struct Record {
     is_committed: bool,
-    head: Option<PartAddress>,
-    parts: Vec<PartAddress>,
+    head: Option<ParticipantAddress>,
+    participants: Vec<ParticipantAddress>,
     units: Vec<Bytes>,
     replies: Vec<Bytes>,
 }
@@ -293,11 +293,14 @@ impl Inner {
             self.locks.units.insert((unit.clone(), id), lock);
         }
         let head = prepare.head.unwrap();
-        assert_eq!(head.anchor == prepare.anchor, !prepare.parts.is_empty());
+        assert_eq!(
+            head.anchor == prepare.anchor,
+            !prepare.participants.is_empty()
+        );
         let record = Record {
             is_committed: false,
             head: Some(head),
-            parts: prepare.parts,
+            participants: prepare.participants,
             units: units.into_keys().collect(),
             replies: replies.clone(),
         };
@@ -339,7 +342,7 @@ impl Inner {
     }
 
     /// What this leader knows of a part. If there is nothing, there never will be.
-    fn probe(&mut self, id: Id, range: RangeId, address: &PartAddress) -> Known {
+    fn probe(&mut self, id: Id, range: RangeId, address: &ParticipantAddress) -> Known {
         if let Some(record) = self.locks.anchors.get(&(address.anchor.clone(), id)) {
             return if record.is_committed {
                 Known::Committed
@@ -411,7 +414,7 @@ fn state(known: Known, record: Option<&Record>) -> Answer {
     Answer::State(State {
         kind: known.into(),
         head: record.and_then(|record| record.head.clone()),
-        parts: record.map_or(Vec::new(), |record| record.parts.clone()),
+        participants: record.map_or(Vec::new(), |record| record.participants.clone()),
         replies: replies.map(|record| Replies {
             replies: record.replies.clone(),
         }),

@@ -74,8 +74,8 @@ impl Node for TestNode {
         })
     }
     /// Answers that there are no replicas. The libraries of functions are those of the thread.
-    fn run(&self, errand: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
-        let (local, protocol) = match errand {
+    fn run(&self, node_request: NodeRequest, _: Arc<dyn ReplySink>, token: u64) -> Option<Bytes> {
+        let (local, protocol) = match node_request {
             NodeRequest::Wait {
                 local, protocol, ..
             } => (local, protocol),

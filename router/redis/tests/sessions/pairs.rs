@@ -39,13 +39,13 @@ const PUSH_EVERY_MS: u64 = 400;
 
 /// A cluster of two ranges whose routes the door knows. `leader` leads both.
 fn world(seed: u64, leader: u64) -> World {
-    let long_bytes_min = 100;
+    let large_bytes_min = 100;
     let config = Config {
         limits: Limits {
-            long_bytes_min,
+            large_bytes_min,
             ..Limits::default()
         },
-        whole_reply_bytes_max: long_bytes_min,
+        whole_reply_bytes_max: large_bytes_min,
         ..Config::default()
     };
     let mut world = World::with_config(seed, 3, Faults::default(), config);

@@ -113,12 +113,13 @@ impl Run {
             RequestError::RangeNotFound { .. } | RequestError::EpochNotMatch { .. }
         );
         if is_lost && !news {
-            let part = self
-                .parts
+            let participant = self
+                .participants
                 .iter()
-                .find(|part| part.place.range == asked.range);
-            part.iter()
-                .for_each(|part| io.stores.want_route(&part.anchor));
+                .find(|participant| participant.place.range == asked.range);
+            participant
+                .iter()
+                .for_each(|participant| io.stores.want_route(&participant.anchor));
         }
         self.disturbed += 1;
         let is_busy = matches!(error, RequestError::Busy { .. });
@@ -131,19 +132,14 @@ impl Run {
             now_ms: io.now_ms,
             deadline_ms: self.deadline_ms,
             tries: if is_busy { self.busy } else { self.disturbed },
-            at_once: self.at_once,
             read_only: true,
             asked,
             news,
         };
-        match self.shared.policy.next(&error, &attempt) {
+        match self.shared.policy.next(&error, &attempt, &mut self.at_once) {
             Action::GiveUp(error) => Flow::End(Err(Failure::Door(error))),
             Action::RetryAt { when_ms, .. } => {
                 let pause_ms = when_ms.saturating_sub(io.now_ms);
-                self.at_once = match pause_ms {
-                    0 => self.at_once + 1,
-                    _ => 0,
-                };
                 self.why = Failure::Door(DoorError::Unavailable(error.to_string()));
                 Flow::Again(pause_ms)
             }

@@ -6,7 +6,7 @@ use crate::node::running::Running;
 use rangekv_pd::affinity::Load;
 use rangekv_pd::leader::Leader;
 use rangekv_pd::moves::MoveProgress;
-use rangekv_pd::schedule::split_ranges::Unsplit;
+use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::StoreId;
 use std::borrow::Cow;
@@ -31,7 +31,7 @@ pub(super) struct Facts {
     /// Number of ranges that are gathered for transactions.
     pub(super) gathered: u64,
     /// The reason of each range that is large or busy, and stays whole.
-    pub(super) unsplit: Vec<Unsplit>,
+    pub(super) split_veto: Vec<SplitVeto>,
 }
 
 /// The metrics, if this store leads the placement driver.
@@ -60,7 +60,7 @@ impl Facts {
             gathered: ranges()
                 .filter(|r| r.home.is_some() && r.home == r.leader)
                 .count() as u64,
-            unsplit: ranges().filter_map(|r| Unsplit::of(&view, r)).collect(),
+            split_veto: ranges().filter_map(|r| SplitVeto::of(&view, r)).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {
                 (entries + lag.left_entries, ms.max(lag.left_ms.unwrap_or(0)))
             }),
@@ -155,15 +155,15 @@ fn of_transactions(facts: &Facts) -> [Family; 3] {
         "rangekv_placement_ranges_gathered",
         "Ranges whose leaders are kept on one store, because transactions cross them.",
     );
-    let mut unsplit = gauge(
+    let mut split_veto = gauge(
         "rangekv_placement_ranges_not_split",
         "Ranges that are large or busy, and stay whole, by reason. transactions: they are split at a larger size; \
          would_divide: a split would divide the requests that make the load; splits_undone: splits have slowed them down; \
          hot_key: no key divides the load.",
     );
-    for reason in Unsplit::ALL {
-        let count = facts.unsplit.iter().filter(|is| **is == reason).count();
-        unsplit.add(
+    for reason in SplitVeto::ALL {
+        let count = facts.split_veto.iter().filter(|is| **is == reason).count();
+        split_veto.add(
             [("reason", reason.name().into())],
             Value::Whole(count as u64),
         );
@@ -171,6 +171,6 @@ fn of_transactions(facts: &Facts) -> [Family; 3] {
     [
         share.with(Value::Number(facts.cross_range_share)),
         gathered.with(Value::Whole(facts.gathered)),
-        unsplit,
+        split_veto,
     ]
 }

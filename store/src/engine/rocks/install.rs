@@ -240,10 +240,10 @@ impl RocksEngine {
             .span
             .as_ref()
             .map(|(first, last)| (&first[..], &last[..]));
-        let _writing = self.stretches.writing(puts, span);
+        let _writing = self.tombstone_spans.writing(puts, span);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        self.mirrors.writing(None, || {
+        self.span_cache.writing(None, || {
             let paths = files.paths.clone();
             if let Err(error) = self.db.ingest_external_file_opts(&options, paths) {
                 fatal("installing a snapshot", &error);

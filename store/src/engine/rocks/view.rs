@@ -1,6 +1,6 @@
 //! Reads and scans of RocksDB.
 
-use crate::engine::stretches::{OnRecord, Records, Stretches};
+use crate::engine::tombstone_spans::{OnRecord, Records, TombstoneSpans};
 use crate::fatal;
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
@@ -152,7 +152,7 @@ impl Records for Newest<'_> {
 pub(super) struct RocksSnapshot {
     snapshot: rocksdb::Snapshot<'static>,
     db: Arc<DB>,
-    stretches: Arc<Stretches>,
+    tombstone_spans: Arc<TombstoneSpans>,
     /// Tells which stretches apply to this state.
     moment: u64,
     old_versions: Arc<AtomicU64>,
@@ -164,10 +164,10 @@ impl RocksSnapshot {
     #[allow(unsafe_code)]
     pub(super) fn new(
         db: Arc<DB>,
-        stretches: Arc<Stretches>,
+        tombstone_spans: Arc<TombstoneSpans>,
         old_versions: Arc<AtomicU64>,
     ) -> Self {
-        let moment = stretches.moment();
+        let moment = tombstone_spans.moment();
         let snapshot = db.snapshot();
         // SAFETY: the lifetime stands for the borrow of the `DB` inside the `Arc`, which does
         // not move. This struct holds the `Arc` until after the snapshot is dropped, and never
@@ -178,7 +178,7 @@ impl RocksSnapshot {
         RocksSnapshot {
             snapshot,
             db,
-            stretches,
+            tombstone_spans,
             moment,
             old_versions,
             cached_bytes: AtomicU64::new(0),
@@ -204,7 +204,7 @@ impl RocksSnapshot {
     fn scan_either(&self, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
         if !is_empty(start, end) {
             count_old_versions(&self.old_versions, reverse, visit, |visit| {
-                self.stretches
+                self.tombstone_spans
                     .scan_at(self.moment, self, (start, end), reverse, visit)
             });
         }

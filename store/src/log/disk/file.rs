@@ -13,7 +13,7 @@
     reason = "the shell: owns files and a thread that prepares them"
 )]
 
-use super::janitor::{Chore, Janitor};
+use super::janitor::{BackgroundJob, Janitor};
 use super::{LogDisk, SegmentReader, SyncWork};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
@@ -69,7 +69,7 @@ impl FileDisk {
                 .unwrap_or_default();
             if name.ends_with(RETIRED) {
                 // There may be gigabytes of them.
-                janitor.give(Chore::Remove(path))?;
+                janitor.give(BackgroundJob::Remove(path))?;
             } else if name.ends_with(".tmp") {
                 fs::remove_file(&path).map_err(|error| context("cannot write in", error))?;
             } else if let Some(n) = name
@@ -138,8 +138,8 @@ impl FileDisk {
     fn take_spare(&mut self, capacity: u64) -> io::Result<PathBuf> {
         self.finish_filling();
         while !self.spares.is_empty() {
-            let (chore, path) = self.spares.remove(0);
-            self.janitor.wait_for(chore)?;
+            let (background_job, path) = self.spares.remove(0);
+            self.janitor.wait_for(background_job)?;
             if fs::metadata(&path)?.len() >= capacity {
                 return Ok(path);
             }
@@ -282,7 +282,7 @@ impl LogDisk for FileDisk {
         let path = self.path(id);
         self.retired.insert(id);
         self.janitor
-            .give(Chore::Rename(path, self.path(id)))
+            .give(BackgroundJob::Rename(path, self.path(id)))
             .map(drop)
     }
 
@@ -293,10 +293,12 @@ impl LogDisk for FileDisk {
         self.retired.remove(&id);
         if self.spares.len() < SPARES_MAX {
             let spare = self.spare_path();
-            let chore = self.janitor.give(Chore::Rename(path, spare.clone()))?;
-            self.spares.push((chore, spare));
+            let background_job = self
+                .janitor
+                .give(BackgroundJob::Rename(path, spare.clone()))?;
+            self.spares.push((background_job, spare));
         } else {
-            self.janitor.give(Chore::Remove(path))?;
+            self.janitor.give(BackgroundJob::Remove(path))?;
         }
         Ok(())
     }
@@ -306,7 +308,7 @@ impl LogDisk for FileDisk {
             self.finish_filling();
         }
         for (_, path) in self.spares.split_off(self.spares.len().min(1)) {
-            self.janitor.give(Chore::Remove(path))?;
+            self.janitor.give(BackgroundJob::Remove(path))?;
         }
         Ok(())
     }

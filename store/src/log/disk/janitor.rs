@@ -16,14 +16,14 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::thread::JoinHandle;
 
 /// What happens to a file.
-pub(super) enum Chore {
+pub(super) enum BackgroundJob {
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
 }
 
 /// Does chores in their order. Dropping it waits for them.
 pub(super) struct Janitor {
-    chores: Option<Sender<Chore>>,
+    background_jobs: Option<Sender<BackgroundJob>>,
     /// A message for each chore that is durable. The thread ends at its first error.
     done: Receiver<()>,
     thread: Option<JoinHandle<io::Result<()>>>,
@@ -35,12 +35,12 @@ impl Janitor {
     /// Starts the thread for the files in `dir`.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let dir = File::open(dir)?;
-        let ((chores, to_do), (report, done)) = (channel(), channel());
+        let ((background_jobs, to_do), (report, done)) = (channel(), channel());
         let run = move || {
-            for chore in to_do {
-                match chore {
-                    Chore::Rename(from, to) => fs::rename(from, to)?,
-                    Chore::Remove(path) => fs::remove_file(path)?,
+            for background_job in to_do {
+                match background_job {
+                    BackgroundJob::Rename(from, to) => fs::rename(from, to)?,
+                    BackgroundJob::Remove(path) => fs::remove_file(path)?,
                 }
                 dir.sync_all()?;
                 report.send(()).map_err(io::Error::other)?;
@@ -49,7 +49,7 @@ impl Janitor {
         };
         let thread = std::thread::Builder::new().name("log-janitor".into());
         Ok(Janitor {
-            chores: Some(chores),
+            background_jobs: Some(background_jobs),
             done,
             thread: Some(thread.spawn(run)?),
             given: 0,
@@ -58,10 +58,14 @@ impl Janitor {
     }
 
     /// Hands a chore over, and returns its number. The error is that of an earlier chore.
-    pub fn give(&mut self, chore: Chore) -> io::Result<u64> {
+    pub fn give(&mut self, background_job: BackgroundJob) -> io::Result<u64> {
         self.ended += self.done.try_iter().count() as u64;
         self.given += 1;
-        match self.chores.as_ref().map(|chores| chores.send(chore)) {
+        match self
+            .background_jobs
+            .as_ref()
+            .map(|background_jobs| background_jobs.send(background_job))
+        {
             Some(Ok(())) => Ok(self.given),
             _ => Err(self.failure()),
         }
@@ -82,7 +86,7 @@ impl Janitor {
     }
 
     fn end(&mut self) -> io::Result<()> {
-        self.chores = None;
+        self.background_jobs = None;
         let ended = self.thread.take().map(JoinHandle::join);
         ended.map_or(Ok(()), |ended| ended.expect("chores do not panic"))
     }

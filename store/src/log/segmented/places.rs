@@ -114,32 +114,32 @@ impl Places {
     }
 
     /// What to read for entries from `index` on, of `bytes_max` bytes or a little more. `None` if the entry is gone.
-    pub(super) fn stretches(&self, index: u64, bytes_max: u64) -> Option<Vec<Stretch>> {
+    pub(super) fn extents(&self, index: u64, bytes_max: u64) -> Option<Vec<Extent>> {
         if index <= self.after() || index >= self.next {
             return None;
         }
         let from = self.place_of(index);
         let mut bytes = 0;
-        let mut stretches = Vec::new();
+        let mut extents = Vec::new();
         for (i, place) in self.places.iter().enumerate().skip(from) {
             if i > from && bytes >= bytes_max {
                 break;
             }
             bytes += place.bytes;
             let next = self.places.get(i + 1);
-            stretches.push(Stretch {
+            extents.push(Extent {
                 segment: place.segment,
                 offset: place.offset,
                 end: next.map_or(self.next, |next| next.first_index),
             });
         }
-        Some(stretches)
+        Some(extents)
     }
 }
 
 /// A part of a segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Stretch {
+pub(super) struct Extent {
     /// The segment's id.
     pub(super) segment: u64,
     /// Where the first record begins.
@@ -153,17 +153,17 @@ pub(super) fn read(
     group: RangeId,
     index: u64,
     bytes_max: u64,
-    stretches: Vec<(Stretch, Box<dyn SegmentReader>)>,
+    extents: Vec<(Extent, Box<dyn SegmentReader>)>,
 ) -> io::Result<Vec<Entry>> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     let mut next = index;
-    for (stretch, reader) in stretches {
+    for (extent, reader) in extents {
         let mut reader = BufReader::with_capacity(128 << 10, reader);
-        reader.seek(SeekFrom::Start(stretch.offset))?;
-        while next < stretch.end {
-            let record = read_record(&mut reader, stretch.segment)?;
+        reader.seek(SeekFrom::Start(extent.offset))?;
+        while next < extent.end {
+            let record = read_record(&mut reader, extent.segment)?;
             for entry in entries_of(group, &record)? {
-                if entry.index != next || next >= stretch.end {
+                if entry.index != next || next >= extent.end {
                     continue;
                 }
                 bytes += entry_bytes(&entry);
@@ -216,30 +216,30 @@ mod tests {
         assert_eq!(places.after(), 0);
         places.reset(10);
         assert_eq!(places.after(), 10);
-        assert_eq!(places.stretches(11, 1), None);
+        assert_eq!(places.extents(11, 1), None);
         places.append((11, 20), (1, 100), 50);
         places.append((21, 30), (1, 200), 50);
         assert_eq!(places.places.len(), 1, "what is written together");
         places.append((25, 40), (1, 300), 50);
         places.append((41, 50), (2, 32), PLACE_BYTES);
         places.append((51, 51), (2, 900), 50);
-        let stretch = |segment, offset, end| Stretch {
+        let extent = |segment, offset, end| Extent {
             segment,
             offset,
             end,
         };
-        assert_eq!(places.stretches(12, 1), Some(vec![stretch(1, 100, 25)]));
+        assert_eq!(places.extents(12, 1), Some(vec![extent(1, 100, 25)]));
         assert_eq!(
-            places.stretches(25, u64::MAX),
+            places.extents(25, u64::MAX),
             Some(vec![
-                stretch(1, 300, 41),
-                stretch(2, 32, 51),
-                stretch(2, 900, 52)
+                extent(1, 300, 41),
+                extent(2, 32, 51),
+                extent(2, 900, 52)
             ])
         );
         assert_eq!(places.bytes_from(45), PLACE_BYTES + 50);
-        assert_eq!(places.stretches(10, 1), None);
-        assert_eq!(places.stretches(52, 1), None);
+        assert_eq!(places.extents(10, 1), None);
+        assert_eq!(places.extents(52, 1), None);
         places.forget(1);
         assert_eq!(places.after(), 40);
         places.forget(2);

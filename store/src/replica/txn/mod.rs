@@ -26,7 +26,7 @@ use prost::Message as _;
 use rangekv_model::eval::View;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, Units};
 use rangekv_proto::internal::txn_request::Kind;
-use rangekv_proto::internal::{PartAddress, TxnReply, TxnRequest};
+use rangekv_proto::internal::{ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::{RequestError, StoreId};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -44,12 +44,12 @@ const FENCES_MAX: usize = 1 << 16;
 const OLD_NS: u64 = 10_000_000_000;
 
 /// A part of a transaction: the attempt, and the part's anchor.
-pub(super) type PartId = (Attempt, Bytes);
+pub(super) type ParticipantId = (Attempt, Bytes);
 
 /// What a leader knows of transactions.
 #[derive(Default)]
 pub(super) struct Transactions {
-    parts: BTreeMap<PartId, Part>,
+    participants: BTreeMap<ParticipantId, Participant>,
     /// Attempts that have taken steps here, and are not prepared.
     workspaces: BTreeMap<Attempt, Workspace>,
     step_bytes: usize,
@@ -64,7 +64,7 @@ pub(super) struct Transactions {
 }
 
 /// The records of one part that lie in this range.
-struct Part {
+struct Participant {
     locked: BTreeMap<Bytes, Locked>,
     /// What it has walked through.
     closed: Vec<(Bytes, Bytes)>,
@@ -106,9 +106,9 @@ struct Anchor {
     apart: Vec<Bytes>,
 }
 
-impl Part {
-    fn new(now_ns: u64) -> Part {
-        Part {
+impl Participant {
+    fn new(now_ns: u64) -> Participant {
+        Participant {
             locked: BTreeMap::new(),
             closed: Vec::new(),
             anchor: None,
@@ -166,7 +166,7 @@ impl Fences {
 impl Transactions {
     /// Whether nothing is left of any transaction. Fences don't count.
     pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
+        self.participants.is_empty()
             && self.workspaces.is_empty()
             && self.forgotten.is_empty()
             && self.ending.is_empty()
@@ -178,9 +178,9 @@ impl Transactions {
     }
 
     /// The records of a part are as this leader knows them: all entries of a write are there, or none will come.
-    pub fn is_written(&mut self, id: &PartId) {
-        if let Some(part) = self.parts.get_mut(id) {
-            part.is_busy = false;
+    pub fn is_written(&mut self, id: &ParticipantId) {
+        if let Some(participant) = self.participants.get_mut(id) {
+            participant.is_busy = false;
         }
     }
 
@@ -204,7 +204,7 @@ impl Transactions {
 
     /// How many parts, reservations and marks there are.
     pub fn len(&self) -> usize {
-        self.parts.len() + self.workspaces.len() + self.forgotten.len()
+        self.participants.len() + self.workspaces.len() + self.forgotten.len()
     }
 }
 
@@ -263,7 +263,7 @@ impl Replica {
 
     /// Whether this leader is behind, at or past the leader to which a part was sent. Versions grow along each key, so
     /// a leader that is past it can say that the part will never be prepared.
-    fn compare(&self, address: &PartAddress) -> Ordering {
+    fn compare(&self, address: &ParticipantAddress) -> Ordering {
         let version = self.epoch().version;
         let term = self.lead.as_ref().map_or(0, |lead| lead.term);
         match version.cmp(&address.version) {
@@ -323,9 +323,11 @@ impl Replica {
         let old = std::mem::take(&mut lead.txns);
         // Some records of busy parts may be there, and others not yet. What this leader knows of them is still true. The
         // others keep readers away until they are replaced.
-        let old_parts = old.parts.into_iter();
-        let (mut parts, mut replaced): (BTreeMap<PartId, Part>, BTreeMap<_, _>) =
-            old_parts.partition(|(_, part)| part.is_busy);
+        let old_participants = old.participants.into_iter();
+        let (mut participants, mut replaced): (
+            BTreeMap<ParticipantId, Participant>,
+            BTreeMap<_, _>,
+        ) = old_participants.partition(|(_, participant)| participant.is_busy);
         let (start, end) = meta::spans(d).locks;
         let view = self.overlay.over(&**ctx.engine);
         view.scan(&start, &end, &mut |key, value| {
@@ -343,17 +345,17 @@ impl Replica {
             } else {
                 record.anchor
             };
-            let part = parts.entry((attempt, anchor));
-            let part = part.or_insert_with(|| Part::new(ctx.now.mono_ns));
-            if part.is_busy {
+            let participant = participants.entry((attempt, anchor));
+            let participant = participant.or_insert_with(|| Participant::new(ctx.now.mono_ns));
+            if participant.is_busy {
                 return ControlFlow::Continue(());
             }
-            part.bytes += value.len();
-            if let Some(state) = record.part {
+            participant.bytes += value.len();
+            if let Some(state) = record.participant {
                 let closed = state.closed.into_iter();
-                part.closed = closed.map(|span| (span.start, span.end)).collect();
+                participant.closed = closed.map(|span| (span.start, span.end)).collect();
                 let apart = state.units.into_iter().filter(|unit| !d.contains(unit));
-                part.anchor = Some(Anchor {
+                participant.anchor = Some(Anchor {
                     is_committed: state.committed,
                     apart: apart.collect(),
                 });
@@ -363,28 +365,28 @@ impl Replica {
                     is_written: record.is_written,
                     more: record.more,
                 };
-                part.locked.insert(unit, locked);
+                participant.locked.insert(unit, locked);
             }
             ControlFlow::Continue(())
         });
-        for (id, part) in &mut parts {
-            for (unit, locked) in &part.locked {
+        for (id, participant) in &mut participants {
+            for (unit, locked) in &participant.locked {
                 let how = locked.how();
                 lead.table.hold(unit.clone(), Holder::Attempt(id.0), how);
             }
-            for span in &part.closed {
+            for span in &participant.closed {
                 lead.table.close(span.clone(), id.0);
             }
-            part.hold = hold_readers(ctx, &part.locked);
+            participant.hold = hold_readers(ctx, &participant.locked);
             if let Some(before) = replaced.get_mut(id) {
-                part.replies = before.replies.take();
-                part.notes = std::mem::take(&mut before.notes);
-                part.author = before.author;
-                part.since_ns = before.since_ns;
+                participant.replies = before.replies.take();
+                participant.notes = std::mem::take(&mut before.notes);
+                participant.author = before.author;
+                participant.since_ns = before.since_ns;
             }
         }
         lead.txns = Transactions {
-            parts,
+            participants,
             fences: old.fences,
             ending: old.ending,
             ..Transactions::default()

@@ -55,11 +55,16 @@ impl Replica {
     /// How many units transactions hold here, and for how long the oldest of them has, ns. Nothing unless this replica leads.
     pub fn locks(&self, now: Now) -> (u64, u64) {
         let lead = self.lead.as_ref();
-        let parts = lead.into_iter().flat_map(|lead| lead.txns.parts.values());
-        let held = parts.filter(|part| !part.locked.is_empty());
-        held.fold((0, 0), |(units, oldest_ns), part| {
-            let age_ns = now.mono_ns.saturating_sub(part.since_ns);
-            (units + part.locked.len() as u64, oldest_ns.max(age_ns))
+        let participants = lead
+            .into_iter()
+            .flat_map(|lead| lead.txns.participants.values());
+        let held = participants.filter(|participant| !participant.locked.is_empty());
+        held.fold((0, 0), |(units, oldest_ns), participant| {
+            let age_ns = now.mono_ns.saturating_sub(participant.since_ns);
+            (
+                units + participant.locked.len() as u64,
+                oldest_ns.max(age_ns),
+            )
         })
     }
 
@@ -91,47 +96,48 @@ impl Replica {
         };
         let over: Vec<Attempt> = lead.txns.workspaces.iter().filter_map(is_over).collect();
         let mut orphans = Vec::new();
-        for ((attempt, anchor), part) in &mut lead.txns.parts {
-            let door = door(*attempt, part.since_ns);
-            let is_news = door == Door::Gone && !part.told_gone;
-            if now_ns < part.ask_ns && !is_news {
+        for ((attempt, anchor), participant) in &mut lead.txns.participants {
+            let door = door(*attempt, participant.since_ns);
+            let is_news = door == Door::Gone && !participant.told_gone;
+            if now_ns < participant.ask_ns && !is_news {
                 continue;
             }
             let awaited = || {
-                let units = part.locked.keys();
+                let units = participant.locked.keys();
                 let since = units
                     .filter_map(|unit| lead.table.awaited_since(unit))
                     .chain(lead.table.shut_out_since(*attempt))
                     .min();
                 since.is_some_and(|since| now_ns >= since + AWAITED_NS)
             };
-            let age_ns = now_ns - part.since_ns;
-            let is_mark = !part.is_prepared() && part.locked.is_empty();
+            let age_ns = now_ns - participant.since_ns;
+            let is_mark = !participant.is_prepared() && participant.locked.is_empty();
             let is_old = if !is_mark {
                 age_ns >= LOCKED_NS || age_ns >= AWAITED_NS && awaited()
             } else {
                 age_ns >= MARKED_NS
             };
-            if !is_old && door == Door::Alive || part.is_busy {
+            if !is_old && door == Door::Alive || participant.is_busy {
                 continue;
             }
-            part.ask_ns = now_ns + age_ns.max(ASKED_AGAIN_NS);
-            part.told_gone = door == Door::Gone;
+            participant.ask_ns = now_ns + age_ns.max(ASKED_AGAIN_NS);
+            participant.told_gone = door == Door::Gone;
             orphans.push(Orphan {
                 id: *attempt,
                 anchor: anchor.clone(),
-                units: match part.anchor {
+                units: match participant.anchor {
                     Some(_) => Vec::new(),
-                    None => part.locked.keys().cloned().collect(),
+                    None => participant.locked.keys().cloned().collect(),
                 },
-                is_door_gone: part.told_gone || is_mark && age_ns >= FORGOTTEN_NS,
+                is_door_gone: participant.told_gone || is_mark && age_ns >= FORGOTTEN_NS,
             });
         }
         ctx.metrics.orphans.add(orphans.len() as u64);
         lead.parked.tick(now_ns);
-        let is_old =
-            |part: &&super::Part| !part.locked.is_empty() && now_ns >= part.since_ns + OLD_NS;
-        lead.txns.old = lead.txns.parts.values().filter(is_old).count();
+        let is_old = |participant: &&super::Participant| {
+            !participant.locked.is_empty() && now_ns >= participant.since_ns + OLD_NS
+        };
+        lead.txns.old = lead.txns.participants.values().filter(is_old).count();
         let impatient = lead.table.take_impatient(now_ns.saturating_sub(WAITS_NS));
         for attempt in over {
             self.drop_steps(attempt);

@@ -9,10 +9,10 @@
 //! - Answers show applied state, and come from a proven leader. While a part is written in several entries, the answer
 //!   is to ask again.
 
-use super::super::large::{Parts, Purpose};
+use super::super::large::{Chunks, Purpose};
 use super::super::lock_table::Holder;
 use super::super::{Ctx, Replica, Waiter};
-use super::{done, encode, Answer, Locked, PartId};
+use super::{done, encode, Answer, Locked, ParticipantId};
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
 use crate::metrics::Ending;
@@ -22,14 +22,14 @@ use crate::watch;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Replies, State};
-use rangekv_proto::internal::{LockRecord, PartAddress};
+use rangekv_proto::internal::{LockRecord, ParticipantAddress};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// How the locks of a part end.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Resolving {
-    id: PartId,
+    id: ParticipantId,
     /// The units that are unlocked.
     locked: BTreeMap<Bytes, Locked>,
     /// The anchor's record changes as well, not only locks apart from it.
@@ -52,7 +52,7 @@ impl Replica {
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
-        id: PartId,
+        id: ParticipantId,
         units: Vec<Bytes>,
         commits: bool,
     ) {
@@ -61,16 +61,18 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader resolves");
         let with_anchor = units.is_empty();
         // A split-off unit may outlive the record at its anchor, if the transaction is aborted.
-        let knows = |part: &&super::Part| !(with_anchor && commits) || part.anchor.is_some();
-        let Some(part) = lead.txns.parts.get(&id).filter(knows) else {
+        let knows = |participant: &&super::Participant| {
+            !(with_anchor && commits) || participant.anchor.is_some()
+        };
+        let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
             let apart = units.into_iter().filter(|unit| !descriptor.contains(unit));
             let apart = done(apart.collect());
             return self.answer(ctx, waiter, apart);
         };
-        if part.is_busy {
+        if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
-        let apart: Vec<Bytes> = match &part.anchor {
+        let apart: Vec<Bytes> = match &participant.anchor {
             Some(anchor) if with_anchor => anchor.apart.clone(),
             _ => units
                 .iter()
@@ -79,9 +81,11 @@ impl Replica {
                 .collect(),
         };
         let locked: BTreeMap<Bytes, Locked> = if with_anchor {
-            part.locked.clone()
+            participant.locked.clone()
         } else {
-            let locked = units.iter().filter_map(|u| part.locked.get_key_value(u));
+            let locked = units
+                .iter()
+                .filter_map(|u| participant.locked.get_key_value(u));
             locked
                 .map(|(unit, locked)| (unit.clone(), *locked))
                 .collect()
@@ -90,11 +94,11 @@ impl Replica {
             return self.answer(ctx, waiter, done(apart));
         }
         let reply = encode(done(apart.clone()));
-        let limit = ctx.config.part_records_max;
+        let limit = ctx.config.chunk_records_max;
         let is_large = locked.len() > limit / 2
-            || part.bytes > ctx.config.part_bytes_max
+            || participant.bytes > ctx.config.chunk_bytes_max
             || locked.values().any(|locked| locked.more > 0);
-        let author = part.author;
+        let author = participant.author;
         let resolving = Resolving {
             id,
             locked,
@@ -111,9 +115,9 @@ impl Replica {
         }
         if with_anchor && commits && !bugs::active(Bug::CommitWithoutMark) {
             let key = locks::key(&resolving.id.1, attempt, 0);
-            let state = locks::read(&view, &key).part;
+            let state = locks::read(&view, &key).participant;
             let mark = LockRecord {
-                part: state.map(|state| rangekv_proto::internal::lock_record::Part {
+                participant: state.map(|state| rangekv_proto::internal::lock_record::Participant {
                     committed: true,
                     units: apart,
                     closed: Vec::new(),
@@ -130,10 +134,14 @@ impl Replica {
             let values = values
                 .flat_map(|(unit, locked)| (0..=locked.more).map(|n| locks::key(unit, attempt, n)));
             let limits = Limits::of(ctx.config);
-            let parts = Parts::of_locks(&writes, values.collect(), limits);
-            let part = lead.txns.parts.get_mut(&resolving.id).expect("just seen");
-            part.is_busy = true;
-            return self.write_in_parts(waiter, reply, parts, Purpose::Resolve(resolving));
+            let chunks = Chunks::of_locks(&writes, values.collect(), limits);
+            let participant = lead
+                .txns
+                .participants
+                .get_mut(&resolving.id)
+                .expect("just seen");
+            participant.is_busy = true;
+            return self.write_in_chunks(waiter, reply, chunks, Purpose::Resolve(resolving));
         }
         for (unit, _) in values {
             let record = locks::read(&view, &locks::key(unit, attempt, 0));
@@ -162,13 +170,13 @@ impl Replica {
         } else {
             Ending::Aborted
         };
-        ctx.metrics.parts_ended.of(ending).increment();
+        ctx.metrics.participants_ended.of(ending).increment();
         if resolving.commits {
             let written: Vec<u64> = resolving.written().map(|unit| watch::hash(unit)).collect();
             lead.memory.begin();
             lead.memory.end(written.iter().copied(), Vec::new());
             lead.wake(written.iter().copied());
-            lead.long.wrote(written.into_iter());
+            lead.slow.wrote(written.into_iter());
         }
         let Resolving {
             id,
@@ -178,36 +186,38 @@ impl Replica {
         } = resolving;
         lead.table.release(Holder::Attempt(id.0), locked.keys());
         let mut told = None;
-        let Some(part) = lead.txns.parts.get_mut(&id) else {
+        let Some(participant) = lead.txns.participants.get_mut(&id) else {
             return;
         };
-        part.is_busy = false;
-        if commits && with_anchor && !part.notes.is_empty() {
-            let notes = Bytes::from(std::mem::take(&mut part.notes));
+        participant.is_busy = false;
+        if commits && with_anchor && !participant.notes.is_empty() {
+            let notes = Bytes::from(std::mem::take(&mut participant.notes));
             if let Some(notices) = ctx.notices {
                 told = Some((notices.sink(), notes));
             }
         }
-        part.locked.retain(|unit, _| !locked.contains_key(unit));
-        if part.locked.is_empty() {
-            part.closed.clear();
+        participant
+            .locked
+            .retain(|unit, _| !locked.contains_key(unit));
+        if participant.locked.is_empty() {
+            participant.closed.clear();
             lead.table.open(id.0);
             // Otherwise some units stay locked, and readers stay away from all.
-            let hold = part.hold.take();
+            let hold = participant.hold.take();
             lead.txns.ending.extend(index.zip(hold));
         }
-        match &mut part.anchor {
+        match &mut participant.anchor {
             Some(anchor) if with_anchor && commits => {
                 anchor.is_committed = true;
-                part.replies = None;
-                part.since_ns = ctx.now.mono_ns;
-                part.ask_ns = 0;
+                participant.replies = None;
+                participant.since_ns = ctx.now.mono_ns;
+                participant.ask_ns = 0;
             }
-            Some(_) if with_anchor => part.anchor = None,
+            Some(_) if with_anchor => participant.anchor = None,
             _ => {}
         }
-        if part.anchor.is_none() && part.locked.is_empty() {
-            lead.txns.parts.remove(&id);
+        if participant.anchor.is_none() && participant.locked.is_empty() {
+            lead.txns.participants.remove(&id);
         }
         match (told, index) {
             (Some((sink, notes)), Some(index)) => self.tell_at(index, sink, notes),
@@ -222,18 +232,20 @@ impl Replica {
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         attempt: Attempt,
-        address: PartAddress,
+        address: ParticipantAddress,
         units: Vec<Bytes>,
     ) {
         let id = (attempt, address.anchor.clone());
         let lead = self.lead.as_mut().expect("only a leader aborts");
-        let part = lead.txns.parts.get(&id);
-        let is_mark = |part: &super::Part| part.anchor.as_ref().is_some_and(|a| a.is_committed);
-        if units.is_empty() && part.is_some_and(is_mark) {
+        let participant = lead.txns.participants.get(&id);
+        let is_mark = |participant: &super::Participant| {
+            participant.anchor.as_ref().is_some_and(|a| a.is_committed)
+        };
+        if units.is_empty() && participant.is_some_and(is_mark) {
             // It comes late.
             return self.answer(ctx, waiter, done(Vec::new()));
         }
-        if part.is_some() || !units.is_empty() {
+        if participant.is_some() || !units.is_empty() {
             // Should its `Prepare` come a second time, it must not lock the units again.
             lead.txns.fences.add(attempt);
             return self.resolve(ctx, waiter, id, units, false);
@@ -247,7 +259,7 @@ impl Replica {
 
     /// Nothing is known of a part. Makes sure that it stays so. Returns false if the leader that it was sent to may be
     /// a later one than this.
-    fn refuse_for_good(&mut self, attempt: Attempt, address: &PartAddress) -> bool {
+    fn refuse_for_good(&mut self, attempt: Attempt, address: &ParticipantAddress) -> bool {
         let order = self.compare(address);
         if order == Ordering::Less {
             return false;
@@ -266,12 +278,14 @@ impl Replica {
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         attempt: Attempt,
-        address: PartAddress,
+        address: ParticipantAddress,
     ) {
         let id = (attempt, address.anchor.clone());
         let lead = self.lead.as_ref().expect("only a leader is asked");
-        let part = lead.txns.parts.get(&id);
-        let Some((part, anchor)) = part.and_then(|part| Some((part, part.anchor.as_ref()?))) else {
+        let participant = lead.txns.participants.get(&id);
+        let Some((participant, anchor)) =
+            participant.and_then(|participant| Some((participant, participant.anchor.as_ref()?)))
+        else {
             let kind = if self.refuse_for_good(attempt, &address) {
                 Known::Refused
             } else {
@@ -279,7 +293,7 @@ impl Replica {
             };
             return self.answer(ctx, waiter, known(kind));
         };
-        if part.is_busy {
+        if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
         let key = locks::key(&id.1, attempt, 0);
@@ -287,8 +301,8 @@ impl Replica {
             return self.answer_now(ctx, waiter, known(Known::Refused));
         }
         let record = locks::read(&self.overlay.over(&**ctx.engine), &key);
-        let state = record.part.unwrap_or_default();
-        let replies = part.replies.clone().filter(|_| !anchor.is_committed);
+        let state = record.participant.unwrap_or_default();
+        let replies = participant.replies.clone().filter(|_| !anchor.is_committed);
         let state = State {
             kind: if anchor.is_committed {
                 Known::Committed.into()
@@ -296,18 +310,18 @@ impl Replica {
                 Known::Prepared.into()
             },
             head: state.head,
-            parts: state.parts,
+            participants: state.participants,
             replies: replies.map(|replies| Replies { replies }),
         };
         self.answer(ctx, waiter, Answer::State(state));
     }
 
     /// Handles a `Forget`: removes a mark, with the next entry that is written anyway.
-    pub(super) fn forget(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, id: PartId) {
+    pub(super) fn forget(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, id: ParticipantId) {
         let lead = self.lead.as_mut().expect("only a leader has marks");
         let txns = &mut lead.txns;
-        if let Some(part) = txns.parts.get(&id) {
-            if part.is_prepared() || !part.locked.is_empty() {
+        if let Some(participant) = txns.participants.get(&id) {
+            if participant.is_prepared() || !participant.locked.is_empty() {
                 // mark-until-resolved
                 tracing::error!(
                     range = self.range.0,
@@ -316,7 +330,7 @@ impl Replica {
                 );
                 return self.answer_now(ctx, waiter, known(Known::Later));
             }
-            txns.parts.remove(&id);
+            txns.participants.remove(&id);
             if txns.forgotten.is_empty() {
                 txns.forgotten_ns = ctx.now.mono_ns;
             }
@@ -346,7 +360,7 @@ const MARKS_WAIT_NS: u64 = 1_000_000_000;
 
 impl Resolving {
     /// Which part of which transaction is to be resolved.
-    pub(in crate::replica) fn id(&self) -> &PartId {
+    pub(in crate::replica) fn id(&self) -> &ParticipantId {
         &self.id
     }
 

@@ -17,9 +17,9 @@
 use super::super::evaluate::context;
 use super::super::large::{Purpose, Written};
 use super::super::lock_table::{Access, Hold, Holder, Touched, Who, NEW};
-use super::super::long::{self, Touching, Work};
+use super::super::slow::{self, Touching, Work};
 use super::super::{Ctx, Lead, Replica, Waiter};
-use super::{done, encode, hold_readers, Anchor, Answer, Locked, Part, PartId};
+use super::{done, encode, hold_readers, Anchor, Answer, Locked, Participant, ParticipantId};
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
 use crate::meta::USER_END;
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{
     give_up, Context, Evaluator, Lookups, Txn, View, Watches, BYTES_PER_STEP, SEED_STEP,
 };
-use rangekv_model::intake::briefly;
+use rangekv_model::memory::briefly;
 use rangekv_proto::internal::lock_record;
 use rangekv_proto::internal::txn_reply::Replies;
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve};
@@ -99,8 +99,8 @@ pub(in crate::replica) struct Task {
     before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
-    /// Whether the disk has room, see [`Txn::with_room`].
-    has_room: bool,
+    /// Whether the disk has room, see [`Txn::with_disk_space`].
+    has_disk_space: bool,
     /// See [`Txn::with_subscriptions`].
     subscriptions: u32,
 }
@@ -164,7 +164,7 @@ impl Task {
         let own = Layer::new(&self.before.writes, &touching);
         let mut all = Txn::new(&own)
             .with_steps(steps_max)
-            .with_room(self.has_room)
+            .with_disk_space(self.has_disk_space)
             .with_subscriptions(self.subscriptions);
         let mut replies = Vec::with_capacity(self.commands.len());
         let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
@@ -281,10 +281,10 @@ impl Task {
             let (mut record, more) = locks::lock(unit, self.attempt, &values, limits);
             if *unit == prepare.anchor {
                 let others = units.keys().filter(|other| *other != unit);
-                record.part = Some(lock_record::Part {
+                record.participant = Some(lock_record::Participant {
                     committed: false,
                     head: prepare.head.clone(),
-                    parts: prepare.parts.clone(),
+                    participants: prepare.participants.clone(),
                     units: others.cloned().collect(),
                     closed: closed.iter().cloned().map(span).collect(),
                 });
@@ -342,8 +342,8 @@ impl Replica {
             return self.gone(ctx, waiter, attempt, why);
         }
         let is_prepared = |prepare: &Prepare| {
-            let id: PartId = (attempt, prepare.anchor.clone());
-            txns.parts.contains_key(&id)
+            let id: ParticipantId = (attempt, prepare.anchor.clone());
+            txns.participants.contains_key(&id)
         };
         if workspace.is_some_and(|w| w.is_evaluated) || prepare.as_ref().is_some_and(is_prepared) {
             // address-fixed-first: each request is sent once. The outcome is that of the first one.
@@ -396,13 +396,13 @@ impl Replica {
             commands: commands.commands,
             before: workspace.map_or_else(Steps::default, |workspace| workspace.steps.clone()),
             prepare,
-            has_room: !self.is_short_of_room(ctx.full_stores),
+            has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),
             subscriptions: ctx.subscriptions(),
         };
-        self.evaluate_part(ctx, waiter, &*model, task);
+        self.evaluate_participant(ctx, waiter, &*model, task);
     }
 
-    fn evaluate_part(
+    fn evaluate_participant(
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
@@ -429,7 +429,7 @@ impl Replica {
                 *ctx.counter += outcome.seeds - 1;
                 self.take_outcome(ctx, waiter, task, outcome, latest_ms);
             }
-            None => self.offload_evaluation(ctx, waiter, Work::Part(Box::new(task))),
+            None => self.offload_evaluation(ctx, waiter, Work::Participant(Box::new(task))),
         }
     }
 
@@ -517,8 +517,12 @@ impl Replica {
             }
             Change::Prepare(locks) => {
                 self.clock_ms = latest_ms;
-                let Prepare { anchor, parts, .. } = prepare.expect("it was asked for");
-                let anchors = parts.iter().map(|part| &part.anchor);
+                let Prepare {
+                    anchor,
+                    participants,
+                    ..
+                } = prepare.expect("it was asked for");
+                let anchors = participants.iter().map(|participant| &participant.anchor);
                 self.cell.transactions.prepared(anchors);
                 if !outcome.notes.is_empty() || outcome.author != 0 {
                     let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
@@ -535,7 +539,7 @@ impl Replica {
         &mut self,
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
-        id: PartId,
+        id: ParticipantId,
         replies: Replies,
         locks: Locks,
     ) {
@@ -554,7 +558,7 @@ impl Replica {
             lead.table.hold(unit.clone(), holder, locked.how());
         }
         lead.close(id.0, &locks.closed);
-        let mut part = Part {
+        let mut participant = Participant {
             anchor: Some(Anchor {
                 is_committed: false,
                 apart: Vec::new(),
@@ -566,22 +570,22 @@ impl Replica {
             closed: locks.closed,
             notes,
             author,
-            ..Part::new(ctx.now.mono_ns)
+            ..Participant::new(ctx.now.mono_ns)
         };
         let reply = encode(Answer::Yes(replies));
         match locks.records {
             Written::Whole(records) => {
-                lead.txns.parts.insert(id, part);
+                lead.txns.participants.insert(id, participant);
                 self.overlay.add(records);
                 if bugs::active(Bug::YesBeforeApplied) {
                     return waiter.complete(Ok(reply));
                 }
                 self.reply_with_batch(ctx, waiter, reply, true);
             }
-            Written::InParts(records) => {
-                part.is_busy = true;
-                lead.txns.parts.insert(id.clone(), part);
-                self.write_in_parts(waiter, reply, records, Purpose::Prepare(id));
+            Written::InChunks(records) => {
+                participant.is_busy = true;
+                lead.txns.participants.insert(id.clone(), participant);
+                self.write_in_chunks(waiter, reply, records, Purpose::Prepare(id));
             }
         }
     }
@@ -633,10 +637,10 @@ impl Replica {
 
 impl Lead {
     /// A part will not be logged.
-    pub(in crate::replica) fn drop_part(&mut self, id: &PartId) {
-        if let Some(part) = self.txns.parts.remove(id) {
+    pub(in crate::replica) fn drop_participant(&mut self, id: &ParticipantId) {
+        if let Some(participant) = self.txns.participants.remove(id) {
             let holder = Holder::Attempt(id.0);
-            self.table.release(holder, part.locked.keys());
+            self.table.release(holder, participant.locked.keys());
             self.table.open(id.0);
         }
     }
@@ -661,8 +665,8 @@ impl Lead {
     ) -> Option<Bytes> {
         let mut named = Touched::default();
         for command in &task.commands {
-            long::name(model, command, Access::Write, &mut named);
-            if model.walks(command) {
+            slow::name(model, command, Access::Write, &mut named);
+            if model.scans_keyspace(command) {
                 named.spans = vec![bounds.clone()];
             }
         }

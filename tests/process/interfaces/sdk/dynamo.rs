@@ -2,7 +2,7 @@
 
 use super::http::{plain, AtMost};
 use super::{block_on, operate};
-use crate::cluster::{Cluster, Node, PATIENCE};
+use crate::cluster::{Cluster, Node, TIME_BUDGET};
 use crate::interfaces::status::metric;
 use aws_sdk_dynamodb::client::Waiters;
 use aws_sdk_dynamodb::config::retry::RetryConfig;
@@ -188,7 +188,7 @@ impl Everywhere {
         }
         create.send().await.unwrap();
         let exists = self.waiter.wait_until_table_exists().table_name(name);
-        exists.wait(4 * PATIENCE).await.unwrap();
+        exists.wait(4 * TIME_BUDGET).await.unwrap();
     }
 
     async fn tables(&self) {
@@ -463,7 +463,7 @@ impl Everywhere {
         let mut left: Vec<WriteRequest> = items.into_iter().map(request).collect();
         let started = Instant::now();
         while !left.is_empty() {
-            assert!(started.elapsed() < 4 * PATIENCE, "{} left", left.len());
+            assert!(started.elapsed() < 4 * TIME_BUDGET, "{} left", left.len());
             let batch = left.split_off(left.len().saturating_sub(WRITES_MAX));
             let write = self.any().batch_write_item().request_items(table, batch);
             let answer = write.send().await.unwrap();
@@ -482,7 +482,7 @@ impl Everywhere {
         let (mut found, mut answers) = (Vec::new(), 0);
         let started = Instant::now();
         while !left.is_empty() {
-            assert!(started.elapsed() < 4 * PATIENCE, "{} left", left.len());
+            assert!(started.elapsed() < 4 * TIME_BUDGET, "{} left", left.len());
             let batch = left.split_off(left.len().saturating_sub(GETS_MAX));
             let wanted = KeysAndAttributes::builder()
                 .set_keys(Some(batch))
@@ -744,7 +744,10 @@ impl Everywhere {
         let delete = self.any().delete_table().table_name("blobs");
         delete.send().await.unwrap();
         let gone = self.waiter.wait_until_table_not_exists();
-        gone.table_name("blobs").wait(4 * PATIENCE).await.unwrap();
+        gone.table_name("blobs")
+            .wait(4 * TIME_BUDGET)
+            .await
+            .unwrap();
         let again = self.any().delete_table().table_name("blobs").send();
         let error = again.await.unwrap_err().into_service_error();
         assert!(error.is_resource_not_found_exception(), "{error:?}");
@@ -763,13 +766,13 @@ impl Everywhere {
     }
 }
 
-/// Repeats `attempt` until it succeeds. Panics with its last error after [`PATIENCE`].
+/// Repeats `attempt` until it succeeds. Panics with its last error after [`TIME_BUDGET`].
 async fn eventually(what: &str, mut attempt: impl AsyncFnMut() -> Result<(), String>) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIME_BUDGET;
     while let Err(why) = attempt().await {
         assert!(
             Instant::now() < deadline,
-            "{what}: {why} after {PATIENCE:?}"
+            "{what}: {why} after {TIME_BUDGET:?}"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

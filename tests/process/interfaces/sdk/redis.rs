@@ -1,7 +1,7 @@
 //! The `redis` crate: plain, pipelined, transactional, Pub/Sub, asynchronous and cluster-aware use.
 
 use super::{block_on, operate};
-use crate::cluster::{until, Cluster, Node, PATIENCE};
+use crate::cluster::{until, Cluster, Node, TIME_BUDGET};
 use crate::operator::leader_of;
 use ::redis::aio::ConnectionLike as AsyncConnectionLike;
 use ::redis::cluster::{cluster_pipe, ClusterClient, ClusterConnection};
@@ -264,7 +264,7 @@ fn until_heard(con: &mut Connection, channel: &str, receivers: usize) {
 
 fn published(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResult<()> {
     let mut listening = connect(&cluster.nodes[1], protocol);
-    listening.set_read_timeout(Some(PATIENCE))?;
+    listening.set_read_timeout(Some(TIME_BUDGET))?;
     let mut news = listening.as_pubsub();
     news.subscribe(&["news", "weather"])?;
     news.psubscribe("n?w*")?;
@@ -301,8 +301,8 @@ async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResu
     let opened = client(&cluster.nodes[1], protocol);
     // By default this client waits only half a second for a reply.
     let patient = AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(PATIENCE))
-        .set_response_timeout(Some(PATIENCE));
+        .set_connection_timeout(Some(TIME_BUDGET))
+        .set_response_timeout(Some(TIME_BUDGET));
     let con = opened
         .get_multiplexed_async_connection_with_config(&patient)
         .await?;
@@ -359,7 +359,7 @@ async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResu
             until_heard(&mut elsewhere, "async", 1);
             let _: usize = elsewhere.publish("async", "hello")?;
             loop {
-                let push = tokio::time::timeout(PATIENCE, pushes.recv()).await;
+                let push = tokio::time::timeout(TIME_BUDGET, pushes.recv()).await;
                 let push = push.expect("a message in time").expect("it is open");
                 if push.kind == PushKind::Message && hello(push.data.last()) {
                     break;
@@ -374,7 +374,7 @@ async fn asynchronous(cluster: &Cluster, protocol: ProtocolVersion) -> RedisResu
             until_heard(&mut elsewhere, "async", 1);
             let _: usize = elsewhere.publish("async", "hello")?;
             loop {
-                let message = tokio::time::timeout(PATIENCE, messages.next()).await;
+                let message = tokio::time::timeout(TIME_BUDGET, messages.next()).await;
                 let message = message.expect("in time").expect("it is open");
                 if message.get_payload::<String>()? == "hello" {
                     break;
@@ -405,7 +405,7 @@ fn cluster_client(cluster: &Cluster, protocol: ProtocolVersion) -> ClusterClient
     let nodes = cluster.nodes.iter().map(|node| url(node, protocol));
     ClusterClient::builder(nodes)
         .use_protocol(protocol)
-        .response_timeout(PATIENCE)
+        .response_timeout(TIME_BUDGET)
         .build()
         .expect("addresses")
 }
@@ -508,7 +508,7 @@ fn a_node_dies(cluster: &mut Cluster) {
         for n in 0..KEYS {
             while let Err(error) = write(&mut con, n).await {
                 assert!(is_transient(&error), "{error:?}");
-                assert!(started.elapsed() < 4 * PATIENCE, "{error:?}");
+                assert!(started.elapsed() < 4 * TIME_BUDGET, "{error:?}");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

@@ -41,7 +41,7 @@ pub fn settle(seed: u64, steady: Steady) -> Result<Time, String> {
     (faults.duration, faults.idle) = (3_600 * SEC, 3_600 * SEC);
     let mut workload = Workload::even(60, 8, 50 * MS);
     if steady != Steady::SingleKeys {
-        workload.apart = Workload::apart(seed).apart;
+        workload.cross_range = Workload::cross_range(seed).cross_range;
     }
     let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
     cluster.run_until(2 * SEC)?;

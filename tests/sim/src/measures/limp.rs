@@ -64,7 +64,7 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
             .detour(node, rng.random_range(250 * MS..400 * MS)),
     }
     // Who leads range 1 may have to be replaced first, and its successor begins to judge anew.
-    let patience = if victim == leader_of_1 {
+    let time_budget = if victim == leader_of_1 {
         2 * RELIEF_MAX
     } else {
         RELIEF_MAX
@@ -72,10 +72,10 @@ pub fn limp(seed: u64, limp: Limp) -> Result<Time, String> {
     // If syncs take very long, the followers elect other leaders before the store is found to be slow.
     while cluster.leaders()[&victim] > 0 || cluster.slow_stores() != [victim] {
         cluster.run_until(cluster.schedule.now() + STEP)?;
-        if cluster.schedule.now() > began + patience {
+        if cluster.schedule.now() > began + time_budget {
             return Err(format!(
                 "store {victim} limps for {} s, and still leads or doesn't count as slow{}{}{}",
-                patience / SEC,
+                time_budget / SEC,
                 cluster.paces(),
                 cluster.placement_history(),
                 cluster.placement_reasons()

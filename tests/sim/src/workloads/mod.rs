@@ -1,11 +1,11 @@
 //! What simulated clients do. Each workload checks the replies that it gets.
 
-pub mod apart;
+pub mod cross_range;
 pub mod groups;
 pub mod items;
+pub mod keyspace_scans;
 pub mod lease;
 pub(crate) mod once;
 pub mod queues;
 pub mod transactions;
-pub mod walks;
 pub mod workload;

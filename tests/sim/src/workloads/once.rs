@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub(crate) const NO_SESSION: usize = NO_CONNECTION - 1;
 
 /// For so long a door tries, in milliseconds.
-const PATIENCE_MS: u64 = 2_500;
+const TIME_BUDGET_MS: u64 = 2_500;
 
 /// A call's own tokens have so many bits. The client's token stands above them.
 const CALL_BITS: u32 = 24;
@@ -130,12 +130,12 @@ impl Cluster {
         trace!(self, "{caller:?} asks the door of n{node} ({token})");
         match request {
             DoorRequest::Command(_) => self.counts.single_calls += 1,
-            DoorRequest::Transaction(_) => self.counts.apart += 1,
+            DoorRequest::Transaction(_) => self.counts.cross_range += 1,
         }
         let front = &self.nodes[node].process().front;
         let (shared, cache) = (front.transactions.clone(), front.cache.clone());
         self.at_door(node, |all, io| {
-            let deadline_ms = io.now_ms + PATIENCE_MS;
+            let deadline_ms = io.now_ms + TIME_BUDGET_MS;
             let (ended, job) = match request {
                 DoorRequest::Command(command) => {
                     let mut call = SingleCall::new(cache, shared.names.clone(), io.sink.clone());

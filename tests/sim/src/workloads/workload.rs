@@ -1,10 +1,10 @@
 //! Chooses the operations of clients: on a few contended keys, each of one kind, with unique values.
 
-use super::apart::Apart;
+use super::cross_range::CrossRange;
 use super::groups::Groups;
 use super::items::{self, ItemOp};
+use super::keyspace_scans::KEPT;
 use super::queues::Queues;
-use super::walks::KEPT;
 use crate::history::{pair, Op};
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS};
@@ -108,7 +108,7 @@ pub struct Workload {
     /// How many times clients may still remove all keys.
     pub flushes: usize,
     /// Keys that lie apart and belong together; only in runs with such transactions.
-    pub apart: Option<Apart>,
+    pub cross_range: Option<CrossRange>,
     /// Queues; only in runs with them.
     pub queues: Option<Queues>,
     /// Streams with consumer groups; in the same runs.
@@ -170,7 +170,7 @@ impl Workload {
             keys,
             keeps: keeps.collect(),
             flushes,
-            apart: None,
+            cross_range: None,
             queues: None,
             groups: None,
             clients: rng.random_range(1..9 - connections.min(6)),
@@ -200,7 +200,7 @@ impl Workload {
             keys,
             keeps: Vec::new(),
             flushes: 0,
-            apart: None,
+            cross_range: None,
             queues: None,
             groups: None,
             clients: 0,
@@ -224,7 +224,7 @@ impl Workload {
             keys,
             keeps: Vec::new(),
             flushes: 0,
-            apart: None,
+            cross_range: None,
             queues: None,
             groups: None,
             clients: rng.random_range(2..8),
@@ -252,9 +252,9 @@ impl Workload {
     }
 
     /// The workload of `seed` with connections that use keys in several ranges at once.
-    pub fn apart(seed: u64) -> Workload {
+    pub fn cross_range(seed: u64) -> Workload {
         Workload {
-            apart: Some(Apart::draw(seed)),
+            cross_range: Some(CrossRange::draw(seed)),
             ..Workload::of_connections(seed, "apart workload", 2..8)
         }
     }
@@ -283,11 +283,14 @@ impl Workload {
 
     /// The records of all keys, near which ranges are split.
     pub fn records(&self) -> Vec<Bytes> {
-        let apart = self.apart.iter().flat_map(Apart::records);
+        let cross_range = self.cross_range.iter().flat_map(CrossRange::records);
         let queues = self.queues.iter().flat_map(Queues::records);
         let groups = self.groups.iter().flat_map(Groups::records);
         let keys = self.keys.iter().map(|key| key.record.clone());
-        keys.chain(apart).chain(queues).chain(groups).collect()
+        keys.chain(cross_range)
+            .chain(queues)
+            .chain(groups)
+            .collect()
     }
 
     /// The keys in use.

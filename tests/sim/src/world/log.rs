@@ -1,6 +1,6 @@
 //! A raft log that records what was written and what is durable.
 //!
-//! [`ObservedLog`] passes all calls on to the store's own log, and keeps a simpler copy, the [`Mirror`].
+//! [`ObservedLog`] passes all calls on to the store's own log, and keeps a simpler copy, the [`LogCopy`].
 //! [`crate::checks`] compares the messages of a store with it. A disk failure ends the process: the log panics with
 //! [`DiskFailure`], and the node treats that as a crash.
 
@@ -20,7 +20,7 @@ pub type EntryHash = (u64, u64);
 
 /// The log of one group.
 #[derive(Clone, Debug, Default)]
-pub struct GroupMirror {
+pub struct GroupLogCopy {
     /// Term of the hard state.
     pub term: u64,
     /// Vote of the hard state; 0 = none.
@@ -32,7 +32,7 @@ pub struct GroupMirror {
     entries: VecDeque<EntryHash>,
 }
 
-impl GroupMirror {
+impl GroupLogCopy {
     /// Index of the last entry.
     pub fn last(&self) -> u64 {
         self.truncated + self.entries.len() as u64
@@ -44,8 +44,8 @@ impl GroupMirror {
         self.entries.get(i as usize).copied()
     }
 
-    fn of(log: &GroupLog) -> GroupMirror {
-        GroupMirror {
+    fn of(log: &GroupLog) -> GroupLogCopy {
+        GroupLogCopy {
             term: log.hard_state.term,
             vote: log.hard_state.vote,
             commit: log.hard_state.commit,
@@ -72,7 +72,7 @@ enum LogOp {
     Destroy(RangeId),
 }
 
-type Groups = BTreeMap<RangeId, GroupMirror>;
+type Groups = BTreeMap<RangeId, GroupLogCopy>;
 
 fn replay(groups: &mut Groups, op: &LogOp) {
     match op {
@@ -101,7 +101,7 @@ fn replay(groups: &mut Groups, op: &LogOp) {
             group.truncated = group.truncated.max(*index);
         }
         LogOp::Reset(range, index, term, vote, commit) => {
-            let fresh = GroupMirror {
+            let fresh = GroupLogCopy {
                 term: *term,
                 vote: *vote,
                 commit: *commit,
@@ -118,7 +118,7 @@ fn replay(groups: &mut Groups, op: &LogOp) {
 
 /// The contents of a store's log.
 #[derive(Debug, Default)]
-pub struct Mirror {
+pub struct LogCopy {
     /// Everything written, durable or not.
     pub written: Groups,
     /// The least that a power cut would leave.
@@ -131,18 +131,18 @@ pub struct Mirror {
     jobs: BTreeMap<u64, u64>,
 }
 
-impl Mirror {
+impl LogCopy {
     /// The mirror of a log that was just opened. Opening a log makes it durable.
-    pub fn recovered(found: &Recovered) -> Mirror {
+    pub fn recovered(found: &Recovered) -> LogCopy {
         let groups: Groups = found
             .groups
             .iter()
-            .map(|(range, log)| (*range, GroupMirror::of(log)))
+            .map(|(range, log)| (*range, GroupLogCopy::of(log)))
             .collect();
-        Mirror {
+        LogCopy {
             written: groups.clone(),
             durable: groups,
-            ..Mirror::default()
+            ..LogCopy::default()
         }
     }
 
@@ -168,26 +168,26 @@ impl Mirror {
 }
 
 /// The mirror, shared by the simulation and the log.
-pub type SharedMirror = Arc<Mutex<Mirror>>;
+pub type SharedLogCopy = Arc<Mutex<LogCopy>>;
 
 /// See the module's documentation.
 pub struct ObservedLog<L> {
     log: L,
-    mirror: SharedMirror,
+    log_copy: SharedLogCopy,
 }
 
 impl<L: RaftLog> ObservedLog<L> {
-    /// Observes `log`. `mirror` must already show its contents.
-    pub fn new(log: L, mirror: SharedMirror) -> Self {
-        ObservedLog { log, mirror }
+    /// Observes `log`. `log_copy` must already show its contents.
+    pub fn new(log: L, log_copy: SharedLogCopy) -> Self {
+        ObservedLog { log, log_copy }
     }
 
-    fn mirror(&self) -> MutexGuard<'_, Mirror> {
-        self.mirror.lock().expect("one thread")
+    fn log_copy(&self) -> MutexGuard<'_, LogCopy> {
+        self.log_copy.lock().expect("one thread")
     }
 
     fn stage(&self, op: LogOp) {
-        self.mirror().staged.push(op);
+        self.log_copy().staged.push(op);
     }
 }
 
@@ -231,7 +231,7 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         if let Err(error) = self.log.write() {
             std::panic::panic_any(DiskFailure(error.to_string()));
         }
-        self.mirror().write();
+        self.log_copy().write();
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         if let Err(error) = self.log.sync() {
             std::panic::panic_any(DiskFailure(error.to_string()));
         }
-        self.mirror().sync();
+        self.log_copy().sync();
         Ok(())
     }
 
@@ -249,9 +249,9 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
             Err(error) => std::panic::panic_any(DiskFailure(error.to_string())),
         };
         if let Some(job) = &job {
-            let mut mirror = self.mirror();
-            let writes = mirror.writes;
-            mirror.jobs.insert(job.sequence, writes);
+            let mut log_copy = self.log_copy();
+            let writes = log_copy.writes;
+            log_copy.jobs.insert(job.sequence, writes);
         }
         Ok(job)
     }
@@ -260,10 +260,10 @@ impl<L: RaftLog> RaftLog for ObservedLog<L> {
         if let Err(error) = self.log.synced(sequence) {
             std::panic::panic_any(DiskFailure(error.to_string()));
         }
-        let mut mirror = self.mirror();
-        let later = mirror.jobs.split_off(&(sequence + 1));
-        if let Some((_, count)) = std::mem::replace(&mut mirror.jobs, later).pop_last() {
-            mirror.sync_to(count);
+        let mut log_copy = self.log_copy();
+        let later = log_copy.jobs.split_off(&(sequence + 1));
+        if let Some((_, count)) = std::mem::replace(&mut log_copy.jobs, later).pop_last() {
+            log_copy.sync_to(count);
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ impl Cluster {
     /// How long a stream stands still while raft's messages go on. In some runs with transactions, a `Prepare` thus
     /// arrives after others have asked what became of it.
     fn stall(&mut self) -> u64 {
-        let may_stall = self.workload.apart.is_some() && self.seed % 5 == 3 && !self.healed;
+        let may_stall = self.workload.cross_range.is_some() && self.seed % 5 == 3 && !self.healed;
         if may_stall && self.rng.random_bool(0.03) {
             self.rng.random_range(600 * MS..1_500 * MS)
         } else {

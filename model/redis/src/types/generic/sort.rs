@@ -20,7 +20,7 @@ use crate::types::list;
 use crate::types::zset::{self, EVERYTHING};
 use bytes::Bytes;
 use rangekv_model::eval::View;
-use rangekv_model::intake::{make, RECORD_BYTES};
+use rangekv_model::memory::{make, RECORD_BYTES};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -16,6 +16,7 @@
 use super::deliver::{no_group_to_read, From};
 use super::read::Reading;
 use super::{Id, Stream};
+use crate::answer::Verdict;
 use crate::blocking;
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
@@ -108,12 +109,10 @@ pub fn nothing_of(group: &Bytes) -> [Bytes; 4] {
 /// The error of an `XREADGROUP` about the key at one of its arguments, of `count` keys. `found` is what `XPENDING` has
 /// answered.
 pub fn delivery_error(args: &[Bytes], key: usize, count: usize, found: &[u8]) -> Option<Bytes> {
-    let error = if found.starts_with(b"-NOGROUP") {
-        no_group_to_read(&args[key], &group_of(args))
-    } else if found.starts_with(b"-") {
-        return Some(Bytes::copy_from_slice(found));
-    } else {
-        From::parse(&args[key + count]).err()?
+    let error = match Verdict::of(found) {
+        Verdict::NoGroup => no_group_to_read(&args[key], &group_of(args)),
+        Verdict::WrongType | Verdict::Failed => return Some(Bytes::copy_from_slice(found)),
+        Verdict::Nothing | Verdict::Value => From::parse(&args[key + count]).err()?,
     };
     Some(error.to_reply())
 }

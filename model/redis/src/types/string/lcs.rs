@@ -11,15 +11,15 @@ use crate::layout::text::Text;
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 
 /// Cells of the table that are filled in the time of a [step](rangekv_model::eval::Txn::spend).
 const CELLS_PER_STEP: usize = 512;
 
 /// The largest table for strings of different ranges. The router fills it, and other connections wait meanwhile.
-const CELLS_APART_MAX: usize = 1 << 24;
+const CROSS_RANGE_CELLS_MAX: usize = 1 << 24;
 
-const TOO_LONG_APART: CommandError = CommandError::Of(
+const TOO_LONG_ACROSS_RANGES: CommandError = CommandError::Of(
     "ERR the strings lie in different ranges and are too long to be compared there, use a {hash tag}",
 );
 
@@ -53,7 +53,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 /// [`CommandError::LcsNotStrings`] instead.
 pub fn lcs(protocol: Protocol, args: &[Bytes], a: &[u8], b: &[u8]) -> Bytes {
     let reply = match LengthTable::cells(a.len() as u64, b.len() as u64) {
-        Ok(cells) if cells > CELLS_APART_MAX => Err(TOO_LONG_APART),
+        Ok(cells) if cells > CROSS_RANGE_CELLS_MAX => Err(TOO_LONG_ACROSS_RANGES),
         _ => compare(protocol, args, a, b),
     };
     reply.unwrap_or_else(|error| error.to_reply())
@@ -240,9 +240,9 @@ mod tests {
             "-ERR value is not an integer or out of range "
         );
         assert!(ask("a", "a", "LEN IDX").contains("please just use IDX"));
-        let long = "x".repeat(5_000);
-        assert!(ask(&long, &long, "LEN").contains("use a {hash tag}"));
-        let long = "x".repeat(20_000);
-        assert!(ask(&long, &long, "LEN").contains("Insufficient memory"));
+        let large = "x".repeat(5_000);
+        assert!(ask(&large, &large, "LEN").contains("use a {hash tag}"));
+        let large = "x".repeat(20_000);
+        assert!(ask(&large, &large, "LEN").contains("Insufficient memory"));
     }
 }

@@ -3,7 +3,7 @@
 use crate::call::Call;
 use crate::error::CommandError::WrongType;
 use crate::layout::keys;
-use crate::layout::text::{self, Long, Text, SUB_KEY_BYTES};
+use crate::layout::text::{self, Large, Text, SUB_KEY_BYTES};
 use crate::layout::value::{Kind, Value, RAW, TEXT};
 use crate::number::parse_int;
 use crate::rdb::kind;
@@ -24,7 +24,7 @@ impl DataType for Strings {
     fn encoding(&self, value: &Value<Bytes>) -> Option<&'static str> {
         let payload = value.payload();
         Some(
-            if value.kind == Kind::LongString || value.flags & RAW != 0 {
+            if value.kind == Kind::LargeString || value.flags & RAW != 0 {
                 "raw"
             } else if value.flags & TEXT == 0 && parse_int(payload).is_some() {
                 "int"
@@ -64,7 +64,7 @@ impl DataType for Strings {
     }
 
     fn version(&self, _: &Bytes, value: &Value<Bytes>) -> Option<u64> {
-        Long::parse(value).map(|long| long.version)
+        Large::parse(value).map(|large| large.version)
     }
 
     fn sub_records(
@@ -77,7 +77,7 @@ impl DataType for Strings {
         if value.kind == Kind::String {
             return Ok(());
         }
-        let Long { version, .. } = Long::parse(value).ok_or(WrongType)?;
+        let Large { version, .. } = Large::parse(value).ok_or(WrongType)?;
         let (start, end) = (
             keys::version_prefix(key, version),
             keys::version_prefix(key, version + 1),
@@ -95,12 +95,12 @@ impl DataType for Strings {
         value: &Value<Bytes>,
         version: u64,
     ) -> Checked {
-        let long = Long::parse(value).ok_or(WrongType)?;
+        let large = Large::parse(value).ok_or(WrongType)?;
         text::put_pieces(
             call,
             key.clone(),
             value.expires_at_ms,
-            Long { version, ..long },
+            Large { version, ..large },
         )
     }
 
@@ -119,7 +119,7 @@ impl DataType for Strings {
         if value.kind == Kind::String {
             return Owner::None;
         }
-        let Some(Long { version, .. }) = Long::parse(value) else {
+        let Some(Large { version, .. }) = Large::parse(value) else {
             return Owner::Unknown(Bytes::copy_from_slice(key));
         };
         // All pieces of this version are live, and need not be read.

@@ -450,6 +450,7 @@ mod tests {
             txn: &mut txn,
             writes: false,
             outside: false,
+            reports_misses: true,
             reported_if_missing: Vec::new(),
         };
         let key = keys::record_key(0, b"z");

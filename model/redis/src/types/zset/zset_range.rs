@@ -57,7 +57,7 @@ enum MemberRange {
 const COUNTED_MIN: usize = 1000;
 
 /// A stretch of places, `[from, to)`.
-type Stretch = (Vec<u8>, Vec<u8>);
+type Interval = (Vec<u8>, Vec<u8>);
 
 fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
     let (excluded, text) = match text {
@@ -91,7 +91,7 @@ impl MemberRange {
     }
 
     /// The places of its members; `reverse` if ranks count from the end. `None` if there are none.
-    fn stretch(&self, set: &Collection, view: &dyn View, reverse: bool) -> Option<Stretch> {
+    fn interval(&self, set: &Collection, view: &dyn View, reverse: bool) -> Option<Interval> {
         let (from, to) = match self {
             MemberRange::Rank(start, stop) => {
                 let size = set.meta.size;
@@ -144,7 +144,7 @@ fn among_scores(
     (min, max): (&Lex, &Lex),
     (first, last): (&[u8], &[u8]),
     reverse: bool,
-) -> Option<Stretch> {
+) -> Option<Interval> {
     if min.is_above(last) || max.is_below(first) {
         return None;
     }
@@ -300,7 +300,7 @@ impl RangeQuery {
         let (Ok(mut offset), true) = (u64::try_from(self.offset), self.limit != 0) else {
             return found;
         };
-        let Some((mut from, mut to)) = self.range.stretch(set, view, self.reverse) else {
+        let Some((mut from, mut to)) = self.range.interval(set, view, self.reverse) else {
             return found;
         };
         if offset > 0 {
@@ -434,7 +434,7 @@ pub(crate) fn zcount(call: &mut Call<'_, '_>, by: By) -> Outcome {
         return Ok(reply::int(0));
     };
     let view: &dyn View = &*call.txn;
-    let count = range.stretch(&set, view, false).map_or(0, |(from, to)| {
+    let count = range.interval(&set, view, false).map_or(0, |(from, to)| {
         rank::rank_of(&set, view, &to) - rank::rank_of(&set, view, &from)
     });
     Ok(reply::int(count as i64))
@@ -447,7 +447,7 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
         return Ok(reply::int(0));
     };
     let view: &dyn View = &*call.txn;
-    let Some((from, to)) = range.stretch(&set, view, false) else {
+    let Some((from, to)) = range.interval(&set, view, false) else {
         return Ok(reply::int(0));
     };
     let event = match by {
@@ -495,8 +495,8 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
 /// Replaces the whole set by a new one that has the members outside a stretch. The old records become garbage.
 fn keep_others(call: &mut Call<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
     let mut kept = Vec::new();
-    for stretch in [(&[][..], from), (to, EVERYTHING)] {
-        zset::visit(set, &*call.txn, stretch, false, &mut |member, score| {
+    for interval in [(&[][..], from), (to, EVERYTHING)] {
+        zset::visit(set, &*call.txn, interval, false, &mut |member, score| {
             kept.push((Bytes::copy_from_slice(member), score));
             ControlFlow::Continue(())
         });

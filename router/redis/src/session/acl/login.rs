@@ -33,7 +33,7 @@ pub(crate) struct Login {
     /// The client has given a password, or none was needed when it connected.
     pub is_logged_in: bool,
     /// The client must log in first.
-    is_stranger: bool,
+    is_unauthenticated: bool,
     /// Nothing needs to be checked.
     pub is_free: bool,
     /// Commands below this number were checked by rights that have changed since.
@@ -58,7 +58,7 @@ impl Login {
             user: users.default_user().clone(),
             users,
             is_logged_in: false,
-            is_stranger: true,
+            is_unauthenticated: true,
             is_free: false,
             outdated_below: 0,
             earlier_user_below: 0,
@@ -72,9 +72,9 @@ impl Login {
     }
 
     fn set(&mut self, user: Arc<User>, is_logged_in: bool) {
-        self.is_stranger = !is_logged_in && !self.users.are_open();
+        self.is_unauthenticated = !is_logged_in && !self.users.are_open();
         self.is_free =
-            self.users.are_confirmed && !self.is_stranger && user.rights.allow_everything();
+            self.users.are_confirmed && !self.is_unauthenticated && user.rights.allow_everything();
         (self.user, self.is_logged_in) = (user, is_logged_in);
     }
 }
@@ -97,8 +97,8 @@ impl Door {
 
 impl Session {
     /// Whether the client must log in before it is served.
-    pub fn is_stranger(&self) -> bool {
-        self.login.is_stranger
+    pub fn is_unauthenticated(&self) -> bool {
+        self.login.is_unauthenticated
     }
 
     /// Takes in the door's users if they have changed.

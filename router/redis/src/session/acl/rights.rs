@@ -15,6 +15,7 @@ use crate::users::refusals::Refusal;
 use bytes::Bytes;
 use rangekv_model_redis::acl::{carried, Denial, Lack};
 use rangekv_model_redis::codec::encode_command;
+use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::spec::{self, Flags, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, reply};
@@ -38,7 +39,7 @@ impl Session {
                 .sort_refusal(spec, args)
                 .filter(|_| runs_now);
         };
-        if spec.name == "exec" {
+        if spec.action == Action::Multi(Multi::Exec) {
             self.transaction.reset();
             return Some(aborted(&error));
         }
@@ -51,7 +52,7 @@ impl Session {
         if let Some(error) = self.unconfirmed(spec, args) {
             return Some(error);
         }
-        if self.is_stranger() && !spec.flags.contains(Flags::NO_AUTH) {
+        if self.is_unauthenticated() && !spec.flags.contains(Flags::NO_AUTH) {
             self.audit_refusal(b"", spec.name, b"", "not logged in");
             return Some(reply::error("NOAUTH Authentication required."));
         }
@@ -101,7 +102,7 @@ impl Session {
         let rights = &self.login.user.rights;
         let allows = |args: &[Bytes]| {
             let is_allowed = |spec| rights.check(spec, args).is_ok();
-            !self.is_stranger() && spec::lookup(&args[0]).is_some_and(is_allowed)
+            !self.is_unauthenticated() && spec::lookup(&args[0]).is_some_and(is_allowed)
         };
         let subscribes = |(space, name): (Space, &Bytes)| {
             let command = match space {

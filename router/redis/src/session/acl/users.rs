@@ -10,6 +10,7 @@ use bytes::Bytes;
 use rangekv_model_redis::acl::Selector;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::{Action, OnNode};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
 use std::fmt::Write;
 
@@ -140,8 +141,10 @@ impl Session {
 
 /// Whether a command that is carried out by this [row](subcommands::row) changes the users.
 pub(crate) fn changes_users(row: &spec::Spec, args: &[Bytes]) -> bool {
-    let has_password = || subcommands::required_password(args).is_some();
-    row.scope == spec::Scope::Node && (row.name == "acl" || row.name == "config" && has_password())
+    match row.action {
+        Action::OnNode(OnNode::ConfigSet) => subcommands::required_password(args).is_some(),
+        action => action == Action::OnNode(OnNode::ChangeUsers),
+    }
 }
 
 fn list(reply: &mut Reply, all: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) -> &mut Reply {

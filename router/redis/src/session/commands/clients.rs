@@ -197,7 +197,7 @@ pub struct Clients {
     // Taken when a connection opens or closes, and by CLIENT LIST.
     live: Mutex<BTreeMap<u64, Arc<Client>>>,
     /// The ids of the clients that must log in. Locked after `live`.
-    strangers: Mutex<BTreeSet<u64>>,
+    unauthenticated_set: Mutex<BTreeSet<u64>>,
 }
 
 impl Clients {
@@ -248,9 +248,9 @@ impl Clients {
         let mut live = self.live.lock();
         while live.len() >= clients_max {
             self.refused.fetch_add(1, Ordering::Relaxed);
-            let oldest = self.strangers.lock().pop_first()?;
-            if let Some(stranger) = live.remove(&oldest) {
-                stranger.kill();
+            let oldest = self.unauthenticated_set.lock().pop_first()?;
+            if let Some(unauthenticated) = live.remove(&oldest) {
+                unauthenticated.kill();
             }
         }
         self.accepted.fetch_add(1, Ordering::Relaxed);
@@ -283,12 +283,12 @@ impl Clients {
     }
 
     /// Notes whether a client must log in. Such a client gives way if there are too many.
-    pub(crate) fn set_stranger(&self, id: u64, is_stranger: bool) {
-        let mut strangers = self.strangers.lock();
-        if is_stranger {
-            strangers.insert(id);
+    pub(crate) fn set_unauthenticated(&self, id: u64, is_unauthenticated: bool) {
+        let mut unauthenticated_set = self.unauthenticated_set.lock();
+        if is_unauthenticated {
+            unauthenticated_set.insert(id);
         } else {
-            strangers.remove(&id);
+            unauthenticated_set.remove(&id);
         }
     }
 

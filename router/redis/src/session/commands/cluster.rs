@@ -10,10 +10,9 @@
 use super::connection::{arity, unknown_subcommand};
 use super::migrate::{self, Migration};
 use super::slots::SlotMap;
-use super::upkeep::unanswered;
 use super::{debug, functions};
 use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, Scanning};
-use crate::session::jobs::node_request::Requested;
+use crate::session::jobs::node_request::NodeRequestJob;
 use crate::session::pipeline::{Context, Pending, Stage, WaitsFor};
 use crate::session::{ClusterMode, Session};
 use crate::users::Change;
@@ -22,6 +21,7 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::OnNode;
 use rangekv_model_redis::wait::Wanted;
 use rangekv_proto::StoreId;
 use rangekv_router::stores::Stores;
@@ -162,28 +162,30 @@ const MANAGED: &[&str] = &[
 
 impl Session {
     /// Starts a command of `Scope::Node`.
-    pub(crate) fn start_for_node(&mut self, command: &Pending, stores: &dyn Stores) -> Stage {
+    pub(crate) fn start_for_node(
+        &mut self,
+        action: OnNode,
+        command: &Pending,
+        stores: &dyn Stores,
+    ) -> Stage {
         let (args, context) = (&command.args[..], command.context);
-        let start = match command.spec.name {
-            "cluster" => self.begin_cluster(args, context, stores),
-            "function" => functions::start(args, context.protocol),
-            "config" => self.begin_config_set(command, args),
-            "acl" => self.change_users(command, args).map(Start::Request),
-            "debug" => debug::start(args, context.protocol),
-            "migrate" => migrate::parse(args, context.db)
+        let start = match action {
+            OnNode::Cluster => self.begin_cluster(args, context, stores),
+            OnNode::Function => functions::start(args, context.protocol),
+            OnNode::ConfigSet => self.begin_config_set(command, args),
+            OnNode::ChangeUsers => self.change_users(command, args).map(Start::Request),
+            OnNode::Debug => debug::start(args, context.protocol),
+            OnNode::Migrate => migrate::parse(args, context.db)
                 .map(|job| Start::Request(NodeRequest::Migrate(job))),
-            "shutdown" => migrate::shutdown(args).map(Start::Request),
+            OnNode::Shutdown => migrate::shutdown(args).map(Start::Request),
             // Earlier writes must have been answered.
-            "wait" | "waitaof" if !self.may_start(command, WaitsFor::AllCalls) => {
-                return Stage::Waiting
-            }
-            "wait" | "waitaof" => self.wait(args, context.protocol).map(Start::Request),
-            other => Err(unanswered(other)),
+            OnNode::Wait if !self.may_start(command, WaitsFor::AllCalls) => return Stage::Waiting,
+            OnNode::Wait => self.wait(args, context.protocol).map(Start::Request),
         };
         match start {
             Ok(Start::Reply(reply)) | Err(reply) => Stage::Done(reply),
             Ok(Start::Scan(scan)) => Scanning::start_with(self, command, scan, stores),
-            Ok(Start::Request(request)) => Requested::start(self, command, request),
+            Ok(Start::Request(request)) => NodeRequestJob::start(self, command, request),
         }
     }
 
@@ -197,18 +199,18 @@ impl Session {
         args: &[Bytes],
         protocol: Protocol,
     ) -> Option<Bytes> {
-        let mut errand = match self.wait(args, protocol) {
-            Ok(errand) => errand,
+        let mut node_request = match self.wait(args, protocol) {
+            Ok(node_request) => node_request,
             Err(error) => return Some(error),
         };
         if let NodeRequest::Wait {
             replicas, local, ..
-        } = &mut errand
+        } = &mut node_request
         {
             *replicas = 0;
             *local = local.map(|_| 0);
         }
-        self.request(errand, number, place)
+        self.request(node_request, number, place)
     }
 
     fn slot_map(&mut self, stores: &dyn Stores) -> SlotMap {
@@ -294,8 +296,8 @@ impl Session {
                 let (Some(slot), Ok(count)) = (slot, count) else {
                     return Err(reply::error("ERR Invalid slot or number of keys"));
                 };
-                let walk = KeyspaceScan::slot(slot, Some(count), context.db, protocol);
-                return Ok(Start::Scan(walk));
+                let keyspace_scan = KeyspaceScan::slot(slot, Some(count), context.db, protocol);
+                return Ok(Start::Scan(keyspace_scan));
             }
             ("meet", [host, port]) => return meet(host, port, None),
             ("meet", [host, port, bus]) => return meet(host, port, Some(bus)),

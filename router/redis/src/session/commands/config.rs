@@ -211,8 +211,8 @@ impl Session {
         values: Values,
     ) -> Option<Bytes> {
         let password = None;
-        let errand = NodeRequest::Settings(Change { values, password });
-        self.request(errand, number, place)
+        let node_request = NodeRequest::Settings(Change { values, password });
+        self.request(node_request, number, place)
     }
 
     /// Answers any subcommand but `SET`, as if the changes in `pending` were made.

@@ -12,8 +12,8 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::Local;
 use rangekv_model_redis::table::command_docs;
-use rangekv_model_redis::table::spec::Spec;
 
 const CLIENT_HELP: &[&str] = &[
     "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -61,29 +61,29 @@ const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already a
                            RESP protocol version at the same time";
 
 impl Session {
-    /// Answers a command of `Scope::Connection`.
+    /// Answers a command about the connection or its door.
     pub(crate) fn connection_command(
         &mut self,
-        spec: &'static Spec,
+        action: Local,
         args: &[Bytes],
         now_ms: u64,
     ) -> Bytes {
-        let answer = match spec.name {
-            "ping" => match args {
+        let answer = match action {
+            Local::Ping => match args {
                 [_] => Ok(reply::simple("PONG")),
                 [_, text] => Ok(reply::bulk(text)),
                 _ => Err(arity("ping")),
             },
-            "echo" => Ok(reply::bulk(&args[1])),
-            "select" => self.select(&args[1]),
-            "hello" => self.hello(args),
-            "auth" => self.auth(args),
-            "quit" => {
+            Local::Echo => Ok(reply::bulk(&args[1])),
+            Local::Select => self.select(&args[1]),
+            Local::Hello => self.hello(args),
+            Local::Auth => self.auth(args),
+            Local::Quit => {
                 self.ending.is_closing = true;
                 self.end_subscriptions();
                 Ok(reply::ok())
             }
-            "reset" => {
+            Local::Reset => {
                 self.end_subscriptions();
                 self.end_tracking();
                 self.door.pubsub.monitors.lock().remove(&self.client.id);
@@ -92,19 +92,18 @@ impl Session {
                 self.log_out();
                 Ok(reply::simple("RESET"))
             }
-            "client" => self.client_command(args, now_ms),
-            "command" => Ok(command_docs::command(args, self.state.protocol)),
-            "info" => Ok(self.info(args)),
-            "config" => self.config_command(args, &Values::default()),
-            "slowlog" => self.slowlog_command(args),
-            "latency" => self.latency_command(args),
-            "acl" => self.acl_command(args),
-            "memory" => self.memory_command(args),
+            Local::Client => self.client_command(args, now_ms),
+            Local::Command => Ok(command_docs::command(args, self.state.protocol)),
+            Local::Info => Ok(self.info(args)),
+            Local::Config => self.config_command(args, &Values::default()),
+            Local::Slowlog => self.slowlog_command(args),
+            Local::Latency => self.latency_command(args),
+            Local::Acl => self.acl_command(args),
+            Local::Memory => self.memory_command(args),
             // Reads are linearizable on every node, and slots do not migrate between nodes.
-            "readonly" | "readwrite" | "asking" => self.as_cluster().map(|()| reply::ok()),
-            "time" => Ok(self.time()),
-            "monitor" => Ok(self.monitor()),
-            _ => self.upkeep_command(spec, args),
+            Local::ClusterOption => self.as_cluster().map(|()| reply::ok()),
+            Local::Time => Ok(self.time()),
+            Local::Monitor => Ok(self.monitor()),
         };
         answer.unwrap_or_else(|error| error)
     }

@@ -8,7 +8,7 @@ use crate::session::jobs::cross_range::{is_exec, is_or_has};
 use crate::session::pipeline::{Pending, Stage};
 use crate::session::Session;
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::table::spec::Spec;
@@ -43,11 +43,6 @@ pub(crate) struct Learning {
     is_done: bool,
 }
 
-/// Whether this is `FUNCTION KILL`, which all nodes hear.
-pub(crate) fn kills(spec: &Spec, args: &[Bytes]) -> bool {
-    spec.name == "function" && args.len() == 2 && args[1].eq_ignore_ascii_case(b"kill")
-}
-
 /// What a `FUNCTION` command takes. `Err` is its reply.
 pub(crate) fn start(args: &[Bytes], protocol: Protocol) -> Result<Start, Bytes> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_lowercase();
@@ -73,7 +68,7 @@ impl Session {
         }
         let functions = &self.door.pubsub.functions;
         loop {
-            let learning = command.history.as_ref().and_then(|it| it.learning.as_ref());
+            let learning = command.state.as_ref().and_then(|it| it.learning.as_ref());
             if learning.is_some_and(|learning| !learning.is_done) {
                 return Some(Stage::Waiting);
             }
@@ -101,24 +96,24 @@ impl Session {
                     return Some(Stage::Done(error));
                 }
             }
-            command.history().learning = Some(learning);
+            command.state().learning = Some(learning);
         }
     }
 
     /// Whether the process reads the functions for this command.
     pub(crate) fn reads_functions(&self, number: u64) -> bool {
-        let history = self
+        let state = self
             .pipeline
             .command(number)
-            .and_then(|it| it.history.as_ref());
-        let learning = history.and_then(|history| history.learning.as_ref());
+            .and_then(|it| it.state.as_ref());
+        let learning = state.and_then(|state| state.learning.as_ref());
         learning.is_some_and(|learning| !learning.is_done)
     }
 
     /// Takes in the functions that were read for a command. The command can start now.
     pub(crate) fn functions_read(&mut self, number: u64, reply: Bytes, now_ms: u64) {
         let command = self.pipeline.command_mut(number);
-        let Some(learning) = command.and_then(|it| it.history().learning.as_mut()) else {
+        let Some(learning) = command.and_then(|it| it.state().learning.as_mut()) else {
             return;
         };
         if let Err(error) = learning.learn(&self.door.pubsub.functions, reply) {

@@ -28,7 +28,7 @@ struct Filter<'a> {
 }
 
 /// How the reply is made from the number of connections that the nodes have reached.
-pub(crate) struct Reached {
+pub(crate) struct KillCount {
     /// The connection that asks is closed too.
     is_own: bool,
     /// The command names one connection.
@@ -100,7 +100,7 @@ impl Clients {
     }
 }
 
-impl Reached {
+impl KillCount {
     /// The reply. `is_complete`: all nodes that were asked have answered.
     pub(crate) fn reply(&self, count: u64, is_complete: bool) -> Bytes {
         match count + u64::from(self.is_own) {
@@ -137,7 +137,7 @@ impl Session {
         if let Some(id) = filter.id {
             *others = owners(id, std::mem::take(others));
         }
-        let shape = Shape::Reached(Reached {
+        let shape = Shape::KillCount(KillCount {
             is_own,
             is_single: filter.id.is_some() || filter.address.is_some(),
             is_old_form,
@@ -165,7 +165,7 @@ pub(crate) fn unblock_question(
     // No connection has the id 0.
     let client = u64::try_from(integer(&args[2])?).unwrap_or(0);
     *others = owners(client, std::mem::take(others));
-    let shape = Shape::Reached(Reached {
+    let shape = Shape::KillCount(KillCount {
         is_own: false,
         is_single: true,
         is_old_form: false,

@@ -51,7 +51,7 @@ fn line(micros: u64, db: u8, address: &str, args: &[Bytes]) -> Bytes {
     let mut line = format!("+{seconds}.{rest:06} [{db} {address}]");
     for arg in secrets::without(args) {
         // A byte may take four, and the line is copied for other nodes.
-        rangekv_model::intake::make(4 * arg.len());
+        rangekv_model::memory::make(4 * arg.len());
         quote(&mut line, &arg);
     }
     line.push_str("\r\n");

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::script::Source;
+use rangekv_model_redis::table::action::{Action, Broadcast, Local};
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number, reply};
@@ -98,9 +99,11 @@ impl Session {
     #[inline]
     pub(crate) fn is_held(&mut self, spec: &Spec, args: &[Bytes], now_ms: u64) -> bool {
         // `CLIENT` may end the pause.
-        self.door.pubsub.pause.is_on()
-            && spec.name != "client"
-            && self.hold_back(spec, args, now_ms)
+        let is_client = matches!(
+            spec.action,
+            Action::Broadcast(Broadcast::Clients | Broadcast::Listen(Local::Client))
+        );
+        self.door.pubsub.pause.is_on() && !is_client && self.hold_back(spec, args, now_ms)
     }
 
     #[cold]
@@ -143,16 +146,16 @@ impl Session {
 
 /// Whether a pause of writes holds this command. A script may write unless it says otherwise.
 fn may_write(spec: &Spec, args: &[Bytes], functions: &Functions) -> bool {
-    let publishes = |spec: &Spec| matches!(spec.name, "publish" | "spublish");
     if is_exec(spec) {
-        return std::ptr::eq(spec, &exec::WRITES) || exec::has(args, |spec, _| publishes(spec));
+        return std::ptr::eq(spec, &exec::WRITES)
+            || exec::has(args, |spec, _| spec.action.publishes());
     }
     match spec.name {
         "eval" => !Source::new(args[1].clone()).is_ok_and(|source| source.is_read_only()),
         "fcall" => !functions.is_read_only(&args[1]),
         _ => {
             let flags = subcommands::named(spec, args).map_or(spec.flags, |sub| sub.flags);
-            flags.contains(Flags::WRITE) || publishes(spec)
+            flags.contains(Flags::WRITE) || spec.action.publishes()
         }
     }
 }

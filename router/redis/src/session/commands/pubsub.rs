@@ -12,21 +12,21 @@
 //! - No message is written into a reply that has begun, or before that of a transaction that has taken effect.
 
 use super::connection::help;
-use super::functions;
-use super::kill::{self, Reached};
+use super::kill::{self, KillCount};
 use super::scripting;
 use crate::pubsub::wire::{bulk, header};
 use crate::pubsub::{Answer, Ask, Hub, Outbox, Space};
 use crate::reply as parse;
-use crate::session::jobs::{Env, Heard, Job, Step};
-use crate::session::pipeline::{Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::jobs::{Job, JobContext, JobInput, Step};
+use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{token, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::script::messages::Message;
-use rangekv_model_redis::table::spec::{Flags, Group, Scope, Spec};
+use rangekv_model_redis::table::action::{Action, Broadcast, Local, Multi, Subscription};
+use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::{PeerCall, Response};
 use rangekv_router::stores::Stores;
 use std::collections::{BTreeSet, VecDeque};
@@ -90,7 +90,7 @@ pub(crate) enum Shape {
     Told(Bytes),
     Killed,
     /// Of `CLIENT KILL` and `CLIENT UNBLOCK`.
-    Reached(Reached),
+    KillCount(KillCount),
     Names,
     HowManyNames,
     /// The channels that were asked for.
@@ -167,7 +167,7 @@ impl Session {
     /// Whether the last command taken in must run before the next is taken in.
     pub(crate) fn awaits_subscription(&self) -> bool {
         let last = self.pipeline.last_waiting();
-        last.is_some_and(|command| is_subscription(command.spec))
+        last.is_some_and(|command| matches!(command.spec.action, Action::Subscription(_)))
     }
 
     /// The reply in the subscriber mode of RESP2 to a command that is refused or answered
@@ -176,13 +176,16 @@ impl Session {
         if self.state.protocol == Protocol::Resp3 || self.pubsub.is_empty() {
             return None;
         }
-        if spec.name == "ping" && args.len() <= 2 {
+        if spec.action == Action::Local(Local::Ping) && args.len() <= 2 {
             let mut reply = Reply::new(Protocol::Resp2);
             let text = args.get(1).map_or(&b""[..], |text| text);
             reply.array(2).bulk(b"pong").bulk(text);
             return Some(reply.finish());
         }
-        if is_subscription(spec) || matches!(spec.name, "ping" | "quit" | "reset") {
+        if matches!(
+            spec.action,
+            Action::Subscription(_) | Action::Local(Local::Ping | Local::Quit | Local::Reset)
+        ) {
             return None;
         }
         let mut name = spec.name.to_owned();
@@ -190,8 +193,8 @@ impl Session {
             name.push('|');
             name.push_str(&String::from_utf8_lossy(sub).to_ascii_lowercase());
         }
-        let said = match name.as_str() {
-            "exec" => "EXECABORT Transaction discarded because of:",
+        let said = match spec.action {
+            Action::Multi(Multi::Exec) => "EXECABORT Transaction discarded because of:",
             _ => "ERR",
         };
         Some(reply::error(&format!(
@@ -201,12 +204,12 @@ impl Session {
     }
 
     /// Runs `SUBSCRIBE` or one of its relatives outside a transaction.
-    fn start_subscription(&mut self, command: &Pending) -> Stage {
+    pub(crate) fn start_subscription(&mut self, action: Subscription, command: &Pending) -> Stage {
         if !self.may_start(command, WaitsFor::AllReplies) {
             return Stage::Waiting;
         }
-        let confirmations = self.change_subscriptions(command.spec, &command.args);
-        if command.spec.name.ends_with("unsubscribe") {
+        let confirmations = self.change_subscriptions(action, command.spec, &command.args);
+        if matches!(action, Subscription::End(_)) {
             // No message of a subscription follows its end.
             self.take_all();
         }
@@ -215,12 +218,12 @@ impl Session {
         Stage::Done(Bytes::new())
     }
 
-    /// Runs a command that [asks other nodes](asks_others). Returns the reply, or the question that they have yet to answer.
+    /// Runs a command that asks all nodes. Returns the reply, or the question that they have yet to answer.
     pub(crate) fn ask(
         &mut self,
         number: u64,
         place: usize,
-        spec: &'static Spec,
+        action: Broadcast,
         args: &[Bytes],
         now_ms: u64,
         stores: &dyn Stores,
@@ -230,9 +233,9 @@ impl Session {
         let protocol = self.state.protocol;
         let hub = &self.pubsub.hub.clone();
         let mut others = stores.others();
-        let (ask, shape) = match spec.name {
-            "publish" | "spublish" => {
-                let shard = spec.name == "spublish";
+        let (ask, shape) = match action {
+            Broadcast::Publish(space) => {
+                let shard = space == Space::Shard;
                 let (channel, payload) = (args[1].clone(), args[2].clone());
                 let ask = Ask::Publish {
                     shard,
@@ -241,8 +244,8 @@ impl Session {
                 };
                 (ask, Shape::Published)
             }
-            "function" => (Ask::KillScripts, Shape::Killed),
-            "client" if !is_greeting(spec, args) => {
+            Broadcast::KillFunction => (Ask::KillScripts, Shape::Killed),
+            Broadcast::Clients => {
                 let asked = match &args[1].to_ascii_lowercase()[..] {
                     b"kill" => self.kill_question(args, &mut others, now_ms),
                     b"unblock" => kill::unblock_question(args, &mut others),
@@ -253,18 +256,18 @@ impl Session {
                     Err(reply) => return Ok(reply),
                 }
             }
-            "client" | "monitor" => {
-                let reply = self.connection_command(spec, args, now_ms);
+            Broadcast::Listen(local) => {
+                let reply = self.connection_command(local, args, now_ms);
                 if parse::is_error(&reply) {
                     return Ok(reply);
                 }
                 (self.door.pubsub.greeting(), Shape::Told(reply))
             }
-            "script" => match scripting::question(hub, args, protocol) {
+            Broadcast::Scripts => match scripting::question(hub, args, protocol) {
                 Ok(asked) => asked,
                 Err(reply) => return Ok(reply),
             },
-            _ => match introspection(args, protocol) {
+            Broadcast::Subscribers => match introspection(args, protocol) {
                 Ok(asked) => asked,
                 Err(reply) => return Ok(reply),
             },
@@ -364,12 +367,13 @@ impl Session {
 
     /// Runs `SUBSCRIBE` or one of its relatives, and returns the confirmations. The caller writes them before it
     /// takes further messages of new subscriptions.
-    pub(crate) fn change_subscriptions(&mut self, spec: &Spec, args: &[Bytes]) -> Bytes {
-        let space = match spec.name {
-            "psubscribe" | "punsubscribe" => Space::Pattern,
-            "ssubscribe" | "sunsubscribe" => Space::Shard,
-            _ => Space::Channel,
-        };
+    pub(crate) fn change_subscriptions(
+        &mut self,
+        action: Subscription,
+        spec: &Spec,
+        args: &[Bytes],
+    ) -> Bytes {
+        let (Subscription::Start(space) | Subscription::End(space)) = action;
         let (pubsub, protocol) = (&mut self.pubsub, self.state.protocol);
         let names = match &args[1..] {
             [] => pubsub.names[space as usize].iter().cloned().collect(),
@@ -390,7 +394,7 @@ impl Session {
         }
         for name in &names {
             let known = &mut pubsub.names[space as usize];
-            if spec.name.ends_with("unsubscribe") {
+            if matches!(action, Subscription::End(_)) {
                 if known.remove(name) {
                     pubsub.hub.unsubscribe(space, name, pubsub.id);
                 }
@@ -415,15 +419,15 @@ impl Job for Asking {
         }
     }
 
-    fn uses(&self) -> Uses {
-        Uses::NoKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
-        let Heard::OtherNode { response, .. } = heard else {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let JobInput::OtherNode { response, .. } = heard else {
             return Step::Running;
         };
-        let reply = self.heard(&response, &env.door.pubsub, env.command.context.protocol);
+        let reply = self.heard(&response, &cx.door.pubsub, cx.command.context.protocol);
         reply.map_or(Step::Running, Step::NodeReply)
     }
 
@@ -431,36 +435,27 @@ impl Job for Asking {
         Some(self.until_ms)
     }
 
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
-        if env.now_ms < self.until_ms {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+        if cx.now_ms < self.until_ms {
             return Step::Running;
         }
-        Step::NodeReply(self.give_up(&env.door.pubsub, env.command.context.protocol))
+        Step::NodeReply(self.give_up(&cx.door.pubsub, cx.command.context.protocol))
     }
 }
 
 impl Asking {
-    /// Starts a command that [asks other nodes](asks_others).
+    /// Starts a command that asks all nodes.
     pub(crate) fn start(
         session: &mut Session,
+        action: Broadcast,
         command: &Pending,
         now_ms: u64,
         stores: &dyn Stores,
     ) -> Stage {
-        if is_subscription(command.spec) {
-            return session.start_subscription(command);
-        }
         if !session.may_start(command, WaitsFor::AllCalls) {
             return Stage::Waiting;
         }
-        match session.ask(
-            command.number,
-            0,
-            command.spec,
-            &command.args,
-            now_ms,
-            stores,
-        ) {
+        match session.ask(command.number, 0, action, &command.args, now_ms, stores) {
             Ok(reply) => Stage::Done(reply),
             Err(asking) => Stage::Running(asking),
         }
@@ -497,7 +492,7 @@ impl Asking {
 
     fn reply(&self, protocol: Protocol) -> Bytes {
         match (&self.shape, &self.answer) {
-            (Shape::Reached(reached), Answer::Count(count)) => {
+            (Shape::KillCount(reached), Answer::Count(count)) => {
                 reached.reply(*count, self.missing == 0 && !self.has_failed)
             }
             (shape, answer) => shape.reply(answer, protocol),
@@ -511,7 +506,9 @@ impl Shape {
         match (self, answer) {
             (Shape::Published, Answer::Count(count)) => return reply::int(*count as i64),
             (Shape::Loaded(name), _) => return reply::bulk(name),
-            (Shape::Reached(reached), Answer::Count(count)) => return reached.reply(*count, true),
+            (Shape::KillCount(reached), Answer::Count(count)) => {
+                return reached.reply(*count, true)
+            }
             (Shape::Flushed, _) => return reply::ok(),
             (Shape::Told(reply), _) => return reply.clone(),
             (Shape::Killed, Answer::Count(0)) => {
@@ -558,33 +555,6 @@ pub(crate) fn introspection(args: &[Bytes], protocol: Protocol) -> Result<(Ask, 
         (b"numpat", _) => Ok((Ask::Patterns, Shape::HowManyNames)),
         _ => Err(help(HELP, protocol)),
     }
-}
-
-/// Whether other nodes are asked before the command is answered.
-pub(crate) fn asks_others(spec: &Spec, args: &[Bytes]) -> bool {
-    match spec.scope {
-        Scope::Connection => {
-            matches!(spec.group, Group::PubSub | Group::Scripting) || is_greeting(spec, args)
-        }
-        _ => functions::kills(spec, args),
-    }
-}
-
-/// Whether the command changes what this node hears of the others, or what it tells them.
-fn is_greeting(spec: &Spec, args: &[Bytes]) -> bool {
-    let has = |word: &[u8]| {
-        args.get(1)
-            .is_some_and(|sub| sub.eq_ignore_ascii_case(word))
-    };
-    match spec.name {
-        "client" => has(b"tracking"),
-        name => name == "monitor",
-    }
-}
-
-/// Whether the command begins or ends subscriptions, as `SUBSCRIBE` does.
-pub(crate) fn is_subscription(spec: &Spec) -> bool {
-    spec.group == Group::PubSub && spec.name.ends_with("subscribe")
 }
 
 fn push_byte(protocol: Protocol) -> u8 {

@@ -21,6 +21,7 @@ use rangekv_model_redis::codec::Command;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::exec;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::{Action, Local, Multi};
 use rangekv_model_redis::table::spec::{self, Flags, Group, Scope, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -351,9 +352,9 @@ impl Session {
     #[inline]
     pub(crate) fn spend_caching(&mut self, found: Option<&Spec>) {
         if self.tracking.caching {
-            self.tracking.caching = match found.map(|spec| spec.name) {
-                Some("client" | "multi") => true,
-                Some("exec" | "discard") => false,
+            self.tracking.caching = match found.map(|spec| spec.action) {
+                Some(Action::Local(Local::Client) | Action::Multi(Multi::Begin)) => true,
+                Some(Action::Multi(Multi::Exec | Multi::Discard)) => false,
                 _ => self.transaction.queued().is_some(),
             };
         }

@@ -17,23 +17,26 @@
 //!   published what. So the router runs a transaction in which [a script follows a `PUBLISH`](Transaction::has_turns).
 //! - Queued commands are bounded in number and bytes.
 
-use super::pubsub::{asks_others, is_subscription, Asking};
+use super::pubsub::Asking;
 use super::scripting;
 use crate::pubsub::Hub;
 use crate::reply as parse;
 use crate::session::acl::rights::REFUSED;
 use crate::session::acl::users::changes_users;
-use crate::session::jobs::{Env, Heard, Job, Step};
-use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses};
+use crate::session::jobs::{Job, JobContext, JobInput, Step};
+use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage};
 use crate::session::Session;
 use crate::settings::Values;
 use bytes::Bytes;
-use rangekv_model::intake::make;
+use rangekv_model::memory::make;
 use rangekv_model_redis::codec::{encode_command, Command, Protocol};
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::spec::{self, Flags, Group, Scope, Spec};
+use rangekv_model_redis::table::action::{
+    Action, Broadcast, Local, Multi, OnNode, Space, Subscription,
+};
+use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
 use rangekv_model_redis::table::subcommands;
 use rangekv_model_redis::{exec, number};
 use rangekv_proto::Response;
@@ -88,15 +91,17 @@ impl Job for Executed {
         Holds::Nothing
     }
 
-    fn uses(&self) -> Uses {
-        Uses::AnyKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
         let reply = match heard {
-            Heard::OwnNode { place, reply } => self.answered(place, reply),
-            Heard::OtherNode { place, response } => self.heard(place, &response, &env.door.pubsub),
-            Heard::Call(_) | Heard::Transaction(..) => None,
+            JobInput::OwnNode { place, reply } => self.answered(place, reply),
+            JobInput::OtherNode { place, response } => {
+                self.heard(place, &response, &cx.door.pubsub)
+            }
+            JobInput::Call(_) | JobInput::Transaction(..) => None,
         };
         reply.map_or(Step::Running, Step::NodeReply)
     }
@@ -105,14 +110,14 @@ impl Job for Executed {
         self.asking.first().map(|(_, asking)| asking.until_ms)
     }
 
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         if self
-            .next_timer(env.is_first)
-            .is_none_or(|at_ms| env.now_ms < at_ms)
+            .next_timer(cx.is_first)
+            .is_none_or(|at_ms| cx.now_ms < at_ms)
         {
             return Step::Running;
         }
-        let reply = self.give_up(&env.door.pubsub);
+        let reply = self.give_up(&cx.door.pubsub);
         reply.map_or(Step::Running, Step::NodeReply)
     }
 }
@@ -222,7 +227,7 @@ impl Transaction {
 
 /// Whether the command's reply goes through [`finish_first`](Session::finish_first).
 pub(crate) fn is_finished_here(spec: &Spec) -> bool {
-    spec.group == Group::Transactions
+    matches!(spec.action, Action::Multi(_))
 }
 
 impl Session {
@@ -234,7 +239,9 @@ impl Session {
         args: &mut Vec<Bytes>,
     ) -> Option<Bytes> {
         // This applies outside a transaction, too.
-        if found.is_some_and(|spec| spec.name == "exec" && !spec.accepts(args.len())) {
+        if found.is_some_and(|spec| {
+            spec.action == Action::Multi(Multi::Exec) && !spec.accepts(args.len())
+        }) {
             self.transaction.reset();
             let why = "wrong number of arguments for 'exec' command";
             let text = format!("EXECABORT Transaction discarded because of: {why}");
@@ -282,37 +289,37 @@ impl Session {
     /// Handles a command of this family. Its number of arguments is right.
     pub(crate) fn transaction_command(
         &mut self,
+        action: Multi,
         spec: &'static Spec,
         args: &mut Vec<Bytes>,
         context: Context,
     ) -> Taken {
         let transaction = &mut self.transaction;
-        Taken::Reply(match (spec.name, transaction.open) {
-            ("multi", true) => reply::error("ERR MULTI calls can not be nested"),
-            ("multi", false) => {
+        Taken::Reply(match (action, transaction.open) {
+            (Multi::Begin, true) => reply::error("ERR MULTI calls can not be nested"),
+            (Multi::Begin, false) => {
                 transaction.open = true;
                 self.invalidations.forget_targets();
                 reply::ok()
             }
-            ("watch", true) => reply::error("ERR WATCH inside MULTI is not allowed"),
-            ("watch", false) => {
+            (Multi::Watch, true) => reply::error("ERR WATCH inside MULTI is not allowed"),
+            (Multi::Watch, false) => {
                 transaction.unconfirmed += 1;
                 return Taken::Send(spec);
             }
-            ("unwatch", _) => {
+            (Multi::Unwatch, _) => {
                 transaction.reset();
                 reply::ok()
             }
-            ("discard" | "exec", false) => {
+            (Multi::Discard | Multi::Exec, false) => {
                 let name = spec.name.to_ascii_uppercase();
                 reply::error(&format!("ERR {name} without MULTI"))
             }
-            ("discard", true) => {
+            (Multi::Discard, true) => {
                 transaction.reset();
                 reply::ok()
             }
-            ("exec", true) => return self.exec(args, context),
-            (other, _) => reply::error(&format!("ERR '{other}' is no part of a transaction")),
+            (Multi::Exec, true) => return self.exec(args, context),
         })
     }
 
@@ -349,7 +356,7 @@ impl Session {
                     self.transaction.with_turns = Some(number);
                 }
             }
-            publishes |= matches!(spec.name, "publish" | "spublish");
+            publishes |= spec.action.publishes();
             commands.push(encode_command(context.protocol, db, queued));
             if exec::is_for_router(spec, queued) {
                 to_door = true;
@@ -383,12 +390,13 @@ impl Session {
     /// remembered when they are taken in, so they wait for a `SCRIPT` as well. A `SCRIPT LOAD` has had its effect here already.
     pub(crate) fn await_reply(&mut self, command: &Pending) {
         let (spec, args, number) = (command.spec, &command.args, command.number);
-        let is_awaited = match spec.name {
-            // The last two are here only if they ask other nodes. They change the connection when they run.
-            "watch" | "client" | "monitor" => true,
-            "script" => !args[1].eq_ignore_ascii_case(b"load"),
-            "config" => spec.scope == Scope::Node,
-            _ => changes_users(spec, args),
+        let is_awaited = match spec.action {
+            Action::Multi(Multi::Watch)
+            | Action::OnNode(OnNode::ConfigSet | OnNode::ChangeUsers) => true,
+            // They change the connection when they run.
+            Action::Broadcast(Broadcast::Clients | Broadcast::Listen(_)) => true,
+            Action::Broadcast(Broadcast::Scripts) => !args[1].eq_ignore_ascii_case(b"load"),
+            _ => false,
         };
         if is_awaited {
             self.transaction.awaited = Some(number);
@@ -411,8 +419,8 @@ impl Session {
             command.context,
             std::mem::take(&mut command.args),
         );
-        let stage = match spec.name {
-            "watch" => Stage::Done(self.watched(&args, reply, context)),
+        let stage = match spec.action {
+            Action::Multi(Multi::Watch) => Stage::Done(self.watched(&args, reply, context)),
             _ => self.executed(&args, reply, context, now_ms, stores),
         };
         self.pipeline.set_stage(number, stage, now_ms);
@@ -478,33 +486,40 @@ impl Session {
         let mut settings = Values::default();
         for (place, command) in commands.iter().enumerate().filter(|(_, c)| is_for_door(c)) {
             let args = &command.args;
-            let reply = match spec::lookup(&args[0]) {
-                Some(spec) if spec.name == "unwatch" => Some(reply::ok()),
-                Some(spec) if spec.name == "ssubscribe" => Some(reply::error(
-                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
-                )),
+            let row = spec::lookup(&args[0]).map(|spec| subcommands::row(spec, args));
+            let reply = match row.map(|row| (row, row.action)) {
+                // Only `UNWATCH` is queued.
+                Some((_, Action::Multi(_))) => Some(reply::ok()),
+                Some((_, Action::Subscription(Subscription::Start(Space::Shard)))) => Some(
+                    reply::error("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"),
+                ),
                 // As in Redis, all confirmations stand in the place of one reply.
-                Some(spec) if is_subscription(spec) => Some(self.change_subscriptions(spec, args)),
-                Some(spec) if spec.name == "config" => {
+                Some((row, Action::Subscription(action))) => {
+                    Some(self.change_subscriptions(action, row, args))
+                }
+                Some((_, Action::Local(Local::Config) | Action::OnNode(OnNode::ConfigSet))) => {
                     let reply = self.queued_config(args, &mut settings);
                     executed
                         .configuring
                         .extend(reply.is_none().then_some(place));
                     reply
                 }
-                Some(spec) if asks_others(subcommands::row(spec, args), args) => {
-                    match self.ask(number, place, spec, args, now_ms, stores) {
-                        Ok(reply) => Some(reply),
-                        Err(asking) => {
-                            executed.asking.push((place, asking));
-                            None
-                        }
-                    }
+                Some((_, Action::Broadcast(action))) => {
+                    let asked = self.ask(number, place, action, args, now_ms, stores);
+                    asked
+                        .map_err(|asking| executed.asking.push((place, asking)))
+                        .ok()
                 }
-                Some(spec) if spec.scope == Scope::Node => {
+                Some((_, Action::OnNode(OnNode::Wait))) => {
                     self.count_replicas(number, place, args, context.protocol)
                 }
-                Some(spec) => Some(self.connection_command(spec, args, now_ms)),
+                Some((_, Action::Local(action))) => {
+                    Some(self.connection_command(action, args, now_ms))
+                }
+                Some((row, Action::Upkeep(action))) => Some(self.upkeep_command(action, row, args)),
+                Some((_, Action::OnNode(_) | Action::Forward | Action::Get | Action::Visit(_))) => {
+                    Some(not_allowed())
+                }
                 None if args[0] == REFUSED => Some(args[1].clone()),
                 None => Some(CommandError::unknown_command(args).to_reply()),
             };
@@ -533,29 +548,30 @@ impl Session {
 
 /// Whether the command is handled as usual even between `MULTI` and `EXEC`.
 fn is_never_queued(spec: &Spec) -> bool {
-    match spec.group {
-        Group::Transactions => spec.name != "unwatch",
-        _ => matches!(spec.name, "reset" | "quit"),
+    match spec.action {
+        Action::Multi(action) => action != Multi::Unwatch,
+        action => matches!(action, Action::Local(Local::Reset | Local::Quit)),
     }
 }
 
 /// Why a command that exists cannot be part of a transaction.
 fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
-    match spec.name {
+    match spec.action {
         // They change how replies are written, the transaction's own reply included.
-        "hello" => Some(not_allowed()),
-        "client" if args.get(1).is_some_and(replies) => Some(not_allowed()),
+        Action::Local(Local::Hello) => Some(not_allowed()),
+        Action::Local(Local::Client) if args.get(1).is_some_and(replies) => Some(not_allowed()),
         _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
-        "wait" | "waitaof" => None,
+        Action::OnNode(OnNode::Wait) => None,
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
-        "config" => None,
+        Action::OnNode(OnNode::ConfigSet) => None,
         // Their effects are not undone.
-        name if spec.scope == Scope::Node => Some(reply::error(&format!(
-            "ERR '{name}' can't be part of a transaction"
+        Action::OnNode(_) => Some(reply::error(&format!(
+            "ERR '{}' can't be part of a transaction",
+            spec.name
         ))),
         _ => None,
     }

@@ -13,6 +13,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::Upkeep;
 use rangekv_model_redis::table::spec::Spec;
 
 const MODULE_HELP: &[&str] = &[
@@ -29,34 +30,39 @@ const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no sin
                          Redis could follow. MIGRATE and DUMP copy keys";
 
 impl Session {
-    pub(crate) fn upkeep_command(&self, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
+    pub(crate) fn upkeep_command(&self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {
+        self.upkeep(action, spec, args)
+            .unwrap_or_else(|error| error)
+    }
+
+    fn upkeep(&self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let refused = |why: &str| {
             let name = spec.name.to_ascii_uppercase();
             Err(reply::error(&format!("ERR {name} {why}")))
         };
-        match spec.name {
-            "save" => Ok(reply::ok()),
-            "bgsave" => match &args[1..] {
+        match action {
+            Upkeep::Save => Ok(reply::ok()),
+            Upkeep::BgSave => match &args[1..] {
                 [] => Ok(reply::simple("Background saving started")),
                 [how] if how.eq_ignore_ascii_case(b"schedule") => {
                     Ok(reply::simple("Background saving started"))
                 }
                 _ => Err(CommandError::Syntax.to_reply()),
             },
-            "bgrewriteaof" => Ok(reply::simple(
+            Upkeep::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            "lastsave" => {
+            Upkeep::LastSave => {
                 let seconds = self.door.node.unix_micros() / 1_000_000;
                 Ok(reply::int(seconds as i64))
             }
-            "role" => {
+            Upkeep::Role => {
                 let mut reply = Reply::new(self.state.protocol);
                 reply.array(3).bulk(b"master").int(0).array(0);
                 Ok(reply.finish())
             }
-            "replicaof" | "slaveof" => self.replica_of(&args[1], &args[2], refused),
-            "failover" => match args {
+            Upkeep::ReplicaOf => self.replica_of(&args[1], &args[2], refused),
+            Upkeep::Failover => match args {
                 [_, how] if how.eq_ignore_ascii_case(b"abort") => {
                     Err(reply::error("ERR No failover in progress."))
                 }
@@ -65,15 +71,14 @@ impl Session {
                      asked their leader",
                 ),
             },
-            "psync" | "sync" | "replconf" => refused(NO_STREAM),
-            "swapdb" => swap(&args[1], &args[2]),
-            "module" => match &args[1].to_ascii_lowercase()[..] {
+            Upkeep::Replicate => refused(NO_STREAM),
+            Upkeep::SwapDb => swap(&args[1], &args[2]),
+            Upkeep::Module => match &args[1].to_ascii_lowercase()[..] {
                 b"list" => Ok(reply::empty_array()),
                 b"help" => Ok(help(MODULE_HELP, self.state.protocol)),
                 _ => refused("can't load or unload anything: there are no modules"),
             },
-            "lolwut" => self.lolwut(args),
-            other => Err(unanswered(other)),
+            Upkeep::Lolwut => self.lolwut(args),
         }
     }
 
@@ -115,11 +120,6 @@ impl Session {
         picture.push_str(&format!("\nRedis ver. {REDIS_VERSION}\n"));
         Ok(self.text(&picture))
     }
-}
-
-/// The reply to a command that has a row in the table, and no arm in this door.
-pub(crate) fn unanswered(name: &str) -> Bytes {
-    reply::error(&format!("ERR '{name}' is not answered by this door"))
 }
 
 fn swap(first: &[u8], second: &[u8]) -> Result<Bytes, Bytes> {

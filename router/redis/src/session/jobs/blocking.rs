@@ -11,15 +11,16 @@
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
-use super::{follow, Env, Heard, Job, Step};
+use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
-use crate::session::pipeline::{Holds, Pending, Stage, Uses};
+use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
-use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::answer::Verdict;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::Kind;
+use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
 use rangekv_model_redis::{blocking, reply};
@@ -63,20 +64,16 @@ pub(crate) fn may_block(spec: &Spec, args: &[Bytes]) -> bool {
     spec.flags.contains(Flags::BLOCKING) && !never_waits
 }
 
-fn is_nothing(reply: &[u8]) -> bool {
-    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
-}
-
 /// The record keys whose writes may give a blocking command something.
 fn sources(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
-    let moves = matches!(spec.name, "blmove" | "brpoplpush");
+    let moves = matches!(spec.plan, Plan::MoveElement | Plan::MoveLastElement);
     let keys = spec::keys(spec, args).take(if moves { 1 } else { usize::MAX });
     keys.map(|index| keys::record_key(db, &args[index]))
         .collect()
 }
 
 fn blocking_of(command: &mut Pending) -> Option<&mut Blocking> {
-    command.history.as_mut()?.blocking.as_mut()
+    command.state.as_mut()?.blocking.as_mut()
 }
 
 impl Blocked {
@@ -86,15 +83,16 @@ impl Blocked {
         if !may_block(command.spec, &command.args) {
             return false;
         }
+        let verdict = Verdict::of(reply);
         match blocking_of(command) {
-            Some(blocking) if CommandError::is_wrong_type(reply) => {
+            Some(blocking) if verdict == Verdict::WrongType => {
                 blocking.wrong_types < WRONG_TYPES_MAX
             }
             Some(blocking) => {
                 blocking.wrong_types = 0;
-                is_nothing(reply)
+                verdict == Verdict::Nothing
             }
-            None => is_nothing(reply),
+            None => verdict == Verdict::Nothing,
         }
     }
 
@@ -104,7 +102,7 @@ impl Blocked {
             Ok(0) | Err(_) => FOR_EVER_MS,
             Ok(timeout_ms) => timeout_ms.min(FOR_EVER_MS),
         };
-        let blocking = command.history().blocking.get_or_insert_with(|| Blocking {
+        let blocking = command.state().blocking.get_or_insert_with(|| Blocking {
             since_ms: now_ms,
             until_ms: now_ms.saturating_add(timeout_ms),
             wrong_types: 0,
@@ -118,36 +116,36 @@ impl Blocked {
     }
 
     /// Asks the leaders of the command's keys to answer when there is something to take.
-    fn ask_leaders(&mut self, env: &Env<'_>) -> Option<Ended> {
-        let (spec, args) = (env.command.spec, &env.command.args);
-        let keys = sources(spec, env.command.context.db, args);
+    fn ask_leaders(&mut self, cx: &JobContext<'_>) -> Option<Ended> {
+        let (spec, args) = (cx.command.spec, &cx.command.args);
+        let keys = sources(spec, cx.command.context.db, args);
         let kind = match spec.group {
             Group::List => Kind::List,
             Group::SortedSet => Kind::SortedSet,
             _ => Kind::Stream,
         };
-        let transactions = env.door.transactions.clone();
+        let transactions = cx.door.transactions.clone();
         let wait = Wait::new(
             keys,
             kind,
             transactions.next_id(),
-            env.now_ms - self.since_ms,
+            cx.now_ms - self.since_ms,
         );
         let wait = follow::for_entries(wait, spec, args);
         let run = Run::new(transactions, Box::new(wait), self.until_ms);
-        self.run.insert(run).begin(env.io())
+        self.run.insert(run).begin(cx.io())
     }
 
     /// Wakes the command up if the wait has ended, for whatever reason. The next try shows whether there is something.
-    fn step(&self, ended: Option<Ended>, env: &mut Env<'_>) -> Step {
+    fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
         let Some(ended) = ended else {
             return Step::Running;
         };
-        if env.now_ms >= self.until_ms {
-            return Step::Reply(nothing(env));
+        if cx.now_ms >= self.until_ms {
+            return Step::Reply(nothing(cx));
         }
         let leader_has_seen_something = ended.is_ok_and(|reply| reply != WOKEN);
-        if let Some(blocking) = blocking_of(env.command) {
+        if let Some(blocking) = blocking_of(cx.command) {
             blocking.wrong_types = if leader_has_seen_something {
                 blocking.wrong_types + 1
             } else {
@@ -164,35 +162,35 @@ impl Job for Blocked {
         Holds::LaterCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::ItsKeys
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::ItsKeys
     }
 
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
-        let (Heard::Transaction(token, response), Some(run)) = (heard, &mut self.run) else {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let (JobInput::Transaction(token, response), Some(run)) = (heard, &mut self.run) else {
             return Step::Running;
         };
-        let ended = run.on_response(token, response, env.io());
-        self.step(ended, env)
+        let ended = run.on_response(token, response, cx.io());
+        self.step(ended, cx)
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         Some(self.run.as_ref().map_or(0, Run::next_timer))
     }
 
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
-        if let Some(reply) = interruption(env) {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+        if let Some(reply) = interruption(cx) {
             if let Some(run) = &mut self.run {
-                run.abandon(env.io());
+                run.abandon(cx.io());
             }
             return Step::Reply(reply);
         }
         let ended = match &mut self.run {
-            Some(run) => run.on_timer(env.io()),
-            None if env.now_ms >= self.until_ms => return Step::Reply(nothing(env)),
-            None => self.ask_leaders(env),
+            Some(run) => run.on_timer(cx.io()),
+            None if cx.now_ms >= self.until_ms => return Step::Reply(nothing(cx)),
+            None => self.ask_leaders(cx),
         };
-        self.step(ended, env)
+        self.step(ended, cx)
     }
 
     fn only_waits(&self) -> bool {
@@ -201,14 +199,14 @@ impl Job for Blocked {
 }
 
 /// The reply when the timeout is over.
-fn nothing(env: &Env<'_>) -> Bytes {
-    reply::nil_array(env.command.context.protocol)
+fn nothing(cx: &JobContext<'_>) -> Bytes {
+    reply::nil_array(cx.command.context.protocol)
 }
 
 /// The reply to a command that shall not wait any longer, because its client has gone, or `CLIENT UNBLOCK` says so.
-fn interruption(env: &Env<'_>) -> Option<Bytes> {
-    match env.client.interruption() {
+fn interruption(cx: &JobContext<'_>) -> Option<Bytes> {
+    match cx.client.interruption() {
         Some(Interruption::Error) => Some(reply::error(UNBLOCKED)),
-        how => (how.is_some() || !env.ending.may_wait()).then(|| nothing(env)),
+        how => (how.is_some() || !cx.ending.may_wait()).then(|| nothing(cx)),
     }
 }

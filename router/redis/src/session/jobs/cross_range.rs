@@ -4,15 +4,18 @@
 //! [`Dispatcher`](rangekv_router::dispatch::Dispatcher), which would send some of them twice. So no lane keeps their order,
 //! and the job is a barrier.
 
-use super::{follow, Env, Heard, Job, Step};
+use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::{Commands, Ends, Origin, Watch};
-use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{door_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::Command;
+use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::table::action::{Action, Multi};
 use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
+use rangekv_proto::ClusterVersion;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
@@ -50,7 +53,7 @@ impl CrossRange {
             return Stage::Done(reply::error("ERR malformed transaction"));
         };
         let mut run = Run::new(session.door.transactions.clone(), work, command.deadline_ms);
-        if let Err(failure) = run.claim_keys(key_count, stores) {
+        if let Err(failure) = run.reserve_for_keys(key_count, stores) {
             return Stage::Done(reply_of(Err(failure)));
         }
         run.trace(session.calls.mark(command.number));
@@ -65,15 +68,15 @@ impl CrossRange {
         }
     }
 
-    fn step(&self, ended: Option<Ended>, env: &mut Env<'_>) -> Step {
+    fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
         let Some(reply) = ended.map(reply_of) else {
             return Step::Running;
         };
-        let command = &mut *env.command;
+        let command = &mut *cx.command;
         if follow::has_open_end(command.spec, &command.args) {
             return follow::ends_known(&mut command.args, reply);
         }
-        env.calls.note_asked(command.number, self.run.asked());
+        cx.calls.note_asked(command.number, self.run.asked());
         Step::Evaluated(Answer::decode(reply))
     }
 }
@@ -83,25 +86,25 @@ impl Job for CrossRange {
         Holds::AllCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::AnyKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::AnyKey
     }
 
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
-        let Heard::Transaction(token, response) = heard else {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let JobInput::Transaction(token, response) = heard else {
             return Step::Running;
         };
-        let ended = self.run.on_response(token, response, env.io());
-        self.step(ended, env)
+        let ended = self.run.on_response(token, response, cx.io());
+        self.step(ended, cx)
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
         Some(self.run.next_timer())
     }
 
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
-        let ended = self.run.on_timer(env.io());
-        self.step(ended, env)
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+        let ended = self.run.on_timer(cx.io());
+        self.step(ended, cx)
     }
 }
 
@@ -114,10 +117,12 @@ fn work(session: &Session, command: &Pending, keys: Vec<Bytes>) -> Option<Box<dy
         seed: session.seed.wrapping_mul(command.number | 1),
         author: session.tracking.author().unwrap_or(0),
         is_monitored: door.pubsub.news.is_monitored(),
+        reports_misses: door.pubsub.news.classes().has(Classes::MISS)
+            && door.node.cluster_version() >= ClusterVersion::PIECES,
     };
     Some(if is_exec(spec) {
         Box::new(Commands::exec(door, protocol, args, origin)?)
-    } else if spec.name == "watch" {
+    } else if spec.action == Action::Multi(Multi::Watch) {
         Box::new(Watch::new(keys))
     } else if follow::has_open_end(spec, args) {
         Box::new(Ends::new(keys))

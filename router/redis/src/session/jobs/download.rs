@@ -13,22 +13,22 @@
 //! - If nothing had been received behind a `GET`, writes to its key wait until it is answered ([`Holds::WritesToItsKey`]).
 //! - The bytes of such strings are bounded for all connections together ([`Config::downloads_bytes_max`]).
 
-use super::{Env, Heard, Job, Step};
-use crate::session::pipeline::{Context, Did, Holds, Pending, Pipeline, Stage, Uses};
+use super::{Job, JobContext, JobInput, Step};
+use crate::session::pipeline::{Access, Context, Holds, KeysUsed, Pending, Pipeline, Stage};
 use crate::session::{door_error, Config, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_slices, Protocol};
-use rangekv_model_redis::internal::download::{self, Answer as Large};
+use rangekv_model_redis::internal::download::{self, Fetched};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::text::PIECE_BYTES;
 use rangekv_model_redis::reply;
+use rangekv_proto::reservation::{FixedPool, Reservation};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId};
 use rangekv_router::retry::DoorError;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 /// Pages that are read on this thread before other connections get a turn.
@@ -38,7 +38,7 @@ const STREAMED_BYTES: usize = 256 << 10;
 /// How often a fetch may begin. It begins again if the string is replaced meanwhile.
 const BEGINNINGS_MAX: u32 = 4;
 /// Time between two checks for room, in milliseconds.
-const ROOM_EVERY_MS: u64 = 20;
+const RESERVE_EVERY_MS: u64 = 20;
 
 const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while commands for its key were sent behind this \
                          GET: send them when GET is answered";
@@ -46,46 +46,23 @@ const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while comm
 /// The strings that a door fetches in parts.
 pub(crate) struct Downloading {
     /// Bytes of the strings that are under way.
-    bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    pool: Arc<FixedPool>,
     /// Limits for `\0GET`: if no command follows, and otherwise.
     whole_max: [[u8; 4]; 2],
 }
 
 impl Downloading {
     pub fn new(config: &Config) -> Self {
-        let (short, long) = (config.limits.long_bytes_min, config.whole_reply_bytes_max);
+        let (short, large) = (config.limits.large_bytes_min, config.whole_reply_bytes_max);
         Downloading {
-            bytes: Arc::default(),
-            bytes_max: config.downloads_bytes_max,
-            whole_max: [short, long.max(short)].map(download::whole_max),
+            pool: FixedPool::new(config.downloads_bytes_max),
+            whole_max: [short, large.max(short)].map(download::whole_max),
         }
     }
 
     /// Reserves room for a string, if there is enough. A single string always gets room.
-    fn reserve(&self, bytes: usize) -> Option<Room> {
-        let with = |held: usize| {
-            let sum = held.saturating_add(bytes);
-            (held == 0 || sum <= self.bytes_max).then_some(sum)
-        };
-        let order = Ordering::Relaxed;
-        self.bytes.fetch_update(order, order, with).ok()?;
-        Some(Room {
-            of: self.bytes.clone(),
-            bytes,
-        })
-    }
-}
-
-/// Reserved room, which is given back on drop.
-struct Room {
-    of: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl Drop for Room {
-    fn drop(&mut self) {
-        self.of.fetch_sub(self.bytes, Ordering::Relaxed);
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        Reservation::of(self.pool.clone(), bytes)
     }
 }
 
@@ -99,7 +76,7 @@ pub(crate) struct Download {
     /// A command behind the `GET` has read the key.
     overtaken: bool,
     beginnings: u32,
-    room: Option<Room>,
+    reservation: Option<Reservation>,
     /// When the next request is due; `None` while one is unanswered.
     due_ms: Option<u64>,
     /// The fetch fails if there is no room by this time.
@@ -117,8 +94,8 @@ enum Next {
 impl Download {
     /// Takes in a range's answer to `GET`: the string is long. `overtaken`: a command behind the `GET` has read the key.
     #[cold]
-    pub(crate) fn start(answer: Large, overtaken: bool) -> Stage {
-        let Large::Long { length, stamp } = answer else {
+    pub(crate) fn start(answer: Fetched, overtaken: bool) -> Stage {
+        let Fetched::Large { length, stamp } = answer else {
             return Stage::Done(unreadable());
         };
         Stage::running(Download {
@@ -128,7 +105,7 @@ impl Download {
             next: Next::Page(0),
             overtaken,
             beginnings: 1,
-            room: None,
+            reservation: None,
             due_ms: Some(0),
             deadline_ms: None,
         })
@@ -136,13 +113,13 @@ impl Download {
 
     /// As [`start`](Self::start), for a `GET` behind which commands may have started.
     #[cold]
-    pub(crate) fn start_late(pipeline: &Pipeline, number: u64, answer: Large) -> Stage {
+    pub(crate) fn start_late(pipeline: &Pipeline, number: u64, answer: Fetched) -> Stage {
         let Some(get) = pipeline.command(number) else {
             return Stage::Done(unreadable());
         };
-        match pipeline.did_behind(number, &keys::record_key(get.context.db, &get.args[1])) {
-            Did::Write => Stage::Done(reply::error(OVERTAKEN)),
-            did => Download::start(answer, did == Did::Read),
+        match pipeline.access_behind(number, &keys::record_key(get.context.db, &get.args[1])) {
+            Access::Write => Stage::Done(reply::error(OVERTAKEN)),
+            access => Download::start(answer, access == Access::Read),
         }
     }
 
@@ -160,25 +137,25 @@ impl Download {
     }
 
     /// Requests the next part of the string, if there is memory for it.
-    fn ask_for_part(&mut self, env: &mut Env<'_>) -> Step {
+    fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> Step {
         let busy = |why: &str| Step::Reply(door_error(&DoorError::Busy(why.into())));
-        let (door, now_ms) = (env.door, env.now_ms);
+        let (door, now_ms) = (cx.door, cx.now_ms);
         let deadline_ms = now_ms + door.config.deadline_ms;
-        if self.room.is_none() {
-            self.room = door.downloading.reserve(self.length as usize);
+        if self.reservation.is_none() {
+            self.reservation = door.downloading.reserve(self.length as usize);
         }
-        if self.room.is_none() {
+        if self.reservation.is_none() {
             if now_ms >= *self.deadline_ms.get_or_insert(deadline_ms) {
                 return busy("too many long strings are being read through this node");
             }
-            self.due_ms = Some(now_ms + ROOM_EVERY_MS);
+            self.due_ms = Some(now_ms + RESERVE_EVERY_MS);
             return Step::Running;
         }
         if !door.node.has_memory_for(0) {
             return busy("this node has too little memory for so long a string");
         }
         self.due_ms = None;
-        let get = &*env.command;
+        let get = &*cx.command;
         let id = CallId {
             command: get.number,
             part: 0,
@@ -187,9 +164,9 @@ impl Download {
         let question = self.question(get, &door.downloading.whole_max[0]);
         let mut call = Call::new(id, key, EvaluatorId::REDIS, true, question, deadline_ms);
         call.patient = true;
-        env.calls.refresh();
-        let route = env.calls.lookup(&call.key);
-        match env.calls.start(call, route, now_ms, env.stores) {
+        cx.calls.refresh();
+        let route = cx.calls.lookup(&call.key);
+        match cx.calls.start(call, route, now_ms, cx.stores) {
             Some(answer) => self.answered(Answer::decode(answer)),
             None => Step::Running,
         }
@@ -201,7 +178,7 @@ impl Download {
             length: self.length,
             at: None,
             pieces: std::mem::take(&mut self.pieces),
-            _room: self.room.take(),
+            _reservation: self.reservation.take(),
         }))
     }
 
@@ -211,7 +188,7 @@ impl Download {
             return Step::Reply(answer.into_reply().1);
         };
         match (self.next, answer) {
-            (Next::Page(_), Large::Pieces { next, pieces }) => {
+            (Next::Page(_), Fetched::Pieces { next, pieces }) => {
                 self.pieces.extend(pieces);
                 self.next = match next {
                     0 if self.stamp.is_empty() => Next::Mend,
@@ -219,12 +196,12 @@ impl Download {
                     next => Next::Page(next),
                 };
             }
-            (Next::Seal, Large::Sealed) => return self.complete(),
+            (Next::Seal, Fetched::Sealed) => return self.complete(),
             (Next::Page(_) | Next::Seal, _) if self.overtaken => {
                 return Step::Reply(reply::error(OVERTAKEN))
             }
             (Next::Page(_) | Next::Seal, _) => self.next = Next::Mend,
-            (_, Large::Pieces { next, pieces }) => {
+            (_, Fetched::Pieces { next, pieces }) => {
                 self.pieces.extend(pieces);
                 self.length = next;
                 return self.complete();
@@ -252,12 +229,12 @@ impl Job for Download {
         Holds::LaterCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::NoKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: Heard, _: &mut Env<'_>) -> Step {
-        let Heard::Call(outcome) = heard else {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
+        let JobInput::Call(outcome) = heard else {
             return Step::Running;
         };
         match outcome.result {
@@ -271,15 +248,15 @@ impl Job for Download {
     }
 
     /// Requests parts until a request is unanswered, the string is complete, or other connections are due.
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         for _ in 0..PAGES_PER_TURN {
             if self
-                .next_timer(env.is_first)
-                .is_none_or(|due_ms| due_ms > env.now_ms)
+                .next_timer(cx.is_first)
+                .is_none_or(|due_ms| due_ms > cx.now_ms)
             {
                 break;
             }
-            match self.ask_for_part(env) {
+            match self.ask_for_chunk(cx) {
                 Step::Running => {}
                 step => return step,
             }
@@ -295,7 +272,7 @@ pub(crate) struct Streamed {
     at: Option<u64>,
     pieces: BTreeMap<u32, Bytes>,
     /// Keeps the room as long as the pieces exist.
-    _room: Option<Room>,
+    _reservation: Option<Reservation>,
 }
 
 impl Streamed {

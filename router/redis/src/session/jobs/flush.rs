@@ -8,10 +8,10 @@
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
 use super::keyspace_scan::{AfterPage, KeyspaceScan};
-use super::{Env, Heard, Job, Step};
+use super::{Job, JobContext, JobInput, Step};
 use crate::reply::is_error;
 use crate::session::door_error;
-use crate::session::pipeline::{Holds, Uses};
+use crate::session::pipeline::{Holds, KeysUsed};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::EvaluatorId;
@@ -39,12 +39,12 @@ pub(crate) struct Flush {
 }
 
 impl Flush {
-    /// Carries out `walk`.
-    pub fn new(walk: KeyspaceScan) -> Self {
+    /// Carries out `keyspace_scan`.
+    pub fn new(keyspace_scan: KeyspaceScan) -> Self {
         Flush {
-            name: walk.name(),
+            name: keyspace_scan.name(),
             may_ask: true,
-            due: [walk].into(),
+            due: [keyspace_scan].into(),
             asked: BTreeMap::new(),
             calls: 0,
             may_have_removed: false,
@@ -53,32 +53,39 @@ impl Flush {
     }
 
     /// Asks for the pages that are due, at most one of each range.
-    fn ask(&mut self, env: &mut Env<'_>) {
-        let (command, calls) = (env.command.number, &mut *env.calls);
-        let deadline_ms = env.now_ms + env.door.config.deadline_ms;
+    fn ask(&mut self, cx: &mut JobContext<'_>) {
+        let (command, calls) = (cx.command.number, &mut *cx.calls);
+        let deadline_ms = cx.now_ms + cx.door.config.deadline_ms;
         calls.refresh();
         let mut later = VecDeque::new();
         while self.failure.is_none() && self.asked.len() < PAGES_MAX {
-            let Some(mut walk) = self.due.pop_front() else {
+            let Some(mut keyspace_scan) = self.due.pop_front() else {
                 break;
             };
-            let route = calls.lookup(walk.at());
+            let route = calls.lookup(keyspace_scan.at());
             let range = route.as_ref().map(|route| &route.range);
             if !calls.is_clear(range) {
-                later.push_back(walk);
+                later.push_back(keyspace_scan);
                 continue;
             }
             if let Some(range) = range {
-                self.due.extend(walk.split_off(&range.end));
+                self.due.extend(keyspace_scan.split_off(&range.end));
             }
             self.calls = self.calls.wrapping_add(1);
             let part = self.calls;
-            let (id, key) = (CallId { command, part }, walk.at().clone());
-            let mut call = Call::new(id, key, EvaluatorId::REDIS, false, walk.page(), deadline_ms);
+            let (id, key) = (CallId { command, part }, keyspace_scan.at().clone());
+            let mut call = Call::new(
+                id,
+                key,
+                EvaluatorId::REDIS,
+                false,
+                keyspace_scan.page(),
+                deadline_ms,
+            );
             call.patient = true;
-            self.asked.insert(part, walk);
+            self.asked.insert(part, keyspace_scan);
             // Only reads are answered at once.
-            calls.start(call, route, env.now_ms, env.stores);
+            calls.start(call, route, cx.now_ms, cx.stores);
         }
         self.due.append(&mut later);
     }
@@ -91,15 +98,15 @@ impl Flush {
         page: Result<Bytes, DoorError>,
         range_end: &Bytes,
     ) -> Option<Bytes> {
-        let mut walk = self.asked.remove(&part)?;
-        match page.map(|page| walk.on_page(&page, range_end)) {
+        let mut keyspace_scan = self.asked.remove(&part)?;
+        match page.map(|page| keyspace_scan.on_page(&page, range_end)) {
             Ok(AfterPage::Reply(error)) if is_error(&error) => {
                 self.failure.get_or_insert(Ok(error));
             }
             Ok(after) => {
                 self.may_have_removed = true;
                 self.due
-                    .extend(matches!(after, AfterPage::Again).then_some(walk));
+                    .extend(matches!(after, AfterPage::Again).then_some(keyspace_scan));
             }
             Err(error) => {
                 self.may_have_removed |= error.may_have_effect();
@@ -126,12 +133,12 @@ impl Job for Flush {
         Holds::AllCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::NoKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: Heard, _: &mut Env<'_>) -> Step {
-        let Heard::Call(outcome) = heard else {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
+        let JobInput::Call(outcome) = heard else {
             return Step::Running;
         };
         self.may_ask = true;
@@ -143,9 +150,9 @@ impl Job for Flush {
         self.may_ask.then_some(0)
     }
 
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         if std::mem::take(&mut self.may_ask) {
-            self.ask(env);
+            self.ask(cx);
         }
         Step::Running
     }
@@ -168,9 +175,12 @@ mod tests {
     ) -> String {
         let args = [Bytes::from("FLUSHALL")];
         let spec = spec::lookup(&args[0]).unwrap();
-        let walk = || KeyspaceScan::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
-        let mut flush = Flush::new(walk());
-        flush.asked.extend([(1, walk()), (2, walk())]);
+        let keyspace_scan =
+            || KeyspaceScan::in_transaction(spec, &args, 0, Protocol::Resp2, 0).unwrap();
+        let mut flush = Flush::new(keyspace_scan());
+        flush
+            .asked
+            .extend([(1, keyspace_scan()), (2, keyspace_scan())]);
         let end = Bytes::new();
         assert_eq!(
             flush.on_page(2, second.map(Bytes::from), &end),

@@ -7,13 +7,14 @@ use super::Step;
 use crate::cross_range::Wait;
 use crate::reply as parse;
 use bytes::Bytes;
+use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
 
 /// Whether the command is an `XREAD` that waits and still has a `$`.
 pub(crate) fn has_open_end(spec: &Spec, args: &[Bytes]) -> bool {
-    let reads = spec.group == Group::Stream && spec.name == "xread";
-    reads && Follow::parse(args).is_some_and(|follow| follow.has_open_end(args))
+    spec.plan == Plan::ReadStreams
+        && Follow::parse(args).is_some_and(|follow| follow.has_open_end(args))
 }
 
 /// The same wait, but for entries if the command reads streams.

@@ -6,7 +6,7 @@
 
 use crate::reply as parse;
 use bytes::Bytes;
-use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::internal::records;
 use rangekv_model_redis::reply::{self, Reply};
@@ -40,14 +40,14 @@ pub(crate) struct Gather {
     args: Vec<Bytes>,
     /// Positions of its keys among the arguments.
     positions: Vec<usize>,
-    parts: Vec<RangePart>,
+    parts: Vec<SubCommand>,
     unanswered: usize,
     /// An error reply to a part, which becomes the reply to the whole command.
     failed: Option<Bytes>,
 }
 
 #[derive(Debug)]
-struct RangePart {
+struct SubCommand {
     /// Indexes into `positions`.
     of: Vec<u32>,
     reply: Option<Bytes>,
@@ -122,8 +122,8 @@ impl Gather {
         }
     }
 
-    /// Adds a part over the keys with these indexes. Returns its command.
-    pub fn add(&mut self, of: Vec<u32>) -> Bytes {
+    /// Adds a part over the keys with these indexes. Returns the arguments of its command.
+    pub fn add(&mut self, of: Vec<u32>) -> Vec<Bytes> {
         let args: Vec<Bytes> = match self.merge {
             // A part of LCS has one key. LCS is not split if one range holds both keys.
             Merge::Lcs => {
@@ -143,9 +143,9 @@ impl Gather {
                 )
                 .collect(),
         };
-        self.parts.push(RangePart { of, reply: None });
+        self.parts.push(SubCommand { of, reply: None });
         self.unanswered += 1;
-        encode_command(self.protocol, self.db, &args)
+        args
     }
 
     /// Takes in the reply to a part. Returns the whole reply if it was the last part.
@@ -191,12 +191,12 @@ impl Gather {
                 let mut bytes = 16;
                 for part in &self.parts {
                     let reply = part.reply.as_ref()?;
-                    let of_part = parse::array(reply)?;
-                    if of_part.len() != part.of.len() {
+                    let of_sub_command = parse::array(reply)?;
+                    if of_sub_command.len() != part.of.len() {
                         return None;
                     }
                     bytes += reply.len();
-                    for (i, element) in part.of.iter().zip(of_part) {
+                    for (i, element) in part.of.iter().zip(of_sub_command) {
                         elements[*i as usize] = element;
                     }
                 }

@@ -17,7 +17,7 @@ const RECORDS_MAX: u64 = 100_000;
 /// Most pages that are requested. Each range takes at least one.
 const PAGES_MAX: u32 = 1_000;
 /// How long a range may take to answer, in milliseconds, before `INFO` leaves the figures out.
-const PATIENCE_MS: u64 = 500;
+const TIME_BUDGET_MS: u64 = 500;
 
 /// The counts so far.
 #[derive(Debug)]
@@ -47,8 +47,8 @@ impl KeyspaceFigures {
     }
 
     /// How long a page may take, in milliseconds; `None` = as long as a command.
-    pub fn patience_ms(&self) -> Option<u64> {
-        (!self.insists).then_some(PATIENCE_MS)
+    pub fn time_budget_ms(&self) -> Option<u64> {
+        (!self.insists).then_some(TIME_BUDGET_MS)
     }
 
     /// The reply if a range does not answer; `None` = an error.
@@ -183,11 +183,11 @@ mod tests {
     fn only_an_info_that_insists_is_told_an_error() {
         let insists = KeyspaceFigures::new(true, "x".into());
         assert_eq!(
-            (insists.patience_ms(), insists.without(Protocol::Resp2)),
+            (insists.time_budget_ms(), insists.without(Protocol::Resp2)),
             (None, None)
         );
         let usual = KeyspaceFigures::new(false, "x".into());
-        assert_eq!(usual.patience_ms(), Some(PATIENCE_MS));
+        assert_eq!(usual.time_budget_ms(), Some(TIME_BUDGET_MS));
         let without = usual.without(Protocol::Resp2).expect("the rest");
         assert_eq!(&without[..], b"$1\r\nx\r\n");
     }

@@ -15,10 +15,10 @@
 use super::flush::Flush;
 use super::keyspace::KeyspaceFigures;
 use super::scan::Scan;
-use super::{Env, Heard, Job, Step};
+use super::{Job, JobContext, JobInput, Step};
 use crate::reply as parse;
 use crate::session::commands::info;
-use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{door_error, Session};
 use bytes::{Bytes, BytesMut};
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -28,6 +28,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::table::action::{Action, Visit};
 use rangekv_model_redis::table::spec::{Scope, Spec};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId, Outcome};
@@ -110,40 +111,41 @@ impl KeyspaceScan {
         bytes_max: usize,
     ) -> Result<Self, Bytes> {
         let mut at = keys::slot_start(0);
-        let kind = match spec.name {
-            "dbsize" => Kind::Count { keys: 0 },
-            "keys" => Kind::Keys {
+        let Action::Visit(action) = spec.action else {
+            return Err(reply::error(&format!(
+                "ERR '{}' does not scan a keyspace",
+                spec.name
+            )));
+        };
+        let kind = match action {
+            Visit::DbSize => Kind::Count { keys: 0 },
+            Visit::Keys => Kind::Keys {
                 pattern: paging::pattern(&args[1]),
                 count: 0,
                 found: BytesMut::new(),
                 bytes_max,
             },
-            "flushdb" | "flushall" => {
+            Visit::FlushDb | Visit::FlushAll => {
                 let is = |name: &[u8]| args.get(1).is_some_and(|a| a.eq_ignore_ascii_case(name));
                 if args.len() > 2 || (args.len() == 2 && !is(b"sync") && !is(b"async")) {
                     return Err(CommandError::Syntax.to_reply());
                 }
                 Kind::Flush {
-                    all: spec.name == "flushall",
+                    all: action == Visit::FlushAll,
                     names_end: false,
                 }
             }
-            "randomkey" => {
+            Visit::RandomKey => {
                 at = keys::slot_start((seed % u64::from(keys::SLOTS)) as u16);
                 Kind::Random {
                     origin: at.clone(),
                     wrapped: false,
                 }
             }
-            "scan" => {
+            Visit::Scan => {
                 let scan = Scan::new(args)?;
                 at = scan.start();
                 Kind::Scan(scan)
-            }
-            other => {
-                return Err(reply::error(&format!(
-                    "ERR '{other}' does not walk a keyspace"
-                )))
             }
         };
         Ok(KeyspaceScan {
@@ -289,9 +291,9 @@ impl KeyspaceScan {
     }
 
     /// The most that a page may take, in milliseconds, if that is less than a command may take.
-    pub fn patience_ms(&self) -> Option<u64> {
+    pub fn time_budget_ms(&self) -> Option<u64> {
         match &self.kind {
-            Kind::Info(figures) => figures.patience_ms(),
+            Kind::Info(figures) => figures.time_budget_ms(),
             _ => None,
         }
     }
@@ -518,13 +520,13 @@ impl Job for Scanning {
         Holds::AllCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::NoKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: Heard, _: &mut Env<'_>) -> Step {
+    fn on_response(&mut self, heard: JobInput, _: &mut JobContext<'_>) -> Step {
         match heard {
-            Heard::Call(outcome) => self.on_page(outcome),
+            JobInput::Call(outcome) => self.on_page(outcome),
             _ => Step::Running,
         }
     }
@@ -534,25 +536,26 @@ impl Job for Scanning {
     }
 
     /// Requests pages until a request is unanswered, the scan is over, or other connections are due.
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         for _ in 0..PAGES_PER_TURN {
             if !std::mem::take(&mut self.is_due) {
                 break;
             }
-            let most_ms = env.door.config.deadline_ms;
-            let deadline_ms = env.now_ms + self.scan.patience_ms().unwrap_or(most_ms).min(most_ms);
+            let most_ms = cx.door.config.deadline_ms;
+            let deadline_ms =
+                cx.now_ms + self.scan.time_budget_ms().unwrap_or(most_ms).min(most_ms);
             let id = CallId {
-                command: env.command.number,
+                command: cx.command.number,
                 part: 0,
             };
             let (key, page) = (self.scan.at().clone(), self.scan.page());
             let mut call = Call::new(id, key, EvaluatorId::REDIS, true, page, deadline_ms);
             call.patient = true;
-            env.calls.refresh();
-            let route = env.calls.lookup(&call.key);
-            let outcome = env
+            cx.calls.refresh();
+            let route = cx.calls.lookup(&call.key);
+            let outcome = cx
                 .calls
-                .start_for_outcome(call, route, env.now_ms, env.stores);
+                .start_for_outcome(call, route, cx.now_ms, cx.stores);
             match outcome.map(|outcome| self.on_page(outcome)) {
                 None | Some(Step::Running) => {}
                 Some(step) => return step,

@@ -34,7 +34,7 @@ pub(crate) mod scan;
 pub(crate) mod upload;
 
 use super::ending::Ending;
-use super::pipeline::{Holds, Pending, Uses};
+use super::pipeline::{Holds, KeysUsed, Pending};
 use super::{Client, Door};
 use bytes::Bytes;
 use download::Streamed;
@@ -51,17 +51,17 @@ pub(crate) trait Job: Send {
     fn holds(&self) -> Holds;
 
     /// The keys that the job may read or write, as far as an earlier `GET` can be in flight beside it.
-    fn uses(&self) -> Uses;
+    fn uses(&self) -> KeysUsed;
 
     /// Takes in a response. A job ignores responses to requests that it has not sent.
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step;
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step;
 
     /// When [`on_timer`](Self::on_timer) has something to do. `is_first`: all earlier commands are answered. A job that holds
     /// nothing back is asked once, when it starts.
     fn next_timer(&self, is_first: bool) -> Option<u64>;
 
     /// Does what is due. It may be called at any time. A job that holds something back gets a call in each turn.
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step;
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step;
 
     /// Whether the job has read nothing that will be part of the reply.
     fn only_waits(&self) -> bool {
@@ -75,7 +75,7 @@ pub(crate) trait Job: Send {
 }
 
 /// A response for a job.
-pub(crate) enum Heard {
+pub(crate) enum JobInput {
     /// A call through the dispatcher has ended.
     Call(Outcome),
     /// The response with this token, to a request of some transaction across ranges.
@@ -103,7 +103,7 @@ pub(crate) enum Step {
 }
 
 /// What a job may use.
-pub(crate) struct Env<'a> {
+pub(crate) struct JobContext<'a> {
     pub command: &'a mut Pending,
     /// All earlier commands are answered.
     pub is_first: bool,
@@ -116,7 +116,7 @@ pub(crate) struct Env<'a> {
     pub stores: &'a dyn Stores,
 }
 
-impl<'a> Env<'a> {
+impl<'a> JobContext<'a> {
     /// What a transaction across ranges may use.
     fn io(&self) -> Io<'a> {
         Io {

@@ -4,20 +4,20 @@
 //! [`Executed`](crate::session::commands::transaction::Executed) for such commands in a transaction.
 
 use super::blocking::UNBLOCKED;
-use super::{Env, Heard, Job, Step};
+use super::{Job, JobContext, JobInput, Step};
 use crate::session::commands::clients::{Interruption, Waits};
-use crate::session::pipeline::{Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{token, NodeRequest, Session};
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 
 /// A [`NodeRequest`] that the process has yet to answer.
-pub(crate) struct Requested {
+pub(crate) struct NodeRequestJob {
     /// It is a `WAIT`, which `CLIENT UNBLOCK` can end.
     waits: Option<Waits>,
 }
 
-impl Requested {
+impl NodeRequestJob {
     /// Hands a request to the process.
     pub(crate) fn start(session: &mut Session, command: &Pending, request: NodeRequest) -> Stage {
         if !session.may_start(command, WaitsFor::AllCalls) {
@@ -31,31 +31,31 @@ impl Requested {
                 session.ending.is_closing = true;
                 Stage::Done(Bytes::new())
             }
-            None => Stage::running(Requested {
+            None => Stage::running(NodeRequestJob {
                 waits: waits.then(|| session.client.begin_wait()),
             }),
         }
     }
 
-    fn interruption(&self, env: &Env<'_>) -> Option<Interruption> {
-        self.waits.as_ref().and(env.client.interruption())
+    fn interruption(&self, cx: &JobContext<'_>) -> Option<Interruption> {
+        self.waits.as_ref().and(cx.client.interruption())
     }
 }
 
-impl Job for Requested {
+impl Job for NodeRequestJob {
     fn holds(&self) -> Holds {
         Holds::AllCommands
     }
 
-    fn uses(&self) -> Uses {
-        Uses::NoKey
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::NoKey
     }
 
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
-        let Heard::OwnNode { reply, .. } = heard else {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let JobInput::OwnNode { reply, .. } = heard else {
             return Step::Running;
         };
-        Step::NodeReply(match self.interruption(env) {
+        Step::NodeReply(match self.interruption(cx) {
             Some(Interruption::Error) => reply::error(UNBLOCKED),
             Some(Interruption::Timeout) | None => reply,
         })
@@ -67,9 +67,9 @@ impl Job for Requested {
     }
 
     /// Lets a `WAIT` answer with what it has counted, if `CLIENT UNBLOCK` says so.
-    fn on_timer(&mut self, env: &mut Env<'_>) -> Step {
-        if self.interruption(env).is_some() {
-            env.ending.end_current_wait();
+    fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
+        if self.interruption(cx).is_some() {
+            cx.ending.end_current_wait();
         }
         Step::Running
     }

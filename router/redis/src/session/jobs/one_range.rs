@@ -6,13 +6,14 @@
 use super::blocking::may_block;
 use super::cross_range::{self, CrossRange};
 use super::download::Download;
-use super::{Env, Heard, Job, Step};
+use super::{Job, JobContext, JobInput, Step};
 use crate::session::drive::after_reply;
-use crate::session::pipeline::{Context, Holds, Pending, Stage, Uses, WaitsFor};
+use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{door_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author};
+use rangekv_model_redis::table::action::Action;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, CallId};
@@ -45,7 +46,7 @@ impl OneRange {
             return Stage::Waiting;
         }
         let (spec, Context { db, protocol, .. }) = (command.spec, command.context);
-        let is_get = spec.name == "get";
+        let is_get = spec.action == Action::Get;
         let reads_alone = is_get && session.reads_alone();
         let encoded = if is_get {
             session.get_command(protocol, db, &command.args[1], reads_alone)
@@ -71,7 +72,7 @@ impl OneRange {
         let reply = match Answer::decode(answer) {
             Answer::Done(reply) => reply,
             Answer::NeedsOtherRanges if cross_range::may_reach_out(spec) => {
-                command.history().needs_other_ranges = true;
+                command.state().needs_other_ranges = true;
                 let keys = cross_range::record_keys(spec, db, &command.args);
                 return CrossRange::start(session, command, keys, now_ms, stores);
             }
@@ -90,18 +91,18 @@ impl Job for OneRange {
     }
 
     #[inline]
-    fn uses(&self) -> Uses {
-        Uses::ItsKeys
+    fn uses(&self) -> KeysUsed {
+        KeysUsed::ItsKeys
     }
 
     #[inline]
-    fn on_response(&mut self, heard: Heard, env: &mut Env<'_>) -> Step {
-        let Heard::Call(outcome) = heard else {
+    fn on_response(&mut self, heard: JobInput, cx: &mut JobContext<'_>) -> Step {
+        let JobInput::Call(outcome) = heard else {
             return Step::Running;
         };
         match outcome.result.map(Answer::decode) {
-            Ok(Answer::NeedsOtherRanges) if cross_range::may_reach_out(env.command.spec) => {
-                env.command.history().needs_other_ranges = true;
+            Ok(Answer::NeedsOtherRanges) if cross_range::may_reach_out(cx.command.spec) => {
+                cx.command.state().needs_other_ranges = true;
                 Step::StartAgain
             }
             Ok(answer) => Step::Evaluated(answer),
@@ -114,7 +115,7 @@ impl Job for OneRange {
         None
     }
 
-    fn on_timer(&mut self, _: &mut Env<'_>) -> Step {
+    fn on_timer(&mut self, _: &mut JobContext<'_>) -> Step {
         Step::Running
     }
 }

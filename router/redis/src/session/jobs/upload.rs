@@ -27,7 +27,7 @@ use rangekv_router::stores::Stores;
 use std::collections::VecDeque;
 
 /// Most parts of a value that are kept until they are confirmed.
-const PARTS_MAX: usize = 16;
+const CHUNKS_MAX: usize = 16;
 /// How often in a row sending parts may fail. Each attempt may take as long as a command.
 const FAILURES_MAX: u32 = 2;
 
@@ -60,8 +60,8 @@ struct Arriving {
     /// The last bytes received, fewer than a part.
     gathered: BytesMut,
     /// Parts that are not confirmed. The first begins at `upload.length`.
-    parts: VecDeque<Bytes>,
-    /// How many of `parts` have been sent.
+    chunks: VecDeque<Bytes>,
+    /// How many of `chunks` have been sent.
     sent: usize,
     /// Calls that have not ended.
     in_flight: usize,
@@ -72,12 +72,12 @@ struct Arriving {
 }
 
 impl Arriving {
-    fn take_in(&mut self, bytes: &[u8], part_bytes: usize) {
+    fn take_in(&mut self, bytes: &[u8], chunk_bytes: usize) {
         self.missing -= bytes.len();
         self.gathered.extend_from_slice(bytes);
-        while self.gathered.len() >= part_bytes || self.missing == 0 && !self.gathered.is_empty() {
-            let length = self.gathered.len().min(part_bytes);
-            self.parts
+        while self.gathered.len() >= chunk_bytes || self.missing == 0 && !self.gathered.is_empty() {
+            let length = self.gathered.len().min(chunk_bytes);
+            self.chunks
                 .push_back(self.gathered.split_to(length).freeze());
         }
     }
@@ -92,12 +92,12 @@ impl Arriving {
         match result {
             Ok(upload) => {
                 let mut confirmed = self.confirmed();
-                while let Some(part) = self.parts.front() {
+                while let Some(part) = self.chunks.front() {
                     if confirmed + part.len() as u64 > upload.length {
                         break;
                     }
                     confirmed += part.len() as u64;
-                    self.parts.pop_front();
+                    self.chunks.pop_front();
                     self.sent = self.sent.saturating_sub(1);
                     self.failures = 0;
                 }
@@ -129,7 +129,7 @@ impl Uploads {
         match &self.arriving {
             None => true,
             Some(arriving) if arriving.missing == 0 => false,
-            Some(arriving) => self.refusal.is_some() || arriving.parts.len() < PARTS_MAX,
+            Some(arriving) => self.refusal.is_some() || arriving.chunks.len() < CHUNKS_MAX,
         }
     }
 
@@ -139,7 +139,7 @@ impl Uploads {
         let is_complete = |arriving: &mut Arriving| {
             arriving.missing == 0
                 && arriving.in_flight == 0
-                && (refused || arriving.parts.is_empty())
+                && (refused || arriving.chunks.is_empty())
         };
         if let Some(arriving) = self.arriving.take_if(is_complete) {
             let upload = arriving.upload.map(|upload| (arriving.position, upload));
@@ -161,7 +161,7 @@ impl Session {
     ) -> bool {
         while self.accepts_more() {
             self.follow_users();
-            parser.set_stranger(self.is_stranger());
+            parser.set_unauthenticated(self.is_unauthenticated());
             match parser.step(buffer, args) {
                 Ok(Parsed::Command) if self.input.uploads.is_some() => {
                     self.execute_uploaded(args, now_ms, stores);
@@ -171,8 +171,8 @@ impl Session {
                     self.execute(args, now_ms, stores);
                 }
                 Ok(Parsed::Nothing) => return true,
-                Ok(Parsed::Long) if self.await_users(now_ms) => {}
-                Ok(Parsed::Long) => self.begin_long(parser, buffer),
+                Ok(Parsed::Large) if self.await_users(now_ms) => {}
+                Ok(Parsed::Large) => self.begin_large(parser, buffer),
                 Ok(Parsed::Chunk(bytes)) => self.on_chunk(&bytes, now_ms, stores),
                 Err(error) => {
                     if matches!(error, ProtocolError::RequestTooBig(_)) {
@@ -187,7 +187,7 @@ impl Session {
 
     /// Decides how a long argument is taken.
     #[cold]
-    fn begin_long(&mut self, parser: &mut Parser, buffer: &mut BytesMut) {
+    fn begin_large(&mut self, parser: &mut Parser, buffer: &mut BytesMut) {
         let can = self.transaction.queued().is_none();
         let Some((length, position, spec, key)) =
             parser.offer(buffer).map(|(length, mut arguments)| {
@@ -228,7 +228,7 @@ impl Session {
             key,
             missing: length,
             gathered: BytesMut::new(),
-            parts: VecDeque::new(),
+            chunks: VecDeque::new(),
             sent: 0,
             in_flight: 0,
             calls: 0,
@@ -244,16 +244,16 @@ impl Session {
         };
         if let Some(arriving) = &mut uploads.arriving {
             match uploads.refusal {
-                None => arriving.take_in(bytes, self.door.config.upload_part_bytes),
+                None => arriving.take_in(bytes, self.door.config.upload_chunk_bytes),
                 Some(_) => arriving.missing -= bytes.len(),
             }
         }
         uploads.end_complete();
-        self.send_parts(now_ms, stores);
+        self.send_chunks(now_ms, stores);
     }
 
     /// Sends the parts that have not been sent, or must be sent again.
-    pub(crate) fn send_parts(&mut self, now_ms: u64, stores: &dyn Stores) {
+    pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn Stores) {
         // Otherwise the waiting commands would have to wait for the parts, too.
         let number = self.pipeline.next_number();
         if !self.pipeline.is_next(number) {
@@ -270,7 +270,7 @@ impl Session {
         let Some(arriving) = &mut uploads.arriving else {
             return;
         };
-        while let Some(part) = arriving.parts.get(arriving.sent).cloned() {
+        while let Some(part) = arriving.chunks.get(arriving.sent).cloned() {
             // The answer to the first part gives the version for the parts behind it.
             if arriving.upload.is_none() && arriving.in_flight > 0 {
                 return;
@@ -280,7 +280,7 @@ impl Session {
             if !self.calls.admits(route.as_deref()) {
                 return;
             }
-            let before = arriving.parts.iter().take(arriving.sent);
+            let before = arriving.chunks.iter().take(arriving.sent);
             let offset = arriving.confirmed() + before.map(|part| part.len() as u64).sum::<u64>();
             let version = arriving.upload.map(|upload| upload.version);
             let args = upload::part(&arriving.key, version, offset, part);
@@ -307,7 +307,7 @@ impl Session {
     }
 
     /// Takes in the outcome of a part's call.
-    pub(crate) fn part_ended(&mut self, outcome: Outcome) {
+    pub(crate) fn chunk_ended(&mut self, outcome: Outcome) {
         let Some(uploads) = &mut self.input.uploads else {
             return;
         };
@@ -329,7 +329,7 @@ impl Session {
         }
         if let Some(refusal) = refusal {
             uploads.refusal.get_or_insert(refusal);
-            arriving.parts.clear();
+            arriving.chunks.clear();
             arriving.gathered = BytesMut::new();
         }
         uploads.end_complete();

@@ -1,0 +1,51 @@
+//! Transactions over several ranges.
+//!
+//! One that writes is a `Command::All` in each range. If it has a token, there is a `Command::Claim` in the range where
+//! the token's record belongs. If an operation fails in one of them, or if the token was claimed before, the transaction
+//! is [refused](Txn::refuse) everywhere.
+//!
+//! One that only reads asks each range for its items and a stamp (`Command::Look`), then whether the items are unchanged
+//! since (`Command::AreUnchanged`).
+
+use super::command::{Operation, Reply};
+use super::effects::Effects;
+use super::evaluate::{invalid_key, is_inside, key_of, together, Stop};
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Txn, View};
+
+/// Reads items, and watches them from now on.
+pub(super) fn look(
+    context: &Context<'_>,
+    operations: &[Operation],
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let mut stamp = None;
+    for one in operations {
+        stamp = txn.watch(key_of(&one.table, &one.item).ok_or_else(invalid_key)?);
+    }
+    let Some(stamp) = stamp else {
+        return Err(Stop::Failed("only a leader can watch items".into()));
+    };
+    match together(context, operations, &mut Effects::default(), txn)? {
+        Reply::Ended(ended) => Ok(Reply::Looked(stamp, ended)),
+        other => Ok(other),
+    }
+}
+
+/// Whether items are unchanged since their stamps.
+pub(super) fn are_unchanged(
+    context: &Context<'_>,
+    items: &[(Bytes, Bytes)],
+    txn: &mut Txn<'_>,
+) -> Result<Reply, Stop> {
+    let mut all = true;
+    for (key, stamp) in items {
+        if !is_inside(context, key) {
+            return Err(Stop::OutsideRange);
+        }
+        // A leader lets nobody read what a transaction has locked.
+        txn.get(key);
+        all &= txn.is_unchanged(key, stamp);
+    }
+    Ok(Reply::Unchanged(all))
+}

@@ -1,0 +1,64 @@
+//! A piece of a command across ranges, with the `keymiss` events of the whole command.
+//!
+//! The router cuts such a command into other commands: `COPY` asks whether its destination `EXISTS`, and takes its source by an
+//! internal command. By themselves these would report the wrong keys as missing.
+//!
+//! ```text
+//! \0PIECE | n | (record key) × n | a command        →  the command's reply
+//! ```
+//!
+//! Each of the `n` keys gets the event if it is missing. The command itself reports none. Routers send this only while somebody
+//! listens for `keymiss`, and from [`ClusterVersion::PIECES`](rangekv_proto::ClusterVersion::PIECES) on.
+
+use super::Internal;
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::number::parse_int;
+use bytes::Bytes;
+
+/// The arguments that run `command`, and report those of the record keys `read` that are missing.
+pub fn arguments(read: Vec<Bytes>, command: &[Bytes]) -> Vec<Bytes> {
+    let head = [Internal::Piece.arg(), read.len().to_string().into()];
+    head.into_iter()
+        .chain(read)
+        .chain(command.iter().cloned())
+        .collect()
+}
+
+/// The keys and the command. `None` if the arguments are malformed, or if the command is a piece again.
+fn split(args: &[Bytes]) -> Option<(&[Bytes], &[Bytes])> {
+    let count = usize::try_from(parse_int(args.get(1)?)?).ok()?;
+    let (read, command) = args[2..].split_at_checked(count)?;
+    (Internal::parse(command.first()?) != Some(Internal::Piece)).then_some((read, command))
+}
+
+pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    split(args).map_or(Vec::new(), |(_, command)| crate::record_keys(db, command))
+}
+
+pub(super) fn may_grow(args: &[Bytes]) -> bool {
+    split(args).is_some_and(|(_, command)| crate::may_grow(command))
+}
+
+pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+    let (read, command) = split(call.args).ok_or(CommandError::Syntax)?;
+    // Only the command's own reads count as lookups.
+    call.writes = true;
+    for key in read {
+        call.reported_if_missing = vec![key.clone()];
+        call.read(key);
+    }
+    let mut inner = Call {
+        reports_misses: false,
+        ..Call::new(
+            call.context,
+            call.protocol,
+            call.db,
+            command,
+            &mut *call.txn,
+        )
+    };
+    let outcome = crate::dispatch(&mut inner);
+    call.outside |= inner.outside;
+    outcome
+}

@@ -1,0 +1,317 @@
+//! Bounds what strangers cost. A stranger is a connection that its door does not trust yet.
+//!
+//! A stranger has a deadline, and only its first bytes are read. These limits lie below TLS and HTTP, so they hold
+//! whatever those would buffer. A port has room for a number of strangers. If it is full, the oldest connection of the
+//! address with the most connections makes room. So one host can't keep the others out.
+
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::future::{poll_fn, Future};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{ready, Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep};
+
+/// Enough for a handshake with a chain of certificates, and the head of a request.
+const BYTES_MAX: u64 = 32 << 10;
+/// So many requests of HTTP/2 are a stranger's own. A dozen bytes open one, and it may hold tens of KiB.
+const REQUESTS_OWN: usize = 2;
+/// The strangers of a port share so many more. A client may send many requests before its first one is checked.
+const REQUESTS_SHARED: usize = 2048;
+/// No connection makes room before it is this old. A burst of honest clients waits in the kernel's queue instead.
+const STAY_MIN: Duration = Duration::from_millis(250);
+
+/// The strangers of one port.
+#[derive(Default)]
+pub(crate) struct PreAuthLimit(Mutex<UnauthenticatedSet>);
+
+#[derive(Default)]
+struct UnauthenticatedSet {
+    /// By address, then in the order of their arrival. No inner map is empty.
+    by_host: BTreeMap<IpAddr, BTreeMap<u64, Unauthenticated>>,
+    count: usize,
+    arrivals: u64,
+    /// How many of [`REQUESTS_SHARED`] are taken.
+    requests: usize,
+}
+
+struct Unauthenticated {
+    since: Instant,
+    /// Requests of HTTP/2 so far.
+    requests: usize,
+    /// Sending lifts the limits. Dropping ends the connection.
+    trust: oneshot::Sender<()>,
+    /// Sending lifts the limit of bytes alone.
+    read_on: Option<oneshot::Sender<()>>,
+}
+
+impl UnauthenticatedSet {
+    fn remove(&mut self, host: IpAddr, number: u64) -> Option<Unauthenticated> {
+        let of_host = self.by_host.get_mut(&host)?;
+        let unauthenticated = of_host.remove(&number)?;
+        if of_host.is_empty() {
+            self.by_host.remove(&host);
+        }
+        self.count -= 1;
+        self.requests -= unauthenticated.requests.saturating_sub(REQUESTS_OWN);
+        Some(unauthenticated)
+    }
+}
+
+impl PreAuthLimit {
+    /// Ends a connection if there are more than `count_max`. Returns false if it is too early for that.
+    pub fn make_room(&self, count_max: usize) -> bool {
+        let mut unauthenticated_set = self.0.lock();
+        if unauthenticated_set.count <= count_max {
+            return true;
+        }
+        let oldest = unauthenticated_set
+            .by_host
+            .iter()
+            .filter_map(|(host, all)| {
+                let (number, unauthenticated) = all.first_key_value()?;
+                Some((all.len(), Reverse(*number), *host, unauthenticated.since))
+            });
+        match oldest.max() {
+            Some((_, Reverse(number), host, since)) if since.elapsed() >= STAY_MIN => {
+                unauthenticated_set.remove(host, number).is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// Takes in a new connection from `host`, for `time_max` at most.
+    pub fn enter(
+        self: &Arc<Self>,
+        tcp: TcpStream,
+        host: IpAddr,
+        time_max: Duration,
+    ) -> (Watched, Ticket) {
+        let (trust, trusted) = oneshot::channel();
+        let (read_on, reads_on) = oneshot::channel();
+        let since = Instant::now();
+        let mut unauthenticated_set = self.0.lock();
+        unauthenticated_set.count += 1;
+        unauthenticated_set.arrivals += 1;
+        let number = unauthenticated_set.arrivals;
+        let of_host = unauthenticated_set.by_host.entry(host).or_default();
+        of_host.insert(
+            number,
+            Unauthenticated {
+                since,
+                requests: 0,
+                trust,
+                read_on: Some(read_on),
+            },
+        );
+        let ticket = Ticket {
+            pre_auth: self.clone(),
+            host,
+            number,
+        };
+        let standing = Standing::Unauthenticated(Limits {
+            ticket: ticket.clone(),
+            trusted,
+            reads_on: Some(reads_on),
+            deadline: Box::pin(tokio::time::sleep(time_max)),
+            bytes_left: BYTES_MAX,
+        });
+        (Watched { tcp, standing }, ticket)
+    }
+}
+
+/// Names a connection in its lobby.
+#[derive(Clone)]
+pub(crate) struct Ticket {
+    pre_auth: Arc<PreAuthLimit>,
+    host: IpAddr,
+    number: u64,
+}
+
+impl Ticket {
+    /// Lifts the connection's limits.
+    pub fn trust(&self) {
+        if let Some(unauthenticated) = self.leave() {
+            // An error says that the connection has just ended.
+            let _ = unauthenticated.trust.send(());
+        }
+    }
+
+    /// Lifts the connection's limit of bytes.
+    pub fn read_on(&self) {
+        let mut unauthenticated_set = self.pre_auth.0.lock();
+        let of_host = unauthenticated_set.by_host.get_mut(&self.host);
+        if let Some(read_on) = of_host.and_then(|all| all.get_mut(&self.number)?.read_on.take()) {
+            // An error says that the connection has just ended.
+            let _ = read_on.send(());
+        }
+    }
+
+    /// Counts `more` requests of HTTP/2. Returns whether the port has room for them.
+    pub fn add_requests(&self, more: usize) -> bool {
+        let UnauthenticatedSet {
+            by_host, requests, ..
+        } = &mut *self.pre_auth.0.lock();
+        let of_host = by_host.get_mut(&self.host);
+        let Some(unauthenticated) = of_host.and_then(|all| all.get_mut(&self.number)) else {
+            return true;
+        };
+        let shared = more.saturating_sub(REQUESTS_OWN.saturating_sub(unauthenticated.requests));
+        let has_disk_space = *requests + shared <= REQUESTS_SHARED;
+        if has_disk_space {
+            *requests += shared;
+            unauthenticated.requests += more;
+        }
+        has_disk_space
+    }
+
+    fn leave(&self) -> Option<Unauthenticated> {
+        self.pre_auth.0.lock().remove(self.host, self.number)
+    }
+}
+
+/// A TCP connection that keeps to the limits of a stranger, if it is one. One task reads and writes it.
+pub(crate) struct Watched {
+    tcp: TcpStream,
+    standing: Standing,
+}
+
+enum Standing {
+    Unauthenticated(Limits),
+    Trusted,
+    SentAway,
+}
+
+struct Limits {
+    ticket: Ticket,
+    trusted: oneshot::Receiver<()>,
+    reads_on: Option<oneshot::Receiver<()>>,
+    deadline: Pin<Box<Sleep>>,
+    bytes_left: u64,
+}
+
+impl Drop for Limits {
+    fn drop(&mut self) {
+        self.ticket.leave();
+    }
+}
+
+impl Watched {
+    /// A connection without limits.
+    pub fn trusted(tcp: TcpStream) -> Self {
+        let standing = Standing::Trusted;
+        Watched { tcp, standing }
+    }
+
+    /// The same connection without limits, even if its time is over.
+    pub fn pardoned(self) -> Self {
+        Watched::trusted(self.tcp)
+    }
+
+    pub fn into_std(self) -> io::Result<std::net::TcpStream> {
+        self.tcp.into_std()
+    }
+
+    /// Waits for the first byte, and leaves it unread.
+    pub async fn first_byte(&mut self) -> io::Result<u8> {
+        poll_fn(|context| {
+            self.watch(context)?;
+            let mut first = [0];
+            let count = ready!(self.tcp.poll_peek(context, &mut ReadBuf::new(&mut first)))?;
+            Poll::Ready(match count {
+                0 => Err(ErrorKind::UnexpectedEof.into()),
+                _ => Ok(first[0]),
+            })
+        })
+        .await
+    }
+
+    /// Fails with `TimedOut` once a stranger has to go. The task is woken when the standing changes.
+    fn watch(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if let Standing::Unauthenticated(limits) = &mut self.standing {
+            if let Some(Poll::Ready(sent)) =
+                limits.reads_on.as_mut().map(|r| Pin::new(r).poll(context))
+            {
+                limits.reads_on = None;
+                if sent.is_ok() {
+                    limits.bytes_left = u64::MAX;
+                }
+            }
+            self.standing = match Pin::new(&mut limits.trusted).poll(context) {
+                Poll::Ready(Ok(())) => Standing::Trusted,
+                Poll::Pending if limits.deadline.as_mut().poll(context).is_pending() => {
+                    return Ok(())
+                }
+                Poll::Ready(Err(_)) | Poll::Pending => Standing::SentAway,
+            };
+        }
+        match self.standing {
+            Standing::SentAway => Err(io::Error::new(
+                ErrorKind::TimedOut,
+                "the client has not authenticated in time",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.watch(context)?;
+        let Watched { tcp, standing } = &mut *self;
+        match standing {
+            // The rest waits in the kernel: the bytes so far may yet prove who the client is.
+            Standing::Unauthenticated(Limits { bytes_left: 0, .. }) => Poll::Pending,
+            Standing::Unauthenticated(Limits { bytes_left, .. }) => {
+                let mut allowed = tcp.take(*bytes_left);
+                let read = Pin::new(&mut allowed).poll_read(context, buffer);
+                *bytes_left = allowed.limit();
+                read
+            }
+            _ => Pin::new(tcp).poll_read(context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.watch(context)?;
+        Pin::new(&mut self.tcp).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.watch(context)?;
+        Pin::new(&mut self.tcp).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,400 @@
+//! Transactions over items in several ranges, as the work of a [`Run`](rangekv_router::txn::Run).
+//!
+//! A try that *spreads* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
+//! effects in other ranges. The commit brings the effects there. A try that does not spread is only a commit, which
+//! leaders refuse if it has such effects. Each kind of try is followed by the other when it turns out to be the wrong one.
+
+use super::backend::Backend;
+use super::error::{DynamoError, Exception};
+use crate::api::items::key_of;
+use crate::api::transact::{cancelled, Memory};
+use bytes::Bytes;
+use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
+use rangekv_model_dynamo::effects::Effect;
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::stream::Shard;
+use rangekv_proto::{EvaluatorId, RangeId};
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::work::{Ask, Next, Vote, Work, LOOKS_MAX};
+use rangekv_router::txn::Failure;
+use std::collections::BTreeMap;
+
+/// Carries out a transaction whose items lie in several ranges.
+pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, DynamoError> {
+    let (has_token, independent) = (items.memory.is_some(), items.independent);
+    let keys = items.keys.clone();
+    match backend.transact(Box::new(items)).await {
+        Ok(reply) => Ok(Reply::decode(&reply).unwrap_or(Reply::OutsideRange)),
+        Err(Failure::Door(error)) => Err(error.into()),
+        // The client has asked for no transaction. SDKs try again after this error.
+        Err(Failure::Conflict(_)) if independent => Err(DynamoError::new(
+            Exception::Throttling,
+            "other writes have held an item for too long",
+        )),
+        Err(Failure::Conflict(unit)) => match keys.iter().position(|key| *key == unit) {
+            None if has_token => Err(DynamoError::new(
+                Exception::TransactionInProgress,
+                "Transaction from previous request is still in progress",
+            )),
+            held => {
+                let fine = vec![Ended::Done(Done::default()); keys.len()];
+                Err(cancelled(&fine, Some(held.unwrap_or(0))))
+            }
+        },
+    }
+}
+
+/// Carries out independent operations, as [`Command::Each`] does, wherever their items and effects lie.
+pub(super) async fn each<B: Backend>(
+    backend: &B,
+    operations: Vec<Operation>,
+) -> Result<Reply, DynamoError> {
+    let read_only = operations.iter().all(|one| one.verb == Verb::Get);
+    let items = Items {
+        independent: true,
+        ..Items::new(operations, None, read_only)
+    };
+    run(backend, items.with_remote_effects(!read_only)).await
+}
+
+/// A transaction over any items.
+pub struct Items {
+    operations: Vec<Operation>,
+    /// The keys of the items.
+    keys: Vec<Bytes>,
+    memory: Option<Memory>,
+    read_only: bool,
+    /// Whether the other operations are carried out if one fails.
+    independent: bool,
+    // Of the current try:
+    has_remote_effects: bool,
+    looks: bool,
+    /// The operations that each range has got, in the request's order.
+    groups: Vec<(Option<RangeId>, Vec<usize>)>,
+    ended: Option<Reply>,
+}
+
+impl Items {
+    /// A transaction with these operations, of which no two are about the same item.
+    pub fn new(operations: Vec<Operation>, memory: Option<Memory>, read_only: bool) -> Self {
+        Items {
+            keys: operations.iter().map(key_of).collect(),
+            operations,
+            memory,
+            read_only,
+            independent: false,
+            has_remote_effects: false,
+            looks: false,
+            groups: Vec::new(),
+            ended: None,
+        }
+    }
+
+    /// Says whether the first try spreads.
+    pub(super) fn with_remote_effects(self, has_remote_effects: bool) -> Self {
+        Items {
+            has_remote_effects,
+            ..self
+        }
+    }
+
+    fn encode(&self, command: Command) -> Bytes {
+        if self.has_remote_effects {
+            Command::WithEffects(Box::new(command)).encode()
+        } else {
+            command.encode()
+        }
+    }
+
+    fn asks(&mut self, routes: &Routes) -> Vec<Ask> {
+        self.groups.clear();
+        for (index, key) in self.keys.iter().enumerate() {
+            let range = routes.lookup(key).map(|route| route.range.id);
+            match self.groups.iter_mut().find(|(other, _)| *other == range) {
+                Some((_, of)) => of.push(index),
+                None => self.groups.push((range, vec![index])),
+            }
+        }
+        let items = self.groups.iter().map(|(_, of)| self.ask(of));
+        self.claim().into_iter().chain(items).collect()
+    }
+
+    /// The first command of a transaction with a token. Even if its range refuses a later command as well, it answers this
+    /// one.
+    fn claim(&self) -> Option<Ask> {
+        let token = &self.memory.as_ref()?.token;
+        Some(Ask {
+            units: vec![(keys::token(&token.text), true)],
+            command: self.encode(Command::Claim(Vec::new(), token.clone())),
+        })
+    }
+
+    /// What a range with these operations gets.
+    fn ask(&self, of: &[usize]) -> Ask {
+        let operations: Vec<_> = of.iter().map(|i| self.operations[*i].clone()).collect();
+        let beside = self.memory.as_ref().filter(|m| m.beside && of[0] == 0);
+        let writes = |i: usize| {
+            let reads = matches!(
+                self.operations[i].verb,
+                Verb::Get | Verb::Check | Verb::Fill
+            );
+            // What lies beside an item is of its unit.
+            !reads || i == 0 && beside.is_some()
+        };
+        let units = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
+        let units = units.collect();
+        let command = match beside {
+            _ if self.looks => Command::Look(operations),
+            Some(memory) => Command::Once(operations, memory.token.clone()),
+            None if self.independent => Command::Each(operations),
+            None => Command::All(operations),
+        };
+        Ask {
+            units,
+            command: self.encode(command),
+        }
+    }
+
+    /// Puts the results of the ranges into the order of the request. What is missing counts as fine.
+    fn merged(&self, replies: Vec<Option<Vec<Ended>>>) -> Vec<Ended> {
+        let mut all = vec![Ended::Done(Done::default()); self.operations.len()];
+        for ((_, of), ended) in self.groups.iter().zip(replies) {
+            for (index, one) in of.iter().zip(ended.into_iter().flatten()) {
+                all[*index] = one;
+            }
+        }
+        all
+    }
+
+    /// Brings the effects that the step has found to their ranges.
+    fn route_effects(&mut self, replies: &[Bytes], routes: &Routes) -> Next {
+        let mut all = Vec::new();
+        let mut groups = BTreeMap::<_, Vec<Effect>>::new();
+        for reply in &replies[usize::from(self.memory.is_some())..] {
+            let Some(Reply::WithEffects(ended, effects)) = Reply::decode(reply) else {
+                let why = "a range has not answered the effects of a write";
+                return Next::GiveUp(Reply::Failed(why.into()).encode());
+            };
+            all.push(Some(ended));
+            for effect in effects {
+                let range = routes.lookup(&effect.unit().0).map(|route| route.range.id);
+                groups.entry(range).or_default().push(effect);
+            }
+        }
+        self.ended = Some(Reply::Ended(self.merged(all)));
+        let ask = |effects: Vec<Effect>| Ask {
+            units: effects.iter().map(Effect::unit).collect(),
+            command: Command::Apply(effects).encode(),
+        };
+        Next::Commit(groups.into_values().map(ask).collect())
+    }
+
+    /// What follows when a try that spreads is refused.
+    fn not_spread(&mut self, votes: Vec<Vote>) -> Next {
+        // A step ends at its first refusal. A commit collects the reasons of all ranges.
+        self.has_remote_effects = self.ended.is_some();
+        let failure = votes.into_iter().find_map(|vote| match vote {
+            Vote::No(reply) if matches!(Reply::decode(&reply), Some(Reply::Failed(_))) => {
+                Some(reply)
+            }
+            _ => None,
+        });
+        failure.map_or(Next::Again, Next::Reply)
+    }
+
+    /// Asks whether the items are as they were read.
+    fn confirm(&mut self, replies: &[Bytes]) -> Next {
+        let (mut all, mut asks) = (Vec::new(), Vec::new());
+        for ((_, of), reply) in self.groups.iter().zip(replies) {
+            let (stamp, ended) = match Reply::decode(reply) {
+                Some(Reply::Looked(stamp, ended)) => (stamp, ended),
+                Some(Reply::OutsideRange) => return Next::Again,
+                _ => return Next::Reply(reply.clone()),
+            };
+            let items = of.iter().map(|i| (self.keys[*i].clone(), stamp.clone()));
+            asks.push(Ask {
+                units: of.iter().map(|i| (self.keys[*i].clone(), false)).collect(),
+                command: Command::AreUnchanged(items.collect()).encode(),
+            });
+            all.push(Some(ended));
+        }
+        self.ended = Some(Reply::Ended(self.merged(all)));
+        Next::Look(asks)
+    }
+}
+
+impl Work for Items {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::DYNAMO
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.read_only
+    }
+
+    fn begin(&mut self, repeats: u32) {
+        self.looks = self.read_only && repeats < LOOKS_MAX;
+        self.groups.clear();
+        self.ended = None;
+    }
+
+    fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if self.groups.is_empty() {
+            let asks = self.asks(routes);
+            return if self.looks {
+                Next::Look(asks)
+            } else if self.has_remote_effects {
+                Next::Step(asks)
+            } else {
+                Next::Commit(asks)
+            };
+        }
+        if let Some(ended) = self.ended.take() {
+            let same = Reply::Unchanged(true).encode();
+            return if self.has_remote_effects || replies.iter().all(|reply| *reply == same) {
+                Next::Reply(ended.encode())
+            } else {
+                Next::Again
+            };
+        }
+        if self.looks {
+            return self.confirm(&replies);
+        }
+        if self.has_remote_effects {
+            return self.route_effects(&replies, routes);
+        }
+        let ended = |reply: &Bytes| match Reply::decode(reply) {
+            Some(Reply::Ended(ended)) => Some(ended),
+            _ => None,
+        };
+        let claims = usize::from(self.memory.is_some());
+        let all = replies[claims..].iter().map(ended).collect();
+        Next::Reply(Reply::Ended(self.merged(all)).encode())
+    }
+
+    /// That the transaction was carried out before outweighs what else is wrong: the first time has changed the items.
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        if self.has_remote_effects {
+            return self.not_spread(votes);
+        }
+        let mut has_remote_effects = false;
+        let mut all = Vec::with_capacity(votes.len());
+        let mut whole = None;
+        let claims = usize::from(self.memory.is_some());
+        let beside = usize::from(self.memory.as_ref().is_some_and(|m| m.beside));
+        // Where there may be a record of the token, the answer counts.
+        let is_known = votes[..claims + beside].iter().all(|v| *v != Vote::Missing);
+        for vote in votes {
+            let reply = match &vote {
+                Vote::Yes(reply) | Vote::No(reply) => Reply::decode(reply),
+                Vote::Missing => None,
+            };
+            all.push(match reply {
+                Some(Reply::Ended(ended) | Reply::Cancelled(ended)) => Some(ended),
+                Some(Reply::OutsideRange) => return Next::Again,
+                Some(reply @ (Reply::Repeated | Reply::OtherContent)) => {
+                    return Next::Reply(reply.encode());
+                }
+                Some(Reply::NeedsOtherRanges) => {
+                    has_remote_effects = true;
+                    None
+                }
+                Some(other) => {
+                    whole = Some(other);
+                    None
+                }
+                None => None,
+            });
+        }
+        if !is_known {
+            return Next::Again;
+        }
+        let ended = self.merged(all.split_off(claims));
+        let is_fine = self.independent || ended.iter().all(|one| matches!(one, Ended::Done(_)));
+        if has_remote_effects && is_fine && whole.is_none() {
+            self.has_remote_effects = true;
+            return Next::Again;
+        }
+        let whole = whole.unwrap_or(Reply::Cancelled(ended));
+        Next::Reply(whole.encode())
+    }
+
+    /// After a step the results are known. With a token it is answered like a repetition.
+    fn without_replies(&self) -> Option<Bytes> {
+        let repeated = self.memory.as_ref().map(|_| &Reply::Repeated);
+        self.ended.as_ref().or(repeated).map(Reply::encode)
+    }
+
+    fn only_reads(&self, unit: &[u8]) -> bool {
+        keys::is_plan(unit) || Shard::of(unit).is_some_and(|shard| shard.seal() == unit)
+    }
+
+    fn wants_all_votes(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_model_dynamo::command::{Expressions, Table};
+    use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
+    use rangekv_model_dynamo::token::Token;
+    use rangekv_model_dynamo::value::{Item, Value};
+
+    fn put() -> Operation {
+        let partition = KeyAttribute {
+            name: "pk".into(),
+            kind: KeyType::S,
+        };
+        Operation {
+            verb: Verb::Put,
+            table: Table {
+                id: 1,
+                schema: KeySchema {
+                    partition,
+                    sort: None,
+                },
+            },
+            item: Item::from([("pk".into(), Value::S("a".into()))]),
+            expressions: Expressions::default(),
+            want_old: false,
+            want_new: false,
+            want_failed: false,
+        }
+    }
+
+    /// The first time may have changed the items, so that their conditions fail.
+    #[test]
+    fn what_is_known_of_the_token_comes_before_the_items() {
+        let failed = Reply::Cancelled(vec![Ended::ConditionFailed(None)]).encode();
+        let unclaimed = Reply::Ended(Vec::new()).encode();
+        let repeated = Reply::Repeated.encode();
+        for beside in [false, true] {
+            let memory = Memory {
+                token: Token::of("t", &[put()]),
+                beside,
+            };
+            let mut items = Items::new(vec![put()], Some(memory), false);
+            items.begin(0);
+            let Next::Commit(asks) = items.next(Vec::new(), &Routes::default()) else {
+                panic!("no commit")
+            };
+            assert_eq!(asks.len(), 2);
+            for (claim, expected) in [
+                (Vote::Yes(unclaimed.clone()), Next::Reply(failed.clone())),
+                (Vote::No(repeated.clone()), Next::Reply(repeated.clone())),
+                (Vote::Missing, Next::Again),
+            ] {
+                let votes = vec![claim, Vote::No(failed.clone())];
+                assert_eq!(items.refused(votes), expected, "{beside}");
+            }
+            let votes = vec![Vote::Yes(unclaimed.clone()), Vote::No(repeated.clone())];
+            assert_eq!(items.refused(votes), Next::Reply(repeated.clone()));
+            // The other part has refused.
+            let votes = vec![Vote::Yes(unclaimed.clone()), Vote::Missing];
+            let is_again = items.refused(votes) == Next::Again;
+            assert_eq!(is_again, beside);
+        }
+    }
+}

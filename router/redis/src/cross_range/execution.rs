@@ -1,0 +1,793 @@
+//! One Redis command whose keys may lie in several ranges, as commands that each have their keys in one.
+//!
+//! The [`Plan`] in the command's row says how.
+//!
+//! | command | pieces, round by round |
+//! |---|---|
+//! | keys in one range | the command itself |
+//! | `MGET DEL UNLINK EXISTS TOUCH MSET` | the same command for the keys of each range |
+//! | `MSETNX` | does any key exist? then `MSET` |
+//! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
+//! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
+//! | `RENAME RENAMENX COPY` | the value, as a [parcel]; then it is put there |
+//! | `…STORE BITOP PFMERGE` | the result, made where all sources are, or here over their records; then it is put there |
+//! | `LMOVE RPOPLPUSH SMOVE LMPOP ZMPOP BLPOP …` | what would move, and the types; then it is removed here and added there |
+//! | `XREAD` | the same command for the keys of each range |
+//! | `XREADGROUP` | do all groups exist? then as `XREAD` |
+//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [walk](KeyspaceScan) through all ranges |
+//! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
+//!
+//! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
+//! round.
+
+use super::Origin;
+use crate::reply as parse;
+use crate::session::jobs::gather::{self, Gather, Merge};
+use crate::session::jobs::keyspace_scan::{AfterPage, KeyspaceScan};
+use bytes::Bytes;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::error::CommandError;
+use rangekv_model_redis::internal::serialized::{self, Stored};
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::internal::{piece, records, upload};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::reply;
+use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
+use rangekv_model_redis::table::key_specs;
+use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
+use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_router::cache::Routes;
+use std::collections::BTreeMap;
+
+/// A command with its keys in one range.
+#[derive(Debug)]
+pub struct Piece {
+    /// The record keys, and whether the transaction may write them. At least one.
+    pub units: Vec<(Bytes, bool)>,
+    /// In the model's encoding.
+    pub command: Bytes,
+}
+
+/// How a command goes on.
+#[derive(Debug)]
+pub enum Round {
+    /// It goes on when these are answered.
+    More(Vec<Piece>),
+    /// It needs the replies to these only for its own. So the commands behind it can go on.
+    Last(Vec<Piece>),
+    /// It is answered.
+    Reply(Bytes),
+    /// The whole transaction must have no effect.
+    GiveUp(Bytes),
+    /// A script was killed. Its writes must be undone, and this is its reply.
+    Killed(Bytes),
+    /// It takes long to go on. It is to be asked again on another thread, without replies.
+    Offload,
+    /// A script has called this command, which [asks about nodes](script::asks_nodes). It goes on with the reply.
+    Inquire(Protocol, Vec<Bytes>),
+}
+
+pub(super) type Then = fn(&mut Execution, Vec<Bytes>, &Routes) -> Round;
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub struct Execution {
+    pub(super) protocol: Protocol,
+    pub(super) db: u8,
+    pub(super) spec: &'static Spec,
+    pub(super) args: Vec<Bytes>,
+    /// Record keys, and where they stand among the arguments.
+    pub(super) keys: Vec<Bytes>,
+    pub(super) positions: Vec<usize>,
+    /// The keys that each piece of an `XREAD` has.
+    pub(super) groups: Vec<Vec<u32>>,
+    /// The record keys that get a `keymiss` event if they are missing, and that no piece has named yet.
+    unreported: Vec<Bytes>,
+    /// It is not part of an `EXEC`.
+    is_alone: bool,
+    /// What follows the replies to the pieces.
+    pub(super) then: Then,
+    gather: Option<Box<Gather>>,
+    fetched: BTreeMap<Bytes, Bytes>,
+    /// The reply, if it does not depend on those to the last pieces.
+    reply: Option<Bytes>,
+    origin: Origin,
+    script: Option<Box<Script>>,
+    keyspace_scan: Option<Box<KeyspaceScan>>,
+}
+
+/// A script that runs here.
+#[derive(Debug)]
+struct Script {
+    rerun: Rerun,
+    replies: Replies,
+    /// The command that it waits for.
+    current: Option<Execution>,
+    /// It waits for what nodes answer.
+    inquires: bool,
+    /// It computes for long.
+    is_slow: bool,
+    /// It is on a thread where it may do so.
+    is_offloaded: bool,
+}
+
+const ONE: Bytes = Bytes::from_static(b"1");
+
+impl Execution {
+    /// A command that has not begun. Its number of arguments is right.
+    pub fn new(
+        protocol: Protocol,
+        db: u8,
+        spec: &'static Spec,
+        args: Vec<Bytes>,
+        is_alone: bool,
+        origin: Origin,
+    ) -> Self {
+        Execution {
+            protocol,
+            db,
+            spec,
+            keys: spec::record_keys(spec, db, &args),
+            positions: spec::keys(spec, &args).collect(),
+            groups: Vec::new(),
+            unreported: if origin.reports_misses {
+                key_specs::read_keys(spec, db, &args)
+            } else {
+                Vec::new()
+            },
+            args,
+            is_alone,
+            then: Execution::begin,
+            gather: None,
+            fetched: BTreeMap::new(),
+            reply: None,
+            origin,
+            script: None,
+            keyspace_scan: None,
+        }
+    }
+
+    /// Begins, or goes on with the replies to its pieces.
+    pub fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+        (self.then)(self, replies, routes)
+    }
+
+    /// The reply, as soon as only the replies to the last pieces are missing and don't matter.
+    pub fn certain(&self) -> Option<Bytes> {
+        self.reply.clone()
+    }
+
+    /// Lets a script go on where it was in an earlier try. Only a planted bug does so.
+    pub(super) fn go_on_as(&mut self, before: Execution) {
+        if let Some(script) = before.script {
+            let current = None;
+            self.script = Some(Box::new(Script { current, ..*script }));
+            self.then = Execution::run_script;
+        }
+    }
+
+    /// Whether it is on a [walk](KeyspaceScan). What it finds must be locked, gaps included.
+    pub fn scans_keyspace(&self) -> bool {
+        let script = self.script.as_ref();
+        let current = script.and_then(|script| script.current.as_ref());
+        self.keyspace_scan.is_some() || current.is_some_and(Execution::scans_keyspace)
+    }
+
+    fn begin(&mut self, _: Vec<Bytes>, routes: &Routes) -> Round {
+        if self.spec.scope == Scope::Keyspace {
+            let (protocol, seed) = (self.protocol, self.origin.seed);
+            return match KeyspaceScan::in_transaction(
+                self.spec, &self.args, self.db, protocol, seed,
+            ) {
+                Ok(keyspace_scan) => {
+                    self.then = Execution::turn_page;
+                    self.ask_for_page(keyspace_scan.into())
+                }
+                Err(error) => Round::Reply(error),
+            };
+        }
+        let groups = gather::group_all(routes, &self.keys);
+        let groups: Vec<Vec<u32>> = groups.into_iter().map(|(_, of)| of).collect();
+        match self.spec.plan {
+            Plan::Script => self.begin_script(routes),
+            Plan::UnknownScript => Round::Reply(CommandError::NoScript.to_reply()),
+            // The keys that a pattern names are known only later.
+            Plan::Sort if self.args.iter().any(|arg| arg.contains(&b'*')) => self.begin_sort(),
+            Plan::OneKey | Plan::BySession => self.whole(),
+            _ if groups.len() <= 1 => self.whole(),
+            Plan::JoinArrays => self.gather(Merge::Array, groups),
+            Plan::AddIntegers => self.gather(Merge::Sum, groups),
+            Plan::Lcs => self.gather(Merge::Lcs, groups),
+            Plan::OverRecords => self.gather(Merge::Records, groups),
+            Plan::Store(store) => self.combine(store.destination, routes),
+            Plan::Sort => self.begin_sort(),
+            Plan::SetPairs => self.set(&groups, false),
+            Plan::SetPairsIfAbsent => self.set(&groups, true),
+            Plan::ReadStreams => self.read_streams(groups, false),
+            Plan::ReadStreamsInGroup => self.read_streams(groups, true),
+            Plan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
+            Plan::MoveElement | Plan::MoveLastElement => self.checked(Execution::look_at_ends),
+            Plan::MoveMember => self.checked(Execution::look_for_member),
+            Plan::FirstList => self.checked(|this, none| this.count(b"LLEN", none)),
+            Plan::FirstSortedSet => self.checked(|this, none| this.count(b"ZCARD", none)),
+        }
+    }
+
+    /// Checks the arguments by running the handler over no keys. If they are right, `begin` gets that reply.
+    fn checked(&mut self, begin: impl FnOnce(&mut Execution, Bytes) -> Round) -> Round {
+        let empty = records::evaluate_over(&self.fetched, self.protocol, self.db, &self.args);
+        if parse::is_error(&empty) && empty != CommandError::NoSuchKey.to_reply() {
+            return Round::Reply(empty);
+        }
+        begin(self, empty)
+    }
+
+    // ---- Pieces
+
+    /// A piece that is another command than the client's. It reports the missing keys that the client's command would.
+    fn helper(
+        &mut self,
+        units: Vec<(Bytes, bool)>,
+        protocol: Protocol,
+        db: u8,
+        args: &[Bytes],
+    ) -> Piece {
+        let command = if self.origin.reports_misses {
+            let is_here = |key: &mut Bytes| units.iter().any(|(unit, _)| unit == key);
+            let read = self.unreported.extract_if(.., is_here).collect();
+            encode_command(protocol, db, &piece::arguments(read, args))
+        } else {
+            encode_command(protocol, db, args)
+        };
+        Piece { units, command }
+    }
+
+    /// A piece over some of the command's keys.
+    fn piece(&mut self, of: &[u32], write: bool, args: &[Bytes]) -> Piece {
+        let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+        self.helper(units.collect(), Protocol::Resp2, self.db, args)
+    }
+
+    /// A piece over one key: a command's name, the key, and other arguments.
+    pub(super) fn on(
+        &mut self,
+        key: usize,
+        write: bool,
+        name: &'static [u8],
+        rest: &[Bytes],
+    ) -> Piece {
+        let user_key = self.args[self.positions[key]].clone();
+        let mut args = vec![Bytes::from_static(name), user_key];
+        args.extend_from_slice(rest);
+        let units = vec![(self.keys[key].clone(), write)];
+        // The destination of a COPY may lie in another database.
+        let db = keys::slot_and_database(&self.keys[key]).map_or(self.db, |(_, db)| db);
+        self.helper(units, Protocol::Resp2, db, &args)
+    }
+
+    /// The last pieces of a command whose reply is known.
+    fn last(&mut self, reply: Bytes, pieces: Vec<Piece>) -> Round {
+        self.reply = Some(reply);
+        self.then = Execution::done;
+        Round::Last(pieces)
+    }
+
+    fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+        let error = replies.into_iter().find(|reply| parse::is_error(reply));
+        debug_assert!(error.is_none(), "in the last round: {error:?}");
+        Round::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
+    }
+
+    fn whole(&mut self) -> Round {
+        self.then = |_, replies, _| {
+            let reply = replies.into_iter().next();
+            Round::Reply(reply.unwrap_or_else(unreadable))
+        };
+        let write = !self.spec.is_readonly();
+        let mut units: Vec<_> = self.keys.iter().map(|key| (key.clone(), write)).collect();
+        if units.is_empty() {
+            // `OBJECT HELP` and others have no key: any range can answer.
+            units.push((keys::slot_start(0), false));
+        }
+        let command = encode_command(self.protocol, self.db, &self.args);
+        Round::Last(vec![Piece { units, command }])
+    }
+
+    // ---- EVAL
+
+    fn begin_script(&mut self, routes: &Routes) -> Round {
+        let Origin { unix_us, seed, .. } = self.origin;
+        let args = self.args.clone();
+        let rerun = Rerun::new(self.protocol, self.db, args, unix_us, seed);
+        let rerun = rerun.monitored(self.origin.is_monitored);
+        self.script = Some(Box::new(Script {
+            rerun,
+            replies: Replies::default(),
+            current: None,
+            inquires: false,
+            is_slow: false,
+            is_offloaded: false,
+        }));
+        self.then = Execution::run_script;
+        self.run_script(Vec::new(), routes)
+    }
+
+    /// Runs the script up to the next command that needs a range.
+    fn run_script(&mut self, mut answers: Vec<Bytes>, routes: &Routes) -> Round {
+        let script = self.script.as_mut().expect("it has begun");
+        if std::mem::take(&mut script.inquires) {
+            script
+                .replies
+                .push(answers.pop().unwrap_or_else(unreadable));
+        }
+        loop {
+            if let Some(current) = &mut script.current {
+                match current.next(std::mem::take(&mut answers), routes) {
+                    Round::Reply(reply) => script.replies.push(reply),
+                    // The script needs the replies.
+                    Round::More(pieces) | Round::Last(pieces) => {
+                        script.is_offloaded = false;
+                        return Round::More(pieces);
+                    }
+                    round => return round,
+                }
+                script.current = None;
+            }
+            if script.is_slow && !script.is_offloaded {
+                script.is_offloaded = true;
+                return Round::Offload;
+            }
+            let progress = script.rerun.go_on(&script.replies, script.is_offloaded);
+            let (protocol, db, args) = match progress {
+                Progress::Calls { protocol, db, args } => (protocol, db, args),
+                Progress::Replies(reply) => return Round::Reply(reply),
+                Progress::Killed(reply) => return Round::Killed(reply),
+                Progress::Exceeded(reply) => return Round::GiveUp(reply),
+                Progress::IsSlow => {
+                    script.is_slow = true;
+                    continue;
+                }
+            };
+            let spec = spec::lookup(&args[0]).expect("the script calls known commands");
+            if script::asks_nodes(spec) {
+                (script.inquires, script.is_offloaded) = (true, false);
+                return Round::Inquire(protocol, args);
+            }
+            script.current = Some(Execution::new(protocol, db, spec, args, false, self.origin));
+        }
+    }
+
+    // ---- KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB, FLUSHALL
+
+    /// Asks the range that holds the walk's position for its next page.
+    fn ask_for_page(&mut self, keyspace_scan: Box<KeyspaceScan>) -> Round {
+        let piece = Piece {
+            units: vec![(keyspace_scan.at().clone(), false)],
+            command: keyspace_scan.page(),
+        };
+        self.keyspace_scan = Some(keyspace_scan);
+        Round::More(vec![piece])
+    }
+
+    fn turn_page(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+        let mut keyspace_scan = self.keyspace_scan.take().expect("it has asked for a page");
+        let route = routes.lookup(keyspace_scan.at());
+        let route = route.expect("the page came from there, and routes do not change during a try");
+        let page = replies.into_iter().next().unwrap_or_default();
+        match keyspace_scan.on_page(&page, &route.range.end) {
+            AfterPage::Again => self.ask_for_page(keyspace_scan),
+            AfterPage::Reply(reply) => Round::Reply(reply),
+        }
+    }
+
+    // ---- The same command for each range
+
+    fn gather(&mut self, merge: Merge, groups: Vec<Vec<u32>>) -> Round {
+        let (spec, db, protocol) = (self.spec, self.db, self.protocol);
+        let mut gather = Gather::new(merge, spec, db, protocol, self.args.clone());
+        let write = !spec.is_readonly();
+        let mut pieces = Vec::with_capacity(groups.len());
+        for of in groups {
+            let units = of.iter().map(|i| (self.keys[*i as usize].clone(), write));
+            let units = units.collect();
+            let args = gather.add(of);
+            pieces.push(match merge {
+                Merge::Records => self.helper(units, protocol, db, &args),
+                // These read their keys as the client's command does.
+                Merge::Array | Merge::Sum | Merge::Lcs => Piece {
+                    units,
+                    command: encode_command(protocol, db, &args),
+                },
+            });
+        }
+        self.gather = Some(Box::new(gather));
+        self.then = |this, replies, _| {
+            let mut gather = this.gather.take().expect("it was made with the pieces");
+            let mut whole = None;
+            for (part, reply) in (0..).zip(replies) {
+                whole = gather.answer(part, reply);
+            }
+            Round::Reply(whole.unwrap_or_else(unreadable))
+        };
+        Round::Last(pieces)
+    }
+
+    // ---- MSET, MSETNX
+
+    fn set(&mut self, groups: &[Vec<u32>], if_none: bool) -> Round {
+        if self.args.len().is_multiple_of(2) {
+            let error = CommandError::Arity(self.spec.name.to_owned());
+            return Round::Reply(error.to_reply());
+        }
+        if if_none && !self.is_alone {
+            self.then = Execution::set_if_none;
+            let exists = |of: &Vec<u32>| self.keyed(of, true, b"EXISTS");
+            return Round::More(groups.iter().map(exists).collect());
+        }
+        let mut pieces = Vec::with_capacity(2 * groups.len());
+        for of in groups {
+            // If a key exists, its range refuses the whole transaction, and this answers 0.
+            pieces.extend(if_none.then(|| self.keyed(of, true, Internal::Absent.name())));
+            pieces.push(self.pairs(of));
+        }
+        let reply = if if_none { reply::int(1) } else { reply::ok() };
+        self.last(reply, pieces)
+    }
+
+    fn set_if_none(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+        if let Some(other) = replies
+            .into_iter()
+            .find(|reply| parse::int(reply) != Some(0))
+        {
+            return Round::Reply(if parse::is_error(&other) {
+                other
+            } else {
+                reply::int(0)
+            });
+        }
+        let groups = gather::group_all(routes, &self.keys);
+        let pieces = groups.iter().map(|(_, of)| self.pairs(of)).collect();
+        self.last(reply::int(1), pieces)
+    }
+
+    /// A command on some of the keys.
+    fn keyed(&mut self, of: &[u32], write: bool, name: &'static [u8]) -> Piece {
+        let mut args = vec![Bytes::from_static(name)];
+        let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
+        args.extend(of.iter().map(at));
+        self.piece(of, write, &args)
+    }
+
+    /// An `MSET` of some of the keys. Values that were sent ahead stay where they are.
+    fn pairs(&mut self, of: &[u32]) -> Piece {
+        let (ahead, _) = upload::parse_name(&self.args[0]).unwrap_or_default();
+        let mut args = vec![Bytes::from_static(b"MSET")];
+        let mut positions = Vec::new();
+        for index in of {
+            let at = self.positions[*index as usize];
+            if ahead.contains(&(at + 1)) {
+                positions.push(args.len() + 1);
+            }
+            args.extend_from_slice(&self.args[at..at + 2]);
+        }
+        if !positions.is_empty() {
+            args[0] = upload::name_with(positions.into_iter(), "mset");
+        }
+        self.piece(of, true, &args)
+    }
+
+    // ---- RENAME, RENAMENX, COPY
+
+    fn take(&mut self, transfer: Transfer) -> Round {
+        let moves = transfer != Transfer::Copy;
+        let is = |arg: &Bytes| arg.eq_ignore_ascii_case(b"replace");
+        let replaces = match transfer {
+            Transfer::Rename => true,
+            Transfer::RenameIfAbsent | Transfer::Move => false,
+            Transfer::Copy => self.args[3..].iter().any(is),
+        };
+        let mut pieces = vec![self.on(0, moves, Internal::Take.name(), &[])];
+        if !replaces {
+            pieces.push(self.on(1, true, b"EXISTS", &[]));
+        }
+        self.then = Execution::taken;
+        Round::More(pieces)
+    }
+
+    fn taken(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+        if let Some(error) = first_error(&replies) {
+            return Round::Reply(error);
+        }
+        let plan = self.spec.plan;
+        let is = |transfer| plan == Plan::Transfer(transfer);
+        let Some(Some(value)) = parse::bulk(&replies[0]) else {
+            return Round::Reply(if is(Transfer::Rename) || is(Transfer::RenameIfAbsent) {
+                CommandError::NoSuchKey.to_reply()
+            } else {
+                reply::int(0)
+            });
+        };
+        if replies
+            .get(1)
+            .is_some_and(|found| parse::int(found) != Some(0))
+        {
+            return Round::Reply(reply::int(0));
+        }
+        let command = Bytes::from_static(self.spec.name.as_bytes());
+        let mut pieces = vec![self.on(1, true, Internal::Put.name(), &[value, command])];
+        if !is(Transfer::Copy) {
+            let by = is(Transfer::Move).then(|| Bytes::from_static(b"MOVE"));
+            pieces.push(self.on(0, true, Internal::Moved.name(), by.as_slice()));
+        }
+        let reply = if is(Transfer::Rename) {
+            reply::ok()
+        } else {
+            reply::int(1)
+        };
+        self.last(reply, pieces)
+    }
+
+    // ---- LMOVE, RPOPLPUSH
+
+    /// Whether the element leaves the source on the left, and arrives on the left.
+    fn ends(&self) -> (bool, bool) {
+        let is_left = |at: usize| self.args[at].eq_ignore_ascii_case(b"left");
+        if self.spec.plan == Plan::MoveLastElement {
+            return (false, true);
+        }
+        (is_left(3), is_left(4))
+    }
+
+    fn look_at_ends(&mut self, _: Bytes) -> Round {
+        let index = if self.ends().0 {
+            Bytes::from_static(b"0")
+        } else {
+            Bytes::from_static(b"-1")
+        };
+        self.then = |this, replies, _| {
+            if let Some(error) = first_error(&replies[..1]) {
+                return Round::Reply(error);
+            }
+            let Some(Some(element)) = parse::bulk(&replies[0]) else {
+                return Round::Reply(reply::nil(this.protocol));
+            };
+            if !is_type(&replies[1], b"list") {
+                return Round::Reply(CommandError::WrongType.to_reply());
+            }
+            let (from_left, to_left) = this.ends();
+            let pop: &[u8] = if from_left { b"LPOP" } else { b"RPOP" };
+            let push: &[u8] = if to_left { b"LPUSH" } else { b"RPUSH" };
+            let answer = reply::bulk(&element);
+            let pieces = vec![
+                this.on(0, true, pop, &[]),
+                this.on(1, true, push, &[element]),
+            ];
+            this.last(answer, pieces)
+        };
+        Round::More(vec![
+            self.on(0, true, b"LINDEX", &[index]),
+            self.on(1, true, b"TYPE", &[]),
+        ])
+    }
+
+    // ---- SMOVE
+
+    fn look_for_member(&mut self, _: Bytes) -> Round {
+        let member = self.args[3].clone();
+        self.then = |this, replies, _| {
+            let [from, found, to] = &replies[..] else {
+                return Round::Reply(unreadable());
+            };
+            // If the source does not exist, the command does not look at the destination.
+            if parse::simple(from) == Some(b"none") {
+                return Round::Reply(reply::int(0));
+            }
+            if parse::is_error(found) {
+                return Round::Reply(found.clone());
+            }
+            if !is_type(to, b"set") {
+                return Round::Reply(CommandError::WrongType.to_reply());
+            }
+            if parse::int(found) == Some(0) {
+                return Round::Reply(reply::int(0));
+            }
+            let member = [this.args[3].clone()];
+            let pieces = vec![
+                this.on(0, true, b"SREM", &member),
+                this.on(1, true, b"SADD", &member),
+            ];
+            this.last(reply::int(1), pieces)
+        };
+        Round::More(vec![
+            self.on(0, true, b"TYPE", &[]),
+            self.on(0, true, b"SISMEMBER", &[member]),
+            self.on(1, true, b"TYPE", &[]),
+        ])
+    }
+
+    // ---- LMPOP, ZMPOP
+
+    /// Asks for the size of each key by the command `name`. `none` is the reply if no key exists.
+    fn count(&mut self, name: &'static [u8], none: Bytes) -> Round {
+        self.reply = Some(none);
+        self.then = |this, replies, _| {
+            let none = this.reply.take().unwrap_or_else(unreadable);
+            let found = replies.iter().position(|size| parse::int(size) != Some(0));
+            let Some(found) = found else {
+                return Round::Reply(none);
+            };
+            if parse::is_error(&replies[found]) {
+                return Round::Reply(replies[found].clone());
+            }
+            // The same command with only this key.
+            let (first, last) = (this.positions[0], this.positions[this.positions.len() - 1]);
+            let mut args = this.args[..first].to_vec();
+            if this.spec.count_at > 0 {
+                args[usize::from(this.spec.count_at)] = ONE;
+            }
+            args.push(this.args[this.positions[found]].clone());
+            args.extend_from_slice(&this.args[last + 1..]);
+            let command = encode_command(this.protocol, this.db, &args);
+            let units = vec![(this.keys[found].clone(), true)];
+            this.then = |_, replies, _| {
+                let reply = replies.into_iter().next();
+                Round::Reply(reply.unwrap_or_else(unreadable))
+            };
+            Round::Last(vec![Piece { units, command }])
+        };
+        let each = (0..self.keys.len()).map(|key| self.on(key, false, name, &[]));
+        Round::More(each.collect())
+    }
+
+    // ---- Commands that store a result
+
+    fn combine(&mut self, destination: Destination, routes: &Routes) -> Round {
+        let reads_all = destination == Destination::FirstAndSource;
+        let destination = self.destination();
+        let sources = (0..self.keys.len()).filter(|key| reads_all || *key != destination);
+        let sources: Vec<u32> = sources.map(|key| key as u32).collect();
+        let groups = gather::group(routes, &self.keys, &sources);
+        if groups.len() == 1 && !reads_all {
+            self.then = Execution::made;
+            let mut args = self.args.clone();
+            let at = self.positions[destination];
+            args[at] = self.args[self.positions[sources[0] as usize]].clone();
+            let at = Bytes::from(at.to_string());
+            args.splice(..0, [Internal::Make.arg(), at]);
+            let units = sources.iter().map(|i| self.keys[*i as usize].clone());
+            let units = units.map(|unit| (unit, false)).collect();
+            return Round::More(vec![self.helper(units, self.protocol, self.db, &args)]);
+        }
+        self.then = |this, replies, _| match this.fetch(replies) {
+            Ok(()) => this.store(),
+            Err(error) => Round::Reply(error),
+        };
+        let name = Bytes::from_static(self.spec.name.as_bytes());
+        let pieces = groups.iter().map(|(_, of)| {
+            let at = |i: &u32| self.args[self.positions[*i as usize]].clone();
+            let args = records::arguments(&name, of.iter().map(at));
+            self.piece(of, false, &args)
+        });
+        Round::More(pieces.collect())
+    }
+
+    fn made(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+        if let Some(error) = first_error(&replies) {
+            return Round::Reply(error);
+        }
+        let made = replies.first().and_then(parse::array);
+        let Some([answer, kind, value]) = made.as_deref() else {
+            return Round::Reply(unreadable());
+        };
+        let stored = match (parse::int(kind), parse::bulk(value)) {
+            (Some(2), Some(Some(value))) => Stored::Value(value),
+            (Some(1), _) => Stored::Removed,
+            _ => Stored::Nothing,
+        };
+        self.put(answer.clone(), stored)
+    }
+
+    /// Which of the keys gets the result.
+    fn destination(&self) -> usize {
+        let store = self.spec.plan.store().expect("the command stores a result");
+        match store.destination {
+            Destination::First | Destination::FirstAndSource => 0,
+            Destination::Last => self.keys.len() - 1,
+        }
+    }
+
+    /// Stores the result of the command over the fetched records.
+    fn store(&mut self) -> Round {
+        let (protocol, db) = (self.protocol, self.db);
+        let destination = &self.keys[self.destination()];
+        let (answer, stored) =
+            serialized::store_over(&self.fetched, protocol, db, &self.args, destination);
+        self.put(answer, stored)
+    }
+
+    fn put(&mut self, answer: Bytes, stored: Stored) -> Round {
+        let destination = self.destination();
+        let piece = match stored {
+            Stored::Nothing => return Round::Reply(answer),
+            Stored::Removed => self.on(destination, true, b"DEL", &[]),
+            Stored::Value(value) => {
+                let command = Bytes::from_static(self.spec.name.as_bytes());
+                self.on(destination, true, Internal::Put.name(), &[value, command])
+            }
+        };
+        self.last(answer, vec![piece])
+    }
+
+    /// Takes in records from ranges.
+    fn fetch(&mut self, replies: Vec<Bytes>) -> Result<(), Bytes> {
+        for reply in &replies {
+            if parse::is_error(reply) {
+                return Err(reply.clone());
+            }
+            gather::take_records(&mut self.fetched, reply).ok_or_else(unreadable)?;
+        }
+        Ok(())
+    }
+
+    // ---- SORT
+
+    fn begin_sort(&mut self) -> Round {
+        self.then = Execution::sort;
+        let sort = Bytes::from_static(b"SORT");
+        let source = std::iter::once(self.args[1].clone());
+        let args = records::arguments(&sort, source);
+        Round::More(vec![self.piece(&[0], false, &args)])
+    }
+
+    fn sort(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Round {
+        let named = self.fetch(replies);
+        let named = named.and_then(|()| records::named(&self.fetched, self.db, &self.args));
+        let named = match named {
+            Ok(named) if named.is_empty() => return self.sorted(Vec::new(), routes),
+            Ok(named) => named,
+            Err(error) => return Round::Reply(error),
+        };
+        let of_key = |(key, _): &(Bytes, Bytes)| keys::record_key(self.db, key);
+        let keys: Vec<Bytes> = named.iter().map(of_key).collect();
+        let pieces = gather::group_all(routes, &keys).into_iter().map(|(_, of)| {
+            let pairs = of.iter().map(|i| &named[*i as usize]);
+            let args = records::named_arguments(pairs);
+            let units = of.iter().map(|i| (keys[*i as usize].clone(), false));
+            Piece {
+                units: units.collect(),
+                command: encode_command(Protocol::Resp2, self.db, &args),
+            }
+        });
+        let pieces = pieces.collect();
+        self.then = Execution::sorted;
+        match self.keys.len() {
+            1 => Round::Last(pieces),
+            _ => Round::More(pieces),
+        }
+    }
+
+    fn sorted(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
+        if let Err(error) = self.fetch(replies) {
+            return Round::Reply(error);
+        }
+        if self.keys.len() > 1 {
+            return self.store();
+        }
+        let (protocol, db) = (self.protocol, self.db);
+        let reply = records::evaluate_over(&self.fetched, protocol, db, &self.args);
+        Round::Reply(reply)
+    }
+}
+
+fn first_error(replies: &[Bytes]) -> Option<Bytes> {
+    replies.iter().find(|reply| parse::is_error(reply)).cloned()
+}
+
+/// Whether `TYPE` has answered this type, or that there is no such key.
+fn is_type(reply: &Bytes, kind: &[u8]) -> bool {
+    parse::simple(reply).is_some_and(|name| name == kind || name == b"none")
+}
+
+pub(super) fn unreadable() -> Bytes {
+    reply::error("ERR a range answered with a reply that can't be read")
+}

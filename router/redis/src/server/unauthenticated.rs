@@ -1,0 +1,61 @@
+//! Limits for a client that has not logged in.
+//!
+//! It has [`Config::login_ms`](crate::session::Config::login_ms), and [`BYTES_MAX`] of requests and replies together.
+//! Only the first [`OWN_BYTES`] are its own; the rest comes out of [`SHARED_BYTES`] for all such clients. If the door is
+//! full, the oldest of them makes room for a new connection. So they can't keep out a client that knows a password.
+
+use crate::session::Door;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+/// Enough for the greeting of any client library. One read takes no more.
+pub(super) const OWN_BYTES: usize = 1 << 10;
+const BYTES_MAX: usize = 64 << 10;
+const SHARED_BYTES: usize = 8 << 20;
+
+/// The account of a client that must log in.
+pub(super) struct Unauthenticated {
+    door: Arc<Door>,
+    client: u64,
+    /// When the connection is closed.
+    pub until_ms: u64,
+    used_bytes: usize,
+}
+
+impl Unauthenticated {
+    pub fn new(door: &Arc<Door>, client: u64, now_ms: u64) -> Self {
+        door.clients.set_unauthenticated(client, true);
+        Unauthenticated {
+            door: door.clone(),
+            client,
+            until_ms: now_ms + door.config.login_ms,
+            used_bytes: 0,
+        }
+    }
+
+    /// Counts bytes of requests and replies. Returns whether the connection may stay.
+    pub fn spend(&mut self, bytes: usize, now_ms: u64) -> bool {
+        let before = self.borrowed();
+        self.used_bytes += bytes;
+        let more = self.borrowed() - before;
+        let all = self
+            .door
+            .unauthenticated_bytes
+            .fetch_add(more, Ordering::Relaxed)
+            + more;
+        now_ms < self.until_ms && self.used_bytes <= BYTES_MAX && (more == 0 || all <= SHARED_BYTES)
+    }
+
+    fn borrowed(&self) -> usize {
+        self.used_bytes.saturating_sub(OWN_BYTES)
+    }
+}
+
+impl Drop for Unauthenticated {
+    fn drop(&mut self) {
+        self.door
+            .unauthenticated_bytes
+            .fetch_sub(self.borrowed(), Ordering::Relaxed);
+        self.door.clients.set_unauthenticated(self.client, false);
+    }
+}

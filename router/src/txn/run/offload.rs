@@ -1,0 +1,94 @@
+//! Runs a transaction's long computations on another thread, so that the door's other connections go on.
+//!
+//! The work is with that thread meanwhile. The run does nothing until it has it back.
+
+use super::{reply_memory, Ended, Flow, Io, Run, Stage};
+use crate::txn::work::{Next, Work};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::memory::guarded;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+/// To go through more bytes of replies than this takes long.
+const LARGE_BYTES: usize = 1 << 20;
+
+/// The work, unless another thread has it.
+pub(super) struct Held(pub Option<Box<dyn Work>>);
+
+/// The work when it is given back, and how it goes on; `None` if it has no memory for that.
+pub(super) type Computed = Arc<Mutex<Option<(Box<dyn Work>, Option<Next>)>>>;
+
+const AWAY: &str = "nothing asks for the work while another thread has it";
+
+impl Deref for Held {
+    type Target = dyn Work;
+
+    fn deref(&self) -> &(dyn Work + 'static) {
+        self.0.as_deref().expect(AWAY)
+    }
+}
+
+impl DerefMut for Held {
+    fn deref_mut(&mut self) -> &mut (dyn Work + 'static) {
+        self.0.as_deref_mut().expect(AWAY)
+    }
+}
+
+impl Run {
+    /// Lets the work go on with these replies.
+    pub(super) fn compute(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
+        if replies.iter().map(Bytes::len).sum::<usize>() > LARGE_BYTES {
+            return self.offload_work(replies, io);
+        }
+        let next = self.compute_here(replies, io);
+        self.go_on_with(next, io)
+    }
+
+    /// What comes next; `None` if the process has too little memory to find out.
+    pub(super) fn compute_here(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Option<Next> {
+        let guard = self.reply_memory.guard(io.stores);
+        guarded(guard, || self.work.next(replies, &self.routes.cache))
+    }
+
+    fn go_on_with(&mut self, next: Option<Next>, io: Io<'_>) -> Flow {
+        match next {
+            Some(next) => self.carry_out(next, io),
+            None => Flow::End(Err(reply_memory::no_memory())),
+        }
+    }
+
+    pub(super) fn offload_work(&mut self, replies: Vec<Bytes>, io: Io<'_>) -> Flow {
+        let mut work = self.work.0.take().expect(AWAY);
+        self.expect(1);
+        self.open = 0;
+        let (token, routes, sink) = (self.first_token, self.routes.cache.clone(), io.sink.clone());
+        let computed = Computed::default();
+        self.stage = Stage::Computing(computed.clone());
+        self.timer_ms = u64::MAX;
+        let guard = self.reply_memory.guard(io.stores).clone();
+        io.stores.offload(Box::new(move || {
+            let next = guarded(&guard, || work.next(replies, &routes));
+            *computed.lock() = Some((work, next));
+            sink.complete(token, Ok(Bytes::new()));
+        }));
+        Flow::Wait
+    }
+
+    /// Goes on if the other thread has given the work back.
+    pub(super) fn on_computed(&mut self, token: u64, io: Io<'_>) -> Option<Ended> {
+        let Stage::Computing(computed) = &self.stage else {
+            return None;
+        };
+        let (work, next) = (token == self.first_token)
+            .then(|| computed.lock().take())
+            .flatten()?;
+        self.work = Held(Some(work));
+        // What is sent now has as much time as after any sign of life.
+        self.deadline_ms = self
+            .deadline_ms
+            .max(io.now_ms + self.shared.policy.at_work_ms);
+        let flow = self.go_on_with(next, io);
+        self.follow(flow, io)
+    }
+}

@@ -1,0 +1,128 @@
+//! Bounds the memory of parsed requests, and of the items in their answers.
+//!
+//! A tree of JSON can take a hundred times the bytes of its text, and the text may have come compressed. So a request
+//! takes room for its tree before it is parsed, and keeps it until it is answered.
+
+use super::ranges::REQUEST_TIME_MAX;
+use crate::node::memory::request::{self, tree_bytes, FREE_BYTES};
+use rangekv_model_dynamo::command::{Ended, Reply};
+use rangekv_model_dynamo::stream::Change;
+use rangekv_model_dynamo::value::{item_values, Item};
+use rangekv_proto::reservation::{copies, overhead};
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use std::future::Future;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+tokio::task_local! {
+    /// Whether the current request makes a tree of JSON of the items that it reads.
+    static MAKES_TREE: bool;
+}
+
+/// The room of all requests of a node together.
+pub struct ParseBudget {
+    bytes: usize,
+    /// A permit for each byte.
+    free: Semaphore,
+}
+
+impl ParseBudget {
+    /// Room of so many bytes.
+    pub fn new(bytes: u32) -> Self {
+        let (bytes, free) = (bytes as usize, Semaphore::new(bytes as usize));
+        ParseBudget { bytes, free }
+    }
+
+    /// Waits until there is room for `json`. Fails if it can never fit, if others keep the room for too long, or if
+    /// the process has too little memory.
+    pub async fn take(&self, json: &[u8]) -> Result<Option<SemaphorePermit<'_>>, DynamoError> {
+        if json.len() < FREE_BYTES {
+            return Ok(None);
+        }
+        let bytes = tree_bytes(json);
+        if bytes > self.bytes {
+            let (wanted, all) = (bytes >> 20, self.bytes >> 20);
+            return Err(DynamoError::validation(format!(
+                "The request has too many values: they take {wanted} MiB, and this node has {all} MiB for requests"
+            )));
+        }
+        // The text may have come compressed, and it stays while the request waits.
+        if !request::reserve(json.len()) {
+            return Err(no_memory());
+        }
+        match tokio::time::timeout(REQUEST_TIME_MAX, self.free.acquire_many(bytes as u32)).await {
+            Ok(Ok(permit)) if request::reserve(bytes + copies::ITEMS * json.len()) => {
+                Ok(Some(permit))
+            }
+            Ok(Ok(_)) => Err(no_memory()),
+            _ => Err(DynamoError::new(
+                Exception::Throttling,
+                "too many large requests at once",
+            )),
+        }
+    }
+}
+
+/// Claims memory for the items in a reply of `bytes` from a range, and for the answer that is made of them.
+pub fn reserve_for_items(reply: &Reply, bytes: usize) -> bool {
+    if bytes < FREE_BYTES {
+        return true;
+    }
+    let of_change =
+        |change: Change| sum([Some(&change.key), change.old.as_ref(), change.new.as_ref()]);
+    let of_ended = |ended: &Ended| match ended {
+        Ended::Done(done) => sum([done.old.as_ref(), done.new.as_ref()]),
+        Ended::ConditionFailed(item) => sum([item.as_ref()]),
+        Ended::Invalid(_) => 0,
+    };
+    let values: usize = match reply {
+        Reply::Ended(all)
+        | Reply::Cancelled(all)
+        | Reply::Looked(_, all)
+        | Reply::WithEffects(all, _) => all.iter().map(of_ended).sum(),
+        Reply::Page(page) => page.items.values(),
+        Reply::Changes(all, _) => {
+            let changes = all.iter().filter_map(|(_, record)| Change::decode(record));
+            changes.map(of_change).sum()
+        }
+        _ => 0,
+    };
+    // `Query`, `Scan` and `GetItem` write their items directly to the answer. Other operations make a tree of them.
+    let value_bytes = match MAKES_TREE.try_with(|makes| *makes) {
+        Ok(false) => overhead::JSON_VALUE,
+        _ => overhead::JSON_OBJECT + 2 * overhead::JSON_VALUE,
+    };
+    request::reserve(copies::ITEMS * bytes + values * value_bytes)
+}
+
+fn sum<const N: usize>(items: [Option<&Item>; N]) -> usize {
+    items.into_iter().flatten().map(item_values).sum()
+}
+
+/// Runs `work`, which answers a request for `operation`.
+pub fn answering<F: Future>(operation: &str, work: F) -> impl Future<Output = F::Output> {
+    MAKES_TREE.scope(!matches!(operation, "GetItem" | "Query" | "Scan"), work)
+}
+
+/// The error for a request that has found no memory, and has written nothing.
+pub fn no_memory() -> DynamoError {
+    DynamoError::new(Exception::Throttling, request::NO_MEMORY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn objects_count_and_text_that_looks_like_them_does_not() {
+        let memory_budget = ParseBudget::new(1 << 20);
+        let objects = format!("[{}0]", r#"{"":0},"#.repeat(2_000));
+        assert!(memory_budget.take(objects.as_bytes()).await.is_err());
+        let text = serde_json::to_vec(&objects).unwrap();
+        let taken = memory_budget.take(&text).await.unwrap();
+        assert_eq!(
+            memory_budget.free.available_permits(),
+            (1 << 20) - text.len()
+        );
+        drop(taken);
+    }
+}

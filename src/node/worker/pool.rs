@@ -1,0 +1,235 @@
+//! The threads of the worker's [helpers](rangekv_store::worker::Helper), and how many of them get work.
+//!
+//! A round costs much, whatever is in it, and each worker has rounds of its own. So a store uses as few workers as its
+//! load needs. It adds one when the busiest needs most of a core. It gives one up when the others could do all the work
+//! in less than half of their time. A helper without work sleeps.
+//!
+//! While rounds are short, workers go in step, in [waves](super::lockstep). That saves processor time, but all wait for the
+//! slowest. If this limits the store, its rounds grow. From [`SLOW_ROUND_NS`] on, each worker goes at its own pace.
+
+use super::lockstep::{Lockstep, Rest};
+use super::mean::Mean;
+use super::round::Rounds;
+use super::watchdog::Pulse;
+use crate::clock;
+use crossbeam::channel::{bounded, Receiver, Sender};
+use rangekv_store::event::Outbox;
+use rangekv_store::worker::{Helper, Turn, Worker};
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::thread::{Builder, Scope};
+
+/// The load is measured over this time, ns.
+const MEASURE_NS: u64 = 1_000_000_000;
+/// A worker that takes this part of a core needs help, percent.
+const BUSY_PERCENT: u64 = 70;
+/// Fewer workers are enough if each would take less than this part of a core, percent.
+const IDLE_PERCENT: u64 = 45;
+/// A round that takes so much processor time has little to gain from sharing its frames and its sync, ns.
+const SLOW_ROUND_NS: u64 = 500_000;
+
+/// How a worker runs its next rounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Gait {
+    /// One round, as a part of the wave.
+    InStep,
+    /// As many rounds as it has work for.
+    Free,
+}
+
+/// What the threads of a crew share.
+#[derive(Default)]
+struct Shared {
+    lockstep: Lockstep,
+    /// The mean processor time of a helper's round, ns.
+    round_ns: Mean<8>,
+}
+
+/// See the module's documentation. The threads end when this is dropped.
+pub struct WorkerPool {
+    workers: RangeInclusive<usize>,
+    /// Workers that get work, the first one included.
+    count: usize,
+    /// For each helper: what wakes it, and the processor time of its rounds since the last measurement, ns.
+    helpers: Vec<(Sender<Gait>, Arc<AtomicU64>)>,
+    /// When the load was last measured, monotonic ns, and the first worker's processor time then.
+    measured_ns: (u64, u64),
+    busiest_percent: Arc<AtomicU64>,
+    shared: Arc<Shared>,
+}
+
+impl WorkerPool {
+    /// Starts the helpers for at most `workers.end()` workers. To be called on the thread of `worker`. The crew publishes
+    /// in `busiest_percent` what part of a core the busiest one takes.
+    pub fn start<'scope>(
+        scope: &'scope Scope<'scope, '_>,
+        worker: &mut Worker,
+        workers: RangeInclusive<usize>,
+        (rounds, pulse): (&'scope Rounds<'_>, &'scope Pulse),
+        busiest_percent: Arc<AtomicU64>,
+    ) -> io::Result<Self> {
+        let (mut helpers, shared) = (Vec::new(), Arc::<Shared>::default());
+        for number in 2..=*workers.end() {
+            let helper = worker.add_helper(|it| it.measure_with(Box::new(clock::mono_ns)));
+            let ((wake, calls), used_ns) = (bounded(1), Arc::<AtomicU64>::default());
+            helpers.push((wake, used_ns.clone()));
+            let thread = Builder::new().name(format!("worker-{number}"));
+            let shared = shared.clone();
+            thread.spawn_scoped(scope, move || {
+                help(&helper, &calls, (rounds, pulse), &shared, &used_ns)
+            })?;
+        }
+        let count = *workers.start();
+        worker.use_helpers(count - 1);
+        Ok(WorkerPool {
+            workers,
+            count,
+            helpers,
+            measured_ns: (clock::mono_ns(), clock::thread_ns()),
+            busiest_percent,
+            shared,
+        })
+    }
+
+    /// Wakes the helpers that have got work. The first worker must [`finish`](Self::finish) then, with or without a round.
+    pub fn begin(&self, worker: &mut Worker) -> Gait {
+        let called = worker.take_called();
+        let calls = called.iter().map(|number| &self.helpers[*number].0);
+        if !worker.has_company() || self.shared.round_ns.get() >= SLOW_ROUND_NS {
+            // If the channel is full, the helper has been called already.
+            calls.for_each(|call| _ = call.try_send(Gait::Free));
+            return Gait::Free;
+        }
+        self.shared.lockstep.begin(called.len() + 1);
+        for call in calls {
+            let sent = call.send(Gait::InStep);
+            sent.expect("a helper lives as long as its crew");
+        }
+        Gait::InStep
+    }
+
+    /// Concludes what the first worker's round has left. In a wave, waits until all have finished.
+    pub fn finish(
+        &self,
+        worker: &mut Worker,
+        gait: Gait,
+        rest: Rest,
+        rounds: &Rounds<'_>,
+        pulse: &Pulse,
+    ) {
+        if gait == Gait::Free {
+            return rounds.conclude(rest);
+        }
+        let lockstep = &self.shared.lockstep;
+        lockstep.finish(rest, |rest| rounds.conclude_lockstep_round(rest, pulse));
+        lockstep.wait();
+        worker.call_unfinished();
+    }
+
+    /// Measures the load if that is due, and adds a worker or gives one up.
+    pub fn follow_load(&mut self, worker: &mut Worker, now_ns: u64) {
+        let (began_ns, own_before_ns) = self.measured_ns;
+        if now_ns < began_ns + MEASURE_NS {
+            return;
+        }
+        self.measured_ns = (now_ns, clock::thread_ns());
+        let of_helpers = self
+            .helpers
+            .iter()
+            .map(|(_, ns)| ns.swap(0, Ordering::Relaxed));
+        let used_ns = of_helpers.chain([self.measured_ns.1 - own_before_ns]);
+        let percents: Vec<u64> = used_ns.map(|ns| ns * 100 / (now_ns - began_ns)).collect();
+        let busiest = percents.iter().copied().max().unwrap_or(0);
+        self.busiest_percent.store(busiest, Ordering::Relaxed);
+        let count = needed(self.count, &percents).clamp(*self.workers.start(), *self.workers.end());
+        if count != self.count {
+            tracing::info!(
+                workers = count,
+                busiest_percent = busiest,
+                "the load has changed"
+            );
+            self.count = count;
+            worker.use_helpers(count - 1);
+        }
+    }
+}
+
+/// How many workers should follow `count` of them that have taken these parts of a core.
+fn needed(count: usize, percents: &[u64]) -> usize {
+    let (sum, count_now) = (percents.iter().sum::<u64>(), count as u64);
+    // Otherwise one range has most of the load, and another worker would get none of it.
+    let is_shared = sum >= IDLE_PERCENT * count_now;
+    if is_shared && percents.iter().any(|percent| *percent >= BUSY_PERCENT) {
+        count + 1
+    } else if sum < IDLE_PERCENT * (count_now - 1) {
+        count - 1
+    } else {
+        count
+    }
+}
+
+fn help(
+    helper: &Helper,
+    calls: &Receiver<Gait>,
+    (rounds, first_pulse): (&Rounds<'_>, &Pulse),
+    shared: &Shared,
+    used_ns: &AtomicU64,
+) {
+    // Nobody watches this pulse: the first worker waits for a helper that hangs.
+    let (mut outbox, pulse) = (Outbox::default(), Pulse::default());
+    let mut run = |turn: &mut Turn<'_>| {
+        let late = rounds.handle(&mut turn.worker, &mut turn.events, turn.now);
+        helper.put_back(turn, late);
+        rounds.run(&mut turn.worker, turn.now, &mut outbox, &pulse)
+    };
+    let mut before_ns = clock::thread_ns();
+    let mut count_round = || {
+        let now_ns = clock::thread_ns();
+        let took_ns = now_ns - std::mem::replace(&mut before_ns, now_ns);
+        used_ns.fetch_add(took_ns, Ordering::Relaxed);
+        shared.round_ns.add(took_ns);
+    };
+    for gait in calls {
+        if gait == Gait::InStep {
+            let rest = helper.turn(clock::now).map(|mut turn| run(&mut turn));
+            // The first worker only waits by then. So its pulse can tell of a disk that hangs.
+            let conclude = |rest| rounds.conclude_lockstep_round(rest, first_pulse);
+            shared.lockstep.finish(rest.unwrap_or_default(), conclude);
+            count_round();
+            continue;
+        }
+        // Messages leave within the turn, so before the replica can change hands.
+        while let Some(mut turn) = helper.turn(clock::now) {
+            rounds.conclude(run(&mut turn));
+            count_round();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::needed;
+
+    #[test]
+    fn workers_come_with_the_load_and_go_with_it() {
+        for (count, percents, expected) in [
+            (1, &[0, 0, 50][..], 1),
+            (1, &[0, 0, 90], 2),
+            (2, &[55, 0, 50], 2),
+            (2, &[85, 0, 80], 3),
+            (2, &[30, 0, 20], 2),
+            (2, &[20, 0, 20], 1),
+            // One hot range.
+            (3, &[100, 1, 30], 3),
+            (4, &[100, 1, 1, 30], 3),
+        ] {
+            assert_eq!(
+                needed(count, percents),
+                expected,
+                "{count} with {percents:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Copies in memory of short spans whose records change all the time.
+//!
+//! The members of a set lie in the order of their hashes. So the tombstones of those that have left lie between all
+//! others, and no [stretch](crate::engine::tombstone_spans) is long enough to be skipped. A scan of a whole span that has stepped
+//! over many tombstones therefore leaves a copy, a *mirror*. Writes keep it up to date, and later scans read it.
+//!
+//! Invariant: a mirror that a scan can find shows the newest state. A write takes its mirrors out before the engine shows
+//! any of it. It puts them back afterwards, and a scan adds one, only if no other write has run meanwhile.
+
+use crate::engine::WriteBatch;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::eval::Visitor;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+
+/// Memory of one mirror, and of all, bytes.
+const SPAN_BYTES_MAX: usize = 1 << 20;
+const BYTES_MAX: usize = 8 << 20;
+/// Memory of a record besides its key and value.
+const RECORD_BYTES: usize = 128;
+/// When there is no room, only one in so many scans makes some. Otherwise each would walk its span twice.
+const REPLACE_EVERY: u64 = 16;
+
+type Records = BTreeMap<Bytes, Bytes>;
+
+struct CachedSpan {
+    end: Bytes,
+    records: Arc<Records>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Known {
+    /// By their first keys. They don't overlap.
+    span_cache: BTreeMap<Bytes, CachedSpan>,
+    bytes: usize,
+    /// Writes that have begun, and those that have not ended.
+    begun: u64,
+    under_way: u64,
+    refused: u64,
+}
+
+/// The mirrors of one engine; see the module's documentation.
+#[derive(Default)]
+pub(super) struct SpanCache {
+    // Never held while the engine works.
+    known: Mutex<Known>,
+    /// Until there has been a mirror, scans take no lock.
+    is_used: AtomicBool,
+}
+
+/// The memory that a record takes in a mirror.
+pub(super) fn bytes_of(key: &[u8], value: &[u8]) -> usize {
+    RECORD_BYTES + key.len() + value.len()
+}
+
+impl SpanCache {
+    /// The records of a span that contains `[start, end)`, if it has a mirror. `end` is not empty.
+    pub fn find(&self, start: &[u8], end: &[u8]) -> Option<Arc<Records>> {
+        if !self.is_used.load(Ordering::Relaxed) {
+            return None;
+        }
+        let known = self.known.lock();
+        let (_, cached_span) = known.around(start)?;
+        (end <= &cached_span.end[..]).then(|| cached_span.records.clone())
+    }
+
+    /// Runs `write`, which applies `batch`; `None` = it may change any record.
+    pub fn writing(&self, batch: Option<&WriteBatch>, write: impl FnOnce()) {
+        let mut known = self.known.lock();
+        let is_alone = known.under_way == 0;
+        known.begun += 1;
+        known.under_way += 1;
+        let (number, mut taken) = (known.begun, Known::default());
+        let puts = match batch.filter(|batch| batch.delete_ranges.is_empty()) {
+            Some(batch) if !known.span_cache.is_empty() => &batch.puts[..],
+            _ => {
+                (known.span_cache, known.bytes) = Default::default();
+                &[]
+            }
+        };
+        for (key, _) in puts {
+            if let Some(start) = known.around(key).map(|(start, _)| start.clone()) {
+                taken.span_cache.extend(known.take(&start));
+            }
+        }
+        drop(known);
+        write();
+        for (key, value) in puts {
+            taken.apply(key, value.as_deref());
+        }
+        let mut known = self.known.lock();
+        known.under_way -= 1;
+        if is_alone && known.begun == number {
+            for (start, cached_span) in taken.span_cache {
+                known.keep(start, cached_span);
+            }
+        }
+    }
+
+    /// Makes a mirror of `[start, end)`, which has about so many bytes, if there is room. `scan` reads the span.
+    pub fn learn(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        bytes: usize,
+        scan: impl FnOnce(Visitor<'_>),
+    ) {
+        let mut known = self.known.lock();
+        if bytes > SPAN_BYTES_MAX / 2 || known.under_way > 0 || !known.make_room(bytes, start) {
+            return;
+        }
+        let begun = known.begun;
+        drop(known);
+        let (mut records, mut bytes) = (Records::new(), bytes_of(start, end));
+        scan(&mut |key, value| {
+            bytes += bytes_of(key, value);
+            records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            ControlFlow::Continue(())
+        });
+        let mut known = self.known.lock();
+        if known.begun != begun {
+            return;
+        }
+        let overlapping = known
+            .span_cache
+            .iter()
+            .filter(|(first, cached_span)| first[..] < *end && *start < cached_span.end[..]);
+        for first in overlapping
+            .map(|(first, _)| first.clone())
+            .collect::<Vec<_>>()
+        {
+            known.take(&first);
+        }
+        let (end, records) = (Bytes::copy_from_slice(end), Arc::new(records));
+        known.keep(
+            Bytes::copy_from_slice(start),
+            CachedSpan {
+                end,
+                records,
+                bytes,
+            },
+        );
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Known {
+    fn around(&self, key: &[u8]) -> Option<(&Bytes, &CachedSpan)> {
+        let mut before = self.span_cache.range::<[u8], _>((Unbounded, Included(key)));
+        before
+            .next_back()
+            .filter(|(_, cached_span)| key < &cached_span.end[..])
+    }
+
+    fn take(&mut self, start: &[u8]) -> Option<(Bytes, CachedSpan)> {
+        let taken = self.span_cache.remove_entry(start)?;
+        self.bytes -= taken.1.bytes;
+        Some(taken)
+    }
+
+    fn keep(&mut self, start: Bytes, cached_span: CachedSpan) {
+        if cached_span.bytes <= SPAN_BYTES_MAX && self.bytes + cached_span.bytes <= BYTES_MAX {
+            self.bytes += cached_span.bytes;
+            self.span_cache.insert(start, cached_span);
+        }
+    }
+
+    /// Whether there is room for so many bytes. Now and then the neighbours of `key` give way.
+    fn make_room(&mut self, bytes: usize, key: &[u8]) -> bool {
+        let is_full = |known: &Known| known.bytes + bytes > BYTES_MAX;
+        self.refused += u64::from(is_full(self));
+        while is_full(self) && self.refused.is_multiple_of(REPLACE_EVERY) {
+            let mut next = self
+                .span_cache
+                .range::<[u8], _>((Included(key), Unbounded))
+                .chain(&self.span_cache);
+            let (start, _) = next.next().expect("only mirrors take room");
+            self.take(&start.clone());
+        }
+        !is_full(self)
+    }
+
+    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let mut before = self
+            .span_cache
+            .range_mut::<[u8], _>((Unbounded, Included(key)));
+        let Some((_, cached_span)) = before
+            .next_back()
+            .filter(|(_, cached_span)| key < &cached_span.end[..])
+        else {
+            return;
+        };
+        let records = Arc::make_mut(&mut cached_span.records);
+        cached_span.bytes -= records.remove(key).map_or(0, |old| bytes_of(key, &old));
+        if let Some(value) = value {
+            cached_span.bytes += bytes_of(key, value);
+            records.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rangekv_model::eval::View;
+
+    const SPAN: (&[u8], &[u8]) = (b"b", b"d");
+
+    fn put(key: &'static str) -> WriteBatch {
+        let mut batch = WriteBatch::default();
+        batch.put(key, "value");
+        batch
+    }
+
+    fn keys(span_cache: &SpanCache) -> Option<Vec<Bytes>> {
+        Some(span_cache.find(SPAN.0, SPAN.1)?.keys().cloned().collect())
+    }
+
+    #[test]
+    fn a_mirror_is_the_newest_state_or_is_not_found() {
+        let (span_cache, records) = (
+            SpanCache::default(),
+            Records::from([("b".into(), "value".into())]),
+        );
+        let learn = || span_cache.learn(SPAN, 1, |visit| records.scan(SPAN.0, SPAN.1, visit));
+        span_cache.learn(SPAN, 1, |_| span_cache.writing(Some(&put("c")), || ()));
+        span_cache.writing(Some(&put("c")), learn);
+        assert_eq!(keys(&span_cache), None, "a write ran beside the scan");
+        learn();
+        span_cache.writing(Some(&put("d")), || assert!(keys(&span_cache).is_some()));
+        span_cache.writing(Some(&put("c")), || assert_eq!(keys(&span_cache), None));
+        assert_eq!(keys(&span_cache), Some(vec!["b".into(), "c".into()]));
+        assert!(span_cache.find(b"b", b"e").is_none() && span_cache.find(b"a", b"c").is_none());
+        span_cache.writing(Some(&put("b")), || {
+            span_cache.writing(Some(&put("c2")), || ())
+        });
+        assert_eq!(keys(&span_cache), None, "two writes ran at once");
+        learn();
+        span_cache.writing(None, || ());
+        assert_eq!(keys(&span_cache), None);
+    }
+}

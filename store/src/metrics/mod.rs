@@ -1,0 +1,684 @@
+//! A store's counters and measurements.
+//!
+//! The core has no clock. The driver may lend the worker a stopwatch
+//! ([`Worker::measure_with`](crate::worker::Worker::measure_with)), which is asked a few times per
+//! round, never per command. Without one, as in the simulation, no duration is measured.
+//!
+//! [`Metrics::families`] lists every figure with its name, unit and help text, so an exporter needs to
+//! know nothing else. The number of series is fixed: labels are closed enums, and no figure is per range.
+
+mod family;
+mod instruments;
+
+pub use family::{Family, Kind, Sample, Unit, Value};
+pub use instruments::{
+    Counter, Counters, Distribution, Gauge, Histogram, Label, COUNTS, DURATIONS_NS,
+};
+use rangekv_model::eval::Lookups;
+
+macro_rules! label {
+    ($(#[$doc:meta])* $name:ident { $($(#[$value_doc:meta])* $value:ident = $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum $name { $($(#[$value_doc])* $value,)* }
+
+        impl Label for $name {
+            const ALL: &'static [Self] = &[$($name::$value,)*];
+            fn index(self) -> usize { self as usize }
+            fn text(self) -> &'static str {
+                match self { $($name::$value => $text,)* }
+            }
+        }
+    };
+}
+
+label! {
+    /// How a read was answered. Reads on the connection's own thread are counted per range, see
+    /// [`StoreShared::local_reads`](crate::shared::StoreShared::local_reads).
+    ReadPath {
+        /// By the worker, under the leader's lease.
+        Worker = "worker",
+        /// After a ReadIndex round.
+        ReadIndex = "read_index",
+    }
+}
+
+label! {
+    /// The role that a replica took in its group.
+    Role {
+        /// Takes entries from a leader.
+        Follower = "follower",
+        /// Asks whether it could be elected.
+        PreCandidate = "pre_candidate",
+        /// Asks for votes.
+        Candidate = "candidate",
+        /// Was elected.
+        Leader = "leader",
+    }
+}
+
+label! {
+    /// Why a request was not carried out.
+    Refusal {
+        /// This store has no replica of the range.
+        RangeNotFound = "range_not_found",
+        /// The replica doesn't lead, or not in the term that the request was routed by.
+        NotLeader = "not_leader",
+        /// The request was routed by other bounds of the range.
+        Epoch = "epoch",
+        /// Too many requests wait behind a split, a merge, a transfer, or a leader's first entry.
+        Blocked = "blocked",
+        /// Too many bytes of writes are in flight in the range.
+        Overlay = "overlay",
+        /// The worker's mailbox is full.
+        Mailbox = "mailbox",
+        /// The process uses almost all memory that it may use.
+        Memory = "memory",
+        /// The disk is almost full.
+        DiskFull = "disk_full",
+        /// Raft did not take the proposal.
+        Raft = "raft",
+        /// The leadership was lost, and the request has not taken effect.
+        LeadershipLost = "leadership_lost",
+        /// The leadership was lost while the write was being replicated: it may still take effect.
+        OutcomeUnknown = "outcome_unknown",
+        /// The request is invalid for every replica.
+        Invalid = "invalid",
+        /// Another transaction has held a unit for too long.
+        Locked = "locked",
+        /// The sender has asked for the outcome of its write, and has heard that there is none.
+        Absent = "absent",
+    }
+}
+
+label! {
+    /// A leader's answer to a transaction across ranges that wants to write or reserve something.
+    Vote {
+        /// The part is prepared.
+        Yes = "yes",
+        /// A condition does not hold.
+        No = "no",
+        /// Another transaction or command has a unit.
+        Locked = "locked",
+        /// This leader does not know the transaction's earlier steps, or has refused it before.
+        Gone = "gone",
+    }
+}
+
+label! {
+    /// How a transaction's part in a range has ended.
+    Ending {
+        /// Its new values are there.
+        Committed = "committed",
+        /// It is gone without a trace.
+        Aborted = "aborted",
+    }
+}
+
+label! {
+    /// Why a raft message was dropped.
+    MessageDrop {
+        /// The message doesn't decode, contradicts its envelope, or is of a kind that stores don't send.
+        Malformed = "malformed",
+        /// The receiving replica was removed from this store, or replaced.
+        Stale = "stale",
+        /// The receiving replica does not exist, and can't be created (yet).
+        NoReplica = "no_replica",
+        /// A vote request that arrived soon after this store's start, or while the replica's
+        /// promise to a leader lasts.
+        VotePromised = "vote_promised",
+        /// Raft refused it.
+        Raft = "raft",
+        /// The address of the receiving store is unknown, its stream is down, or its queue full.
+        Unsendable = "unsendable",
+    }
+}
+
+label! {
+    /// An event in the life of a snapshot.
+    SnapshotEvent {
+        /// Delivered, and accepted.
+        Sent = "sent",
+        /// Not delivered, or not accepted.
+        SendFailed = "send_failed",
+        /// Arrived whole and verified.
+        Received = "received",
+        /// Made visible.
+        Installed = "installed",
+    }
+}
+
+label! {
+    /// Why a quiesced replica woke.
+    Wake {
+        /// A request that needs raft.
+        Request = "request",
+        /// A message from its leader, or to it as the leader.
+        Message = "message",
+        /// A vote was asked for.
+        Vote = "vote",
+        /// Another replica asked its leader to wake.
+        Asked = "asked",
+        /// The leader's store fell silent, or a leader heard no quorum any more.
+        StoreSilent = "store_silent",
+        /// A store of the group is heard again, or its process is another one.
+        StoreBack = "store_back",
+        /// Leaderships move away from this store, ranges merge, or an operator handles the replica.
+        Operator = "operator",
+    }
+}
+
+label! {
+    /// The direction of snapshot bytes.
+    Direction {
+        /// To other stores.
+        Sent = "sent",
+        /// From other stores.
+        Received = "received",
+    }
+}
+
+/// Durations of the stages of writes. Each stage is observed once per round or entry, not per
+/// command, for all commands that share it.
+#[derive(Debug)]
+pub struct WriteStages {
+    /// From the arrival of a round's oldest request to the beginning of the round.
+    pub queue: Histogram,
+    /// Stepping the round's messages and evaluating its requests.
+    pub evaluate: Histogram,
+    /// From staging a round's entries to their being durable here.
+    pub log: Histogram,
+    /// From an entry's being durable on its leader to its commit, per entry.
+    pub commit: Histogram,
+    /// From taking committed entries to their being visible.
+    pub apply: Histogram,
+}
+
+/// Lookups of the worker's evaluations. Those of local reads are counted per range, see
+/// [`StoreShared::found_and_missed`](crate::shared::StoreShared::found_and_missed).
+#[derive(Debug, Default)]
+pub struct LookupCounters {
+    /// Keys that reads have found.
+    pub found: Counter,
+    /// Keys that reads have looked for and not found.
+    pub missed: Counter,
+    /// Expired keys that were removed.
+    pub expired: Counter,
+    /// Expired fields of hashes that were removed.
+    pub expired_fields: Counter,
+}
+
+impl LookupCounters {
+    /// Adds the lookups of one evaluation.
+    pub fn count(&self, lookups: Lookups) {
+        let Lookups {
+            all,
+            missed,
+            expired,
+            expired_fields,
+        } = lookups;
+        // Most evaluations write, and have nothing to add.
+        for (counter, more) in [
+            (&self.found, all.saturating_sub(missed)),
+            (&self.missed, missed),
+            (&self.expired, expired),
+            (&self.expired_fields, expired_fields),
+        ] {
+            if more > 0 {
+                counter.add(u64::from(more));
+            }
+        }
+    }
+}
+
+/// Figures of one store.
+#[derive(Debug)]
+pub struct Metrics {
+    /// How long writes take, by stage.
+    pub write: WriteStages,
+    /// Durations of syncs of the raft log.
+    pub fsync: Histogram,
+    /// Events that a round began with.
+    pub round_events: Histogram,
+    /// Groups that took part in a round.
+    pub round_groups: Histogram,
+    /// Entries proposed.
+    pub proposals: Counter,
+    /// Commands evaluated.
+    pub commands: Counter,
+    /// Lookups of these commands.
+    pub lookups: LookupCounters,
+    /// Long evaluations that went to other threads.
+    pub long_evaluations: Counter,
+    /// Votes on parts of transactions across ranges.
+    pub votes: Counters<Vote>,
+    /// Parts of transactions that ended on this store as their leader.
+    pub participants_ended: Counters<Ending>,
+    /// Requests that waited for a unit that a transaction, or a command that takes long, had to itself.
+    pub lock_waits: Counter,
+    /// How long transactions across ranges have waited for units.
+    pub transaction_waits: Histogram,
+    /// How often this store has asked for the end of a transaction.
+    pub orphans: Counter,
+    /// Parts of transactions and reservations in ranges that this store leads, and requests that wait for them.
+    pub transactions: Gauge,
+    /// Parts of transactions that have held keys for long.
+    pub old_transactions: Gauge,
+    /// Entries applied, on leaders and followers.
+    pub entries_applied: Counter,
+    /// Syncs of the raft log.
+    pub syncs: Counter,
+    /// Syncs of the raft log that no round waited for.
+    pub syncs_beside: Counter,
+    /// Entries written to the raft log.
+    pub log_entries: Counter,
+    /// Bytes written to the raft log.
+    pub log_bytes: Counter,
+    /// Times that the log was read for a replica that lagged.
+    pub backlog_reads: Counter,
+    /// Reads that reached the worker.
+    pub reads: Counters<ReadPath>,
+    /// Roles that replicas took.
+    pub roles: Counters<Role>,
+    /// Elections that replicas of this store began, pre-votes included.
+    pub elections_started: Counter,
+    /// Terms in which a replica of this store began to serve as leader.
+    pub leaders_elected: Counter,
+    /// Ranges that absorbed their right neighbour here, on leaders and followers.
+    pub merges: Counter,
+    /// Requests that were not carried out, by reason.
+    pub refused: Counters<Refusal>,
+    /// Raft messages that were not sent or not taken, by reason.
+    pub messages_dropped: Counters<MessageDrop>,
+    /// Range snapshots, by what became of them.
+    pub snapshots: Counters<SnapshotEvent>,
+    /// Bytes of range snapshots, sent and received.
+    pub snapshot_bytes: Counters<Direction>,
+    /// Leaders that quiesced their groups.
+    pub quiesced_groups: Counter,
+    /// Replicas that woke.
+    pub woken: Counters<Wake>,
+    /// Replicas that are quiesced.
+    pub quiesced: Gauge,
+    /// Replicas on this store, initialised or not.
+    pub replicas: Gauge,
+    /// Threads that share the work on replicas.
+    pub workers: Gauge,
+    /// Requests for which other threads have read the disk first.
+    pub warmed: Counter,
+    /// Replicas that lead.
+    pub leaders: Gauge,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let durations = || Histogram::new(DURATIONS_NS);
+        Metrics {
+            write: WriteStages {
+                queue: durations(),
+                evaluate: durations(),
+                log: durations(),
+                commit: durations(),
+                apply: durations(),
+            },
+            fsync: durations(),
+            round_events: Histogram::new(COUNTS),
+            round_groups: Histogram::new(COUNTS),
+            proposals: Counter::default(),
+            commands: Counter::default(),
+            lookups: LookupCounters::default(),
+            long_evaluations: Counter::default(),
+            workers: Gauge::default(),
+            warmed: Counter::default(),
+            votes: Counters::default(),
+            participants_ended: Counters::default(),
+            lock_waits: Counter::default(),
+            transaction_waits: durations(),
+            orphans: Counter::default(),
+            transactions: Gauge::default(),
+            old_transactions: Gauge::default(),
+            entries_applied: Counter::default(),
+            syncs: Counter::default(),
+            syncs_beside: Counter::default(),
+            log_entries: Counter::default(),
+            log_bytes: Counter::default(),
+            backlog_reads: Counter::default(),
+            reads: Counters::default(),
+            roles: Counters::default(),
+            elections_started: Counter::default(),
+            leaders_elected: Counter::default(),
+            merges: Counter::default(),
+            refused: Counters::default(),
+            messages_dropped: Counters::default(),
+            snapshots: Counters::default(),
+            snapshot_bytes: Counters::default(),
+            quiesced_groups: Counter::default(),
+            woken: Counters::default(),
+            quiesced: Gauge::default(),
+            replicas: Gauge::default(),
+            leaders: Gauge::default(),
+        }
+    }
+}
+
+impl Metrics {
+    /// Current values of all figures, under names that don't change.
+    pub fn families(&self) -> Vec<Family> {
+        let mut all = vec![self.stages()];
+        all.extend(self.rounds());
+        all.extend(self.transactions());
+        all.extend(self.log());
+        all.extend(self.groups());
+        all.extend(self.traffic());
+        all.extend(self.replicas());
+        all
+    }
+
+    /// How long a write takes, by stage.
+    fn stages(&self) -> Family {
+        let w = &self.write;
+        let mut stages = Family::new(
+            "rangekv_write_stage_seconds",
+            Kind::Histogram,
+            Unit::Seconds,
+            "Time per stage of a write, per round (commit: per entry). queue: a round's oldest request waits; \
+             evaluate: on the leader; log: from staged to durable here; commit: from durable here to durable on a \
+             majority; apply: from committed to visible.",
+        );
+        for (stage, histogram) in [
+            ("queue", &w.queue),
+            ("evaluate", &w.evaluate),
+            ("log", &w.log),
+            ("commit", &w.commit),
+            ("apply", &w.apply),
+        ] {
+            let value = Value::of(histogram, Unit::Seconds);
+            stages.add([("stage", stage.into())], value);
+        }
+        stages
+    }
+
+    /// The worker's rounds, and what it does in them.
+    fn rounds(&self) -> Vec<Family> {
+        vec![
+            Family::histogram(
+                "rangekv_log_sync_seconds",
+                "Time of one sync of the raft log.",
+                Unit::Seconds,
+                &self.fsync,
+            ),
+            Family::histogram(
+                "rangekv_round_events",
+                "Requests and frames that a worker's round began with.",
+                Unit::Count,
+                &self.round_events,
+            ),
+            Family::histogram(
+                "rangekv_round_groups",
+                "Raft groups that took part in a worker's round.",
+                Unit::Count,
+                &self.round_groups,
+            ),
+            Family::counter(
+                "rangekv_proposals_total",
+                "Raft entries proposed.",
+                self.proposals.get(),
+            ),
+            Family::counter(
+                "rangekv_long_evaluations_total",
+                "Evaluations that took long, and went to other threads.",
+                self.long_evaluations.get(),
+            ),
+            Family::counter(
+                "rangekv_cold_requests_total",
+                "Requests whose records other threads have read from disk for the worker.",
+                self.warmed.get(),
+            ),
+            Family::counter(
+                "rangekv_commands_total",
+                "Commands evaluated by the worker.",
+                self.commands.get(),
+            ),
+        ]
+    }
+
+    /// Transactions across ranges, and requests that wait for them.
+    fn transactions(&self) -> Vec<Family> {
+        vec![
+            Family::labelled(
+                "rangekv_transaction_votes_total",
+                "Answers of leaders to transactions across ranges that want to write here.",
+                "vote",
+                &self.votes,
+            ),
+            Family::labelled(
+                "rangekv_transaction_parts_ended_total",
+                "Parts of transactions across ranges that have ended here, by how.",
+                "ending",
+                &self.participants_ended,
+            ),
+            Family::counter(
+                "rangekv_lock_waits_total",
+                "Requests that waited for a key that another command or transaction had to itself.",
+                self.lock_waits.get(),
+            ),
+            Family::histogram(
+                "rangekv_transaction_wait_seconds",
+                "Time for which a transaction across ranges has waited here for keys that others held. Those that did not wait are not counted.",
+                Unit::Seconds,
+                &self.transaction_waits,
+            ),
+            Family::counter(
+                "rangekv_transactions_orphaned_total",
+                "Requests of leaders to end a transaction whose door is silent, or which holds keys for too long.",
+                self.orphans.get(),
+            ),
+            Family::gauge(
+                "rangekv_transactions_open",
+                "Parts of transactions across ranges in ranges that this store leads, and requests that wait for them.",
+                self.transactions.get(),
+            ),
+            Family::gauge(
+                "rangekv_transactions_old",
+                "Parts of transactions across ranges that have held keys here for more than 10 seconds. They wait for a range that does not answer.",
+                self.old_transactions.get(),
+            ),
+        ]
+    }
+
+    /// The raft log.
+    fn log(&self) -> Vec<Family> {
+        vec![
+            Family::counter(
+                "rangekv_entries_applied_total",
+                "Raft entries applied, as leader and as follower.",
+                self.entries_applied.get(),
+            ),
+            Family::counter(
+                "rangekv_log_syncs_total",
+                "Syncs of the raft log.",
+                self.syncs.get(),
+            ),
+            Family::counter(
+                "rangekv_log_syncs_beside_total",
+                "Syncs of the raft log that ran beside the worker's rounds, because the disk is slow.",
+                self.syncs_beside.get(),
+            ),
+            Family::counter(
+                "rangekv_log_entries_total",
+                "Entries written to the raft log.",
+                self.log_entries.get(),
+            ),
+            Family::number(
+                Kind::Counter,
+                Unit::Bytes,
+                "rangekv_log_bytes_total",
+                "Bytes written to the raft log.",
+                self.log_bytes.get(),
+            ),
+            Family::counter(
+                "rangekv_log_backlog_reads_total",
+                "Reads of the raft log for replicas that were away, about 1 MiB each.",
+                self.backlog_reads.get(),
+            ),
+        ]
+    }
+
+    /// Reads, and changes of groups: leaders and merges.
+    fn groups(&self) -> Vec<Family> {
+        vec![
+            Family::labelled(
+                "rangekv_worker_reads_total",
+                "Reads that the worker answered, by how.",
+                "path",
+                &self.reads,
+            ),
+            Family::labelled(
+                "rangekv_raft_role_changes_total",
+                "Roles that replicas took in their groups.",
+                "role",
+                &self.roles,
+            ),
+            Family::counter(
+                "rangekv_elections_started_total",
+                "Elections that replicas of this store began, pre-votes included.",
+                self.elections_started.get(),
+            ),
+            Family::counter(
+                "rangekv_leaders_elected_total",
+                "Terms in which a replica of this store began to serve as leader.",
+                self.leaders_elected.get(),
+            ),
+            Family::counter(
+                "rangekv_merges_total",
+                "Ranges that absorbed their right neighbour on this store, as leaders and as followers.",
+                self.merges.get(),
+            ),
+        ]
+    }
+
+    /// Requests, messages and snapshots that went through, or did not.
+    fn traffic(&self) -> Vec<Family> {
+        vec![
+            Family::labelled(
+                "rangekv_requests_refused_total",
+                "Requests that were not carried out, by reason.",
+                "reason",
+                &self.refused,
+            ),
+            Family::labelled(
+                "rangekv_messages_dropped_total",
+                "Raft messages dropped, by reason.",
+                "reason",
+                &self.messages_dropped,
+            ),
+            Family::labelled(
+                "rangekv_snapshots_total",
+                "Range snapshots, by outcome.",
+                "event",
+                &self.snapshots,
+            ),
+            Family {
+                unit: Unit::Bytes,
+                ..Family::labelled(
+                    "rangekv_snapshot_bytes_total",
+                    "Bytes of range snapshots, by direction.",
+                    "direction",
+                    &self.snapshot_bytes,
+                )
+            },
+        ]
+    }
+
+    /// Replicas, and which of them are quiesced.
+    fn replicas(&self) -> Vec<Family> {
+        vec![
+            Family::counter(
+                "rangekv_quiesced_groups_total",
+                "Groups without work that their leader here quiesced.",
+                self.quiesced_groups.get(),
+            ),
+            Family::labelled(
+                "rangekv_replicas_woken_total",
+                "Quiesced replicas that woke, by reason.",
+                "reason",
+                &self.woken,
+            ),
+            Family::gauge(
+                "rangekv_replicas_quiesced",
+                "Replicas on this store that are quiesced: no heartbeats, no ticks.",
+                self.quiesced.get(),
+            ),
+            Family::gauge(
+                "rangekv_replicas",
+                "Replicas on this store.",
+                self.replicas.get(),
+            ),
+            Family::gauge(
+                "rangekv_workers",
+                "Threads that share the work on replicas now.",
+                self.workers.get(),
+            ),
+            Family::gauge(
+                "rangekv_leaders",
+                "Replicas on this store that lead.",
+                self.leaders.get(),
+            ),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn names_are_unique_and_say_kind_and_unit() {
+        let metrics = Metrics::default();
+        let mut seen = BTreeSet::new();
+        for family in metrics.families() {
+            let name = family.name;
+            assert!(seen.insert(name), "{name} twice");
+            assert_eq!(
+                name.ends_with("_total"),
+                family.kind == Kind::Counter,
+                "{name}"
+            );
+            assert_eq!(
+                name.contains("_seconds"),
+                family.unit == Unit::Seconds,
+                "{name}"
+            );
+            assert_eq!(
+                name.contains("_bytes"),
+                family.unit == Unit::Bytes,
+                "{name}"
+            );
+            assert!(
+                family.help.ends_with('.') && !family.samples.is_empty(),
+                "{name}"
+            );
+            let labels: BTreeSet<_> = family.samples.iter().map(|s| &s.labels).collect();
+            assert_eq!(labels.len(), family.samples.len(), "{name}: a series twice");
+        }
+    }
+
+    #[test]
+    fn a_label_counts_under_its_own_text() {
+        let metrics = Metrics::default();
+        for (n, reason) in Refusal::ALL.iter().enumerate() {
+            assert_eq!(reason.index(), n);
+            metrics.refused.of(*reason).add(n as u64 + 1);
+        }
+        let families = metrics.families();
+        let refused = families
+            .iter()
+            .find(|f| f.name == "rangekv_requests_refused_total")
+            .expect("it is there");
+        for (n, sample) in refused.samples.iter().enumerate() {
+            assert_eq!(sample.labels, [("reason", Refusal::ALL[n].text().into())]);
+            assert_eq!(sample.value, Value::Whole(n as u64 + 1));
+        }
+    }
+}

@@ -1,0 +1,915 @@
+//! Runs long evaluations on other threads.
+//!
+//! A worker that computes is silent, and other stores would elect other leaders. So the worker gives an evaluation up
+//! after [`evaluation_steps_max`](crate::config::Config::evaluation_steps_max) steps. That is possible at any time,
+//! since an evaluation is a pure function. Another thread starts it again, over a snapshot of the engine and a copy of
+//! the overlay, and the worker takes in the result.
+//!
+//! The reply of a command that only reads shows the moment of the snapshot, and leaves when a ReadIndex round has shown
+//! that this replica led then. It removes expired records, except in units that other commands have written since. It
+//! delays no other request, unless it begins [beside older work](Lead::has_older_work).
+//!
+//! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
+//! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
+//!
+//! Invariants:
+//! - The writes of a long evaluation take effect only if no unit that it touched, whether named or found on the way, was
+//!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
+//!   well. A write that travels in parts counts twice: when it was evaluated, and when it is written.
+//! - A long command begins again if a unit that it touched or walked past was locked by a transaction when it began.
+//! - Older work keeps no record alive that a long read has found expired. Beside such work, the read waits for
+//!   reservations of the units that it names, and then holds them against writers. It begins again if it can't remove an
+//!   expired record of another unit.
+//! - A long command may [clear](super::clear) spans, since a slow disk makes each look at them long. The spans count only if
+//!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
+//! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
+//! - Long commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
+//!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
+//!   has its turn between two writes that travel in parts.
+
+use super::evaluate::{is_read_only, Evaluation};
+use super::large::{LargeWrite, Written};
+use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
+use super::txn::vote::{Outcome, Task};
+use super::unwritten::Unwritten;
+use super::{Ctx, Lead, Replica, Waiter};
+use crate::config::Config;
+use crate::engine::Snapshot;
+use crate::event::{Now, Offloaded};
+use crate::locks::Attempt;
+use crate::meta::Merging;
+use crate::metrics::Refusal;
+use crate::overlay::Overlay;
+use crate::payload::{Limits, Writes};
+use crate::watch::{self, Memory};
+use bytes::Bytes;
+use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::footprint::Footprint;
+use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
+use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Seeds reserved for a long evaluation. A transaction may take one per command.
+const SEEDS: u64 = 1 << 17;
+
+/// Ticks for which [`Replica::hold_back_slow_writes`] has an effect. Its callers repeat it every tick.
+const HELD_BACK_TICKS: u64 = 3;
+
+/// Requests that have their turn in one round, at most. The others follow in the next.
+const TURNS_MAX: usize = 1_000;
+
+/// What another thread evaluates.
+pub(super) enum Work {
+    /// A command of this range alone.
+    Command(Bytes),
+    /// Commands of a transaction across ranges.
+    Participant(Box<Task>),
+}
+
+/// An evaluation for another thread.
+pub struct SlowEvaluation {
+    of: (RangeId, u64, u64),
+    bounds_version: u64,
+    model: Arc<dyn Evaluator>,
+    work: Work,
+    now_ms: u64,
+    latest_ms: u64,
+    seed: u64,
+    start: Bytes,
+    end: Bytes,
+    cluster: ClusterVersion,
+    has_disk_space: bool,
+    subscriptions: u32,
+    state: Snapshot,
+    unwritten: Unwritten,
+    overlay: Overlay,
+    memory: Memory,
+    limits: Limits,
+    /// See [`Txn::clears_from`].
+    clears_from: Option<usize>,
+    /// As [`Running::locks`]. Spans end before them.
+    locks: Arc<[(Bytes, u64)]>,
+}
+
+/// The result of a [`SlowEvaluation`].
+pub struct Evaluated {
+    /// The range that was evaluated for.
+    pub range: RangeId,
+    term: u64,
+    number: u64,
+    result: Done,
+}
+
+enum Done {
+    Command(Box<CommandDone>),
+    Participant(Box<Task>, Box<Outcome>),
+    /// The process has no memory for the result. A part of a transaction names its attempt.
+    NoMemory(Option<Attempt>),
+}
+
+struct CommandDone {
+    reply: Bytes,
+    written: Written,
+    cleared: Vec<(Bytes, Bytes)>,
+    lookups: Lookups,
+    footprint: Footprint,
+    steps: u64,
+    watched: Vec<Bytes>,
+    touched: Touched,
+    notes: Vec<u8>,
+    author: u64,
+}
+
+impl SlowEvaluation {
+    /// Runs the evaluation to its end, however long it takes, or until `guard` says no.
+    pub fn run(self, guard: &Guard) -> Evaluated {
+        let (range, term, number) = self.of;
+        let of = match &self.work {
+            Work::Participant(task) => Some(task.attempt),
+            Work::Command(_) => None,
+        };
+        Evaluated {
+            range,
+            term,
+            number,
+            result: guarded(guard, || self.evaluate()).unwrap_or(Done::NoMemory(of)),
+        }
+    }
+
+    fn evaluate(self) -> Done {
+        let (range, term, _) = self.of;
+        let context = Context {
+            now_ms: self.now_ms,
+            latest_ms: self.latest_ms,
+            seed: self.seed,
+            start: crate::meta::user_start(&self.start),
+            end: &self.end,
+            cluster: self.cluster,
+        };
+        let (model, limits) = (&*self.model, self.limits);
+        let applied = self.unwritten.over(&*self.state);
+        let view = self.overlay.over(&applied);
+        let view = Counted(&view);
+        let remembered = self.memory.over(range, self.bounds_version, term);
+        match self.work {
+            Work::Participant(task) => {
+                let outcome = task.run(&context, &view, model, &remembered, u64::MAX, limits);
+                Done::Participant(task, Box::new(outcome))
+            }
+            Work::Command(command) => {
+                let touching = Touching::over(&view, model);
+                let held = |from: &[u8]| {
+                    let behind = self.locks.partition_point(|(unit, _)| unit < from);
+                    self.locks.get(behind).map(|(unit, _)| unit.clone())
+                };
+                let clearing = self.clears_from.map(|records_min| Clearing {
+                    records_min,
+                    held: &held,
+                    is_later: true,
+                });
+                let txn = Txn::new(&touching).with_watches(&remembered);
+                let txn = txn.with_clearing(clearing);
+                let mut txn = txn
+                    .with_disk_space(self.has_disk_space)
+                    .with_subscriptions(self.subscriptions);
+                let reply = model.evaluate(&context, &command, &mut txn);
+                let (watched, lookups) = (txn.take_watched(), txn.lookups());
+                let (notes, author) = (txn.take_notes(), txn.author());
+                let cleared = txn.take_cleared();
+                let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
+                let writes = txn.into_writes();
+                Done::Command(Box::new(CommandDone {
+                    reply,
+                    cleared,
+                    watched,
+                    touched: touching.into_touched(&writes),
+                    written: Written::new(writes, model, limits),
+                    lookups,
+                    footprint,
+                    steps,
+                    notes,
+                    author,
+                }))
+            }
+        }
+    }
+}
+
+/// A view that notes what is read: units, by [`Evaluator::unit`], and spans over several units.
+pub struct Touching<'a> {
+    view: &'a dyn View,
+    model: &'a dyn Evaluator,
+    touched: RefCell<Touched>,
+}
+
+impl<'a> Touching<'a> {
+    /// Over `view`.
+    pub fn over(view: &'a dyn View, model: &'a dyn Evaluator) -> Self {
+        Touching {
+            view,
+            model,
+            touched: RefCell::default(),
+        }
+    }
+
+    /// What was read, and the units of `writes`.
+    pub(super) fn into_touched(self, writes: &Writes) -> Touched {
+        let mut touched = self.touched.into_inner();
+        let mut last: &[u8] = &[];
+        for key in writes.keys() {
+            let unit = self.model.unit(key);
+            if unit != last {
+                touched.add(key.slice(..unit.len()), Access::Write);
+                last = unit;
+            }
+        }
+        touched
+    }
+
+    fn note(&self, key: &[u8]) {
+        let unit = self.model.unit(key);
+        let mut touched = self.touched.borrow_mut();
+        if !touched.units.contains_key(unit) {
+            touched.add(Bytes::copy_from_slice(unit), Access::Read);
+        }
+    }
+
+    /// Scans by `scan`, and notes how far that went.
+    fn keyspace_scan(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        reverse: bool,
+        visit: Visitor<'_>,
+        scan: impl FnOnce(Visitor<'_>),
+    ) {
+        if self.model.unit(start) == self.model.unit(end) {
+            self.note(start);
+            return scan(visit);
+        }
+        let mut stopped_at = None;
+        scan(&mut |key, value| {
+            let flow = visit(key, value);
+            if flow.is_break() {
+                stopped_at = Some(Bytes::copy_from_slice(key));
+            }
+            flow
+        });
+        let bound = Bytes::copy_from_slice;
+        let span = match stopped_at {
+            Some(key) if reverse => (key, bound(end)),
+            Some(key) => (bound(start), [&key[..], &[0]].concat().into()),
+            None => (bound(start), bound(end)),
+        };
+        self.touched.borrow_mut().spans.push(span);
+    }
+}
+
+/// Units that a command names. A command that is evaluated again may find keys there that do not exist now.
+pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touched: &mut Touched) {
+    for unit in model.named(command) {
+        touched.add(unit, access);
+    }
+}
+
+pub(super) fn units_of<'a>(
+    model: &'a dyn Evaluator,
+    writes: &'a Writes,
+) -> impl Iterator<Item = u64> + 'a {
+    writes.keys().map(|key| watch::hash(model.unit(key)))
+}
+
+impl View for Touching<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.note(key);
+        self.view.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.keyspace_scan((start, end), false, visit, |visit| {
+            self.view.scan(start, end, visit)
+        });
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.keyspace_scan((start, end), true, visit, |visit| {
+            self.view.scan_reverse(start, end, visit)
+        });
+    }
+}
+
+/// A leader's long evaluations and large writes.
+#[derive(Default)]
+pub(super) struct SlowWork {
+    running: Vec<Running>,
+    /// Results that arrived while nothing could be proposed.
+    ended: Vec<Evaluated>,
+    /// Evaluated writes that travel in parts, oldest first. Each holds its units until it is written.
+    pub large: VecDeque<LargeWrite>,
+    /// While an evaluation runs: the number of the last write to each unit, by its hash.
+    written: BTreeMap<u64, u64>,
+    writes: u64,
+    /// The number of the last write that may have been to any unit.
+    all_written: u64,
+    began: u64,
+    /// Requests to change the range that wait for long commands.
+    changes: Vec<Change>,
+    /// Until this time, monotonic ns, no further long command begins to write.
+    held_back_until_ns: u64,
+}
+
+/// See [`Replica::change_after_slow_writes`].
+struct Change {
+    waiter: Waiter,
+    bounds: bool,
+}
+
+struct Running {
+    number: u64,
+    waiter: Waiter,
+    /// The command only reads, apart from removing expired records.
+    reads: bool,
+    /// It began [beside older work](Lead::has_older_work).
+    is_beside_older: bool,
+    /// The held units, in order.
+    units: Vec<Bytes>,
+    /// The locks that transactions had when it began.
+    locks: Arc<[(Bytes, u64)]>,
+    /// [`SlowWork::writes`] when the evaluation began.
+    since: u64,
+    /// The newest entry that the evaluation has seen.
+    seen: u64,
+}
+
+impl SlowWork {
+    /// Whether no evaluation runs, no request waits, and no write travels in parts.
+    pub fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
+    }
+
+    /// Whether a command that writes is evaluated, or travels in parts.
+    fn has_writes(&self) -> bool {
+        self.running.iter().any(|running| !running.reads) || !self.large.is_empty()
+    }
+
+    /// Whether requests to change the range wait.
+    pub fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    /// Memory of the writes that travel in parts, bytes, approximately.
+    pub fn large_bytes(&self) -> usize {
+        self.large.iter().map(LargeWrite::bytes).sum()
+    }
+
+    /// Notes writes to units of these hashes.
+    pub fn wrote(&mut self, units: impl Iterator<Item = u64>) {
+        if !self.running.is_empty() {
+            self.writes += 1;
+            let now = self.writes;
+            self.written.extend(units.map(|unit| (unit, now)));
+        }
+    }
+
+    /// Notes a write that may be to any unit.
+    pub fn wrote_all(&mut self) {
+        self.writes += 1;
+        self.all_written = self.writes;
+    }
+
+    /// The first of these units that was written since the write `since`.
+    fn written_since<'u>(
+        &self,
+        units: impl IntoIterator<Item = &'u Bytes>,
+        since: u64,
+    ) -> Option<&'u Bytes> {
+        let last = |unit: &Bytes| self.written.get(&watch::hash(unit)).copied();
+        let written = |unit: &&Bytes| last(unit).unwrap_or(0).max(self.all_written) > since;
+        units.into_iter().find(written)
+    }
+
+    /// The requests that are worked on.
+    fn at_work(&self) -> impl Iterator<Item = &Waiter> {
+        let running = self.running.iter().map(|running| &running.waiter);
+        running.chain(self.large.iter().map(|large| &large.waiter))
+    }
+
+    /// Whether a named write is evaluated, or travels in parts.
+    pub fn is_at_work_on(&self, id: WriteId) -> bool {
+        self.at_work().any(|waiter| waiter.write_id() == Some(id))
+    }
+
+    /// Ends all evaluations. Returns their requests and those that wait for them.
+    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+        let running = self.running.into_iter().map(|running| running.waiter);
+        let changes = self.changes.into_iter().map(|change| change.waiter);
+        running.chain(changes)
+    }
+}
+
+impl Lead {
+    /// Whether something may still write that goes by an earlier time: a transaction that has begun here, or a long
+    /// command. It may find a record alive that has expired by now.
+    fn has_older_work(&self) -> bool {
+        self.txns.has_steps() || self.slow.has_writes()
+    }
+}
+
+impl Replica {
+    /// Starts an evaluation on another thread, because it has taken too long here.
+    pub(super) fn offload_evaluation(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, work: Work) {
+        let (evaluator, reads) = match (&work, waiter.request.body.command()) {
+            (Work::Participant(task), _) => (task.evaluator, false),
+            (_, Some((evaluator, read_only, _))) => (evaluator, read_only),
+            _ => unreachable!("only commands are evaluated"),
+        };
+        let model = ctx.evaluators.get(evaluator);
+        let model = model.expect("it was found before").clone();
+        if self.overlay.has_batch() {
+            if self.in_ready.is_some() {
+                // Raft accepts no proposal now, and a batch that is not proposed may still be dropped.
+                return self.wait(ctx, waiter);
+            }
+            self.propose_batch(ctx);
+        }
+        let claimed = match &work {
+            Work::Participant(task) => self.hold_for_participant(ctx, waiter, &*model, task),
+            Work::Command(command) => self.hold_named(ctx, waiter, &*model, command, reads),
+        };
+        if let Some((waiter, units)) = claimed {
+            self.start_offloaded(ctx, waiter, work, model, reads, units);
+        }
+    }
+
+    /// Reserves the units that a part of a transaction names. Returns its request if the evaluation may start, and no
+    /// units: the transaction holds them, not the evaluation.
+    fn hold_for_participant(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        waiter: Waiter,
+        model: &dyn Evaluator,
+        task: &Task,
+    ) -> Option<(Waiter, Vec<Bytes>)> {
+        let yields = self.yields(ctx.now);
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        if yields || lead.slow.running.len() >= ctx.config.waiting_max {
+            self.turn_away(waiter, task.attempt);
+            return None;
+        }
+        let descriptor = self.descriptor.as_ref();
+        let bounds = crate::meta::spans(descriptor.expect("it has evaluated")).data;
+        if let Some(unit) = lead.reserve_named(ctx.now.mono_ns, model, task, bounds) {
+            self.locked(ctx, waiter, task.attempt, unit);
+            return None;
+        }
+        Some((waiter, Vec::new()))
+    }
+
+    /// Looks whether a command can have the units that it names. Returns its request if the evaluation may start, and
+    /// the units that it must hold meanwhile.
+    fn hold_named(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        waiter: Waiter,
+        model: &dyn Evaluator,
+        command: &Bytes,
+        reads: bool,
+    ) -> Option<(Waiter, Vec<Bytes>)> {
+        let yields = !reads && self.yields(ctx.now);
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        // The units that an earlier evaluation has found count as well.
+        let known = lead.table.touched(waiter.place).cloned();
+        let mut wanted = known.unwrap_or_default();
+        let access = if reads { Access::Read } else { Access::Write };
+        name(model, command, access, &mut wanted);
+        // A read may find a record expired that the transaction has found alive, and will keep.
+        let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
+        for unit in reserved.cloned().collect::<Vec<_>>() {
+            wanted.add(unit, Access::Write);
+        }
+        let obstacle = lead.table.obstacle(Who::Command, &wanted, waiter.place);
+        if yields || obstacle.is_some() {
+            self.wait_behind(ctx, waiter, wanted, !reads);
+            return None;
+        }
+        if lead.slow.running.len() >= ctx.config.waiting_max {
+            self.refuse_crowded(waiter, ctx.config.waiting_max);
+            return None;
+        }
+        let held = if reads && !lead.has_older_work() {
+            Vec::new()
+        } else {
+            wanted.units.into_keys().collect()
+        };
+        Some((waiter, held))
+    }
+
+    /// Hands an evaluation to another thread. Until it ends, others may not write `units`, nor read them if it writes.
+    fn start_offloaded(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        mut waiter: Waiter,
+        work: Work,
+        model: Arc<dyn Evaluator>,
+        reads: bool,
+        units: Vec<Bytes>,
+    ) {
+        let has_disk_space = !self.is_short_of_disk_space(ctx.full_stores);
+        let may_clear = !reads && waiter.place == NEW && self.may_clear();
+        let descriptor = self.descriptor.as_ref();
+        let descriptor = descriptor.expect("only an initialised replica leads");
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        if waiter.place == NEW {
+            // If it begins again, it goes before those that have come meanwhile.
+            waiter.place = lead.table.next_place();
+        }
+        lead.slow.began += 1;
+        let number = lead.slow.began;
+        let how = if reads { Hold::Shared } else { Hold::Exclusive };
+        for unit in &units {
+            lead.table
+                .hold(unit.clone(), Holder::Evaluation(number), how);
+        }
+        *ctx.counter += SEEDS;
+        let locks: Arc<[_]> = lead.table.locks().into();
+        ctx.offloaded
+            .push(Offloaded::Evaluate(Box::new(SlowEvaluation {
+                of: (self.range, lead.term, number),
+                bounds_version: descriptor.epoch.version,
+                model,
+                work,
+                now_ms: ctx.time_ms,
+                latest_ms: ctx.time_ms.max(self.clock_ms),
+                seed: (*ctx.counter - SEEDS + 1).wrapping_mul(SEED_STEP),
+                start: descriptor.start.clone(),
+                end: descriptor.end.clone(),
+                cluster: ctx.cluster,
+                has_disk_space,
+                subscriptions: ctx.subscriptions(),
+                state: ctx.engine.snapshot(),
+                unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
+                overlay: self.overlay.clone(),
+                memory: lead.memory.clone(),
+                // The removals of a command that reads are cut when it is known which of them remain.
+                limits: if reads {
+                    Limits::NONE
+                } else {
+                    Limits::of(ctx.config)
+                },
+                clears_from: may_clear.then_some(ctx.config.clear_records_min),
+                locks: locks.clone(),
+            })));
+        ctx.metrics.long_evaluations.increment();
+        let is_beside_older = lead.has_older_work();
+        lead.slow.running.push(Running {
+            number,
+            reads,
+            is_beside_older,
+            units,
+            locks,
+            waiter,
+            since: lead.slow.writes,
+            seen: self.raw.raft.raft_log.last_index(),
+        });
+    }
+
+    /// Lets a command wait until it has what it touches to itself, and it is its turn. `is_long`: it will take long, and
+    /// write.
+    pub(super) fn wait_behind(
+        &mut self,
+        ctx: &Ctx<'_>,
+        waiter: Waiter,
+        touched: Touched,
+        is_long: bool,
+    ) {
+        let lead = self.lead.as_mut().expect("only a leader evaluates");
+        if waiter.place == NEW {
+            if lead.table.waiting() >= ctx.config.waiting_max {
+                return self.refuse_crowded(waiter, ctx.config.waiting_max);
+            }
+            ctx.metrics.lock_waits.increment();
+        }
+        let (place, now_ns) = (waiter.place, ctx.now.mono_ns);
+        let table = &mut lead.table;
+        table.wait(waiter, Who::Command, place, touched, is_long, now_ns);
+    }
+
+    /// Takes in the result of a long evaluation.
+    pub fn evaluated(&mut self, ctx: &mut Ctx<'_>, evaluated: Evaluated) {
+        let blocked = self.blocked();
+        let is_current = |lead: &&mut Lead| lead.term == evaluated.term;
+        let Some(lead) = self.lead.as_mut().filter(is_current) else {
+            return;
+        };
+        lead.active_ns = ctx.now.mono_ns;
+        if blocked {
+            return lead.slow.ended.push(evaluated);
+        }
+        let number = evaluated.number;
+        let running = &mut lead.slow.running;
+        let at = running.iter().position(|r| r.number == number);
+        let running = running.remove(at.expect("it runs until its end is taken in"));
+        lead.table
+            .release(Holder::Evaluation(number), &running.units);
+        if let Done::Command(done) = &evaluated.result {
+            let writes = !done.written.is_empty();
+            self.cell.count_keys(done.footprint, done.steps, writes);
+        }
+        let version = self.epoch().version;
+        match evaluated.result {
+            _ if !running.reads && version != running.waiter.request.version => {
+                // Admitted again, and refused like a new request.
+                self.admit(ctx, running.waiter, false);
+            }
+            Done::NoMemory(of) => self.refuse_for_memory(running.waiter, of),
+            Done::Participant(task, outcome) => {
+                self.take_participant(ctx, running, *task, *outcome)
+            }
+            Done::Command(done) if running.reads => self.take_read(ctx, running, *done),
+            Done::Command(done) => self.take_write(ctx, running, *done),
+        }
+        if let Some(lead) = self.lead.as_mut() {
+            if lead.slow.running.is_empty() {
+                lead.slow.written.clear();
+            }
+        }
+    }
+
+    fn refuse_for_memory(&mut self, waiter: Waiter, of: Option<Attempt>) {
+        if let Some(of) = of {
+            self.drop_steps(of);
+        }
+        let (store, range) = (self.store, self.range);
+        let error = RequestError::no_memory(format!(
+            "store {store} has too little memory for this command in range {range}"
+        ));
+        self.refuse(waiter, Refusal::Memory, error);
+    }
+
+    fn take_participant(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        running: Running,
+        task: Task,
+        outcome: Outcome,
+    ) {
+        let lead = self.lead.as_mut().expect("the caller has seen it");
+        let units = outcome.touched.units.keys();
+        if let Some(unit) = lead.slow.written_since(units, running.since).cloned() {
+            return self.locked(ctx, running.waiter, task.attempt, unit);
+        }
+        lead.memory.begin();
+        let latest_ms = ctx.time_ms.max(self.clock_ms);
+        self.take_outcome(ctx, running.waiter, task, outcome, latest_ms);
+    }
+
+    fn take_read(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+        let CommandDone {
+            reply,
+            mut written,
+            lookups,
+            watched,
+            touched,
+            notes,
+            author,
+            ..
+        } = done;
+        let descriptor = self.descriptor.as_ref();
+        let descriptor = descriptor.expect("only an initialised replica leads");
+        let lead = self.lead.as_mut().expect("the caller has seen it");
+        let waiter = running.waiter;
+        if touched.meets(&running.locks, waiter.place) {
+            // Their transactions may have been committed before this command came.
+            return self.wait_behind(ctx, waiter, touched, false);
+        }
+        let model = model_of(ctx, &waiter);
+        if let Written::Whole(writes) = &mut written {
+            // These writes remove expired records. Units that other commands have written since are left alone: if the
+            // command began again, it could see writes that its own connection sent after it.
+            let may_remove = |unit: Bytes| {
+                let written = lead.slow.written_since([&unit], running.since).is_some();
+                let mut removed = Touched::default();
+                removed.add(unit, Access::Write);
+                !written
+                    && lead
+                        .table
+                        .obstacle(Who::Command, &removed, waiter.place)
+                        .is_none()
+            };
+            // A unit may have hundreds of thousands of records, as a hash whose fields expire together has.
+            let mut last: Option<(Bytes, bool)> = None;
+            let mut may_return = false;
+            writes.retain(|key, _| {
+                let unit = model.unit(key);
+                last.take_if(|(known, _)| known != unit);
+                let (_, may) = last.get_or_insert_with(|| {
+                    let unit = key.slice(..unit.len());
+                    let may = may_remove(unit.clone());
+                    may_return |= !may && running.units.binary_search(&unit).is_err();
+                    (unit, may)
+                });
+                *may && descriptor.contains(key)
+            });
+            if may_return && running.is_beside_older {
+                return self.wait_behind(ctx, waiter, touched, false);
+            }
+            let limits = Limits::of(ctx.config);
+            written = Written::new(std::mem::take(writes), &*model, limits);
+        }
+        if written.is_empty() && watched.is_empty() {
+            ctx.metrics.lookups.count(lookups);
+            self.tell(ctx, notes);
+            return self.hold(waiter, Some((reply, running.seen)));
+        }
+        lead.memory.begin();
+        let evaluation = Evaluation {
+            reply,
+            written,
+            watched,
+            latest_ms: ctx.time_ms.max(self.clock_ms),
+            lookups,
+            notes,
+            author,
+        };
+        self.conclude(ctx, waiter, &*model, evaluation, false);
+    }
+
+    fn take_write(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+        let may_take = done.cleared.is_empty() || self.may_clear_all(&done.cleared);
+        let lead = self.lead.as_mut().expect("the caller has seen it");
+        let (waiter, touched) = (running.waiter, done.touched);
+        let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
+        let units = touched.units.keys();
+        // A walk does not see the keys that a transaction is about to create, and that may have been committed before.
+        let has_missed = touched.meets(&running.locks, waiter.place);
+        let is_stale = has_missed || lead.slow.written_since(units, running.since).is_some();
+        if obstacle.is_some() || is_stale || !may_take {
+            return self.wait_behind(ctx, waiter, touched, true);
+        }
+        lead.memory.begin();
+        let latest_ms = ctx.time_ms.max(self.clock_ms);
+        if !done.cleared.is_empty() {
+            return self.propose_clear(ctx, waiter, done.reply, &done.cleared, latest_ms);
+        }
+        let evaluation = Evaluation {
+            reply: done.reply,
+            written: done.written,
+            watched: done.watched,
+            latest_ms,
+            lookups: done.lookups,
+            notes: done.notes,
+            author: done.author,
+        };
+        let model = model_of(ctx, &waiter);
+        self.conclude(ctx, waiter, &*model, evaluation, false);
+    }
+
+    /// Refuses a part of a transaction that would take long while the range is about to change. Its door tries again.
+    pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
+        self.drop_steps(attempt);
+        let error = RequestError::Busy {
+            reason: format!("range {} is about to change", self.range),
+            retry_after_ms: 50,
+        };
+        self.refuse(waiter, Refusal::Blocked, error);
+    }
+
+    /// Whether commands that take long will write here, or a transaction has walked through the range. The bounds then stay as
+    /// they are. If such a command were
+    /// refused at its end because the bounds had changed, later requests of its connection, sent to the new bounds,
+    /// would overtake it. A frozen range continues when its merge is over.
+    pub(crate) fn has_slow_writes(&self) -> bool {
+        let writes = |lead: &Lead| lead.slow.has_writes() || lead.table.has_closed();
+        self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
+    }
+
+    /// Whether no further long command may begin to write here: a request to change the bounds waits for its turn, or
+    /// the range is to absorb its neighbour, which serves nothing meanwhile (changes-have-their-turn).
+    pub(super) fn yields(&self, now: Now) -> bool {
+        let Some(Lead { slow, .. }) = &self.lead else {
+            return false;
+        };
+        let absorbs = matches!(
+            self.merges.current,
+            Some(Merging::Absorbing { aborted: false, .. })
+        );
+        let is_asked = slow.changes.iter().any(|c| c.bounds) || !self.merges.asked.is_empty();
+        absorbs || is_asked || now.mono_ns < slow.held_back_until_ns
+    }
+
+    /// Lets no further long command begin to write for a few ticks, because something other than a request to this
+    /// range waits for those that have begun.
+    pub(crate) fn hold_back_slow_writes(&mut self, now: Now, config: &Config) {
+        if let Some(lead) = &mut self.lead {
+            let ticks_ns = HELD_BACK_TICKS * config.tick_ms * 1_000_000;
+            lead.slow.held_back_until_ns = now.mono_ns + ticks_ns;
+        }
+    }
+
+    /// Lets a request to change the range wait for long commands that write here. `bounds`: it waits for all of them, as
+    /// bounds can't change before. Otherwise it waits only for the parts that are under way.
+    pub(crate) fn change_after_slow_writes(&mut self, ctx: &Ctx<'_>, waiter: Waiter, bounds: bool) {
+        let lead = self.lead.as_mut().expect("only a leader changes its range");
+        if lead.slow.changes.len() >= ctx.config.waiting_max {
+            return self.refuse_crowded(waiter, ctx.config.waiting_max);
+        }
+        lead.slow.changes.push(Change { waiter, bounds });
+    }
+
+    fn is_due(&self, change: &Change) -> bool {
+        let waits = if change.bounds {
+            self.has_slow_writes()
+        } else {
+            self.is_writing_chunks()
+        };
+        !waits
+    }
+
+    /// Whether a request to change the range has waited long enough.
+    pub(super) fn may_change(&self) -> bool {
+        let due = |lead: &Lead| lead.slow.changes.iter().any(|c| self.is_due(c));
+        self.lead.as_ref().is_some_and(due) && !self.blocked()
+    }
+
+    /// Whether requests that have waited for others may go on now. Those that will take long are looked at again at
+    /// each tick.
+    pub(super) fn has_turns(&self) -> bool {
+        let ready = |lead: &Lead| lead.table.has_turns(false);
+        self.lead.as_ref().is_some_and(ready) && !self.blocked()
+    }
+
+    /// Admits the requests that have waited for long commands, and then those that have waited for units.
+    pub(crate) fn take_turns(&mut self, ctx: &mut Ctx<'_>) {
+        if self.may_change() {
+            let lead = self.lead.as_mut().expect("it has requests to change it");
+            let all = std::mem::take(&mut lead.slow.changes);
+            let is_due = |change: &Change| self.is_due(change);
+            let (due, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_due);
+            self.lead.as_mut().expect("just seen").slow.changes = others;
+            for change in due {
+                self.admit(ctx, change.waiter, false);
+            }
+        }
+        for _ in 0..TURNS_MAX {
+            let may_be_slow = !self.yields(ctx.now);
+            if self.blocked() {
+                return;
+            }
+            let lead = self.lead.as_mut().expect("others are blocked");
+            let Some(Turn { request, place }) = lead.table.next_turn(may_be_slow) else {
+                return;
+            };
+            let is_participant = matches!(request.request.body, Body::Txn(_));
+            // Hundreds of reads may have waited for one large value, and each gets a copy.
+            if is_read_only(&request) && !is_safe(0) {
+                self.refuse_for_memory(request, None);
+            } else {
+                self.admit(ctx, Waiter { place, ..request }, false);
+            }
+            let since_ns = self.lead.as_mut().and_then(|l| l.table.end_turn(place));
+            if let Some(since_ns) = since_ns.filter(|_| is_participant) {
+                self.count_wait(ctx, ctx.now.mono_ns.saturating_sub(since_ns));
+            }
+        }
+    }
+
+    /// A transaction across ranges has waited so long for units.
+    pub(super) fn count_wait(&self, ctx: &Ctx<'_>, waited_ns: u64) {
+        ctx.metrics.transaction_waits.observe(waited_ns);
+        self.cell.transactions.waited(waited_ns);
+    }
+
+    /// Tells the clients of long requests, and of those that wait for units, that their requests are being worked on.
+    pub fn tell_at_work(&self) {
+        if let Some(lead) = &self.lead {
+            let behind = lead.table.worth_waiting_for();
+            for waiter in lead.slow.at_work().chain(behind) {
+                waiter.sink.at_work(waiter.token);
+            }
+        }
+    }
+
+    /// Whether results wait that can be taken in now.
+    pub(super) fn has_ended(&self) -> bool {
+        let ended = |lead: &Lead| !lead.slow.ended.is_empty();
+        self.lead.as_ref().is_some_and(ended) && !self.blocked()
+    }
+
+    /// Takes in the results that arrived while nothing could be proposed.
+    pub(crate) fn take_in_ended(&mut self, ctx: &mut Ctx<'_>) {
+        while self.has_ended() {
+            let lead = self.lead.as_mut().expect("it has some that ended");
+            let evaluated = lead.slow.ended.remove(0);
+            self.evaluated(ctx, evaluated);
+        }
+    }
+}
+
+fn model_of(ctx: &Ctx<'_>, waiter: &Waiter) -> Arc<dyn Evaluator> {
+    let Some((evaluator, ..)) = waiter.request.body.command() else {
+        unreachable!("only commands are evaluated");
+    };
+    let model = ctx.evaluators.get(evaluator);
+    model.expect("it has evaluated").clone()
+}

@@ -1,0 +1,284 @@
+//! Raft messages between stores: the envelope that names range, replicas and epoch, and its codec.
+//!
+//! The envelopes of one worker round for one store travel as one block of bytes, in one frame.
+
+mod nesting;
+
+use crate::codec::{get_bytes, get_varint, put_bytes, put_varint, Corrupt};
+use crate::replica::quiesce::QuietAt;
+use bytes::{Buf, Bytes};
+use protobuf::Message as _;
+use raft::eraftpb::Message;
+use rangekv_proto::{Epoch, RangeId, ReplicaId};
+
+/// A keepalive has no receiving replica. This value in its place says that the sender is about to
+/// stop. Versions that don't know it ignore the field.
+const LEAVING: ReplicaId = ReplicaId(1);
+
+// A keepalive has no epoch either. Its `conf_version` is the sender's clock, and its `version` is 1 if the sender's
+// disk is almost full.
+
+/// A message from one replica to another.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Envelope {
+    /// The range that both replicas belong to.
+    pub range: RangeId,
+    /// The sending replica.
+    pub from: ReplicaId,
+    /// The receiving replica.
+    pub to: ReplicaId,
+    /// The sender's epoch (zero while it is uninitialised).
+    pub epoch: Epoch,
+    /// The sender's bounds. Set if the receiving replica may not exist yet and this message may create it.
+    pub bounds: Option<(Bytes, Bytes)>,
+    /// The message itself.
+    pub payload: Payload,
+}
+
+/// The contents of an [`Envelope`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Payload {
+    /// A raft message. A MsgSnapshot is sent without its records, which travel separately.
+    Raft(Message),
+    /// "The configuration that I applied, at `epoch`, does not contain you: destroy yourself."
+    Gone,
+    /// "I have heard no leader for long: am I still a member?" Answered by `Gone`, or by nothing.
+    AmIMember,
+    /// From the leader of a range that absorbs another: "is your replica of that one frozen for
+    /// the merge that I began at this index?" Answered by `Frozen`, or by nothing.
+    AskFrozen {
+        /// The range to be absorbed.
+        source: RangeId,
+        /// Index at which the absorbing range's log began the merge.
+        begun: u64,
+    },
+    /// "Here the range that you absorb has durably applied that it is frozen for this merge."
+    Frozen {
+        /// Index at which the absorbing range's log began the merge.
+        begun: u64,
+        /// Index of the entry that froze the range.
+        index: u64,
+    },
+    /// "The range that you speak for is no more."
+    Merged {
+        /// The range that absorbed it.
+        target: RangeId,
+        /// Whether the addressed replica was a member until then. If so, its store's replica of
+        /// `target` absorbs it.
+        member: bool,
+    },
+    /// "Nothing is going on: this leader sends no more heartbeats. Do not miss them."
+    Quiesce(QuietAt),
+    /// "Something is going on: lead us again." To a leader that may be quiesced.
+    Wake,
+    /// From store to store, for no range: "I am here."
+    Keepalive {
+        /// Identifies the sender's process.
+        boot_id: u64,
+        /// The sender is about to stop, and wants to lead nothing.
+        leaving: bool,
+        /// The sender's clock, ms since the Unix epoch; 0 = its program does not tell.
+        clock_ms: u64,
+        /// The sender's disk is almost full.
+        disk_full: bool,
+    },
+}
+
+impl Envelope {
+    /// Wraps a message from store to store, which concerns no replica.
+    pub fn of_store(payload: Payload) -> Self {
+        Envelope {
+            range: RangeId(0),
+            from: ReplicaId(0),
+            to: ReplicaId(0),
+            epoch: Epoch::default(),
+            bounds: None,
+            payload,
+        }
+    }
+}
+
+/// Encodes the envelopes of one frame, in order.
+pub fn encode<'a>(envelopes: impl IntoIterator<Item = &'a Envelope>) -> Bytes {
+    let mut out = Vec::with_capacity(256);
+    for e in envelopes {
+        encode_one(&mut out, e);
+    }
+    out.into()
+}
+
+/// Appends one envelope.
+pub fn encode_one(out: &mut Vec<u8>, e: &Envelope) {
+    put_varint(out, e.range.0);
+    put_varint(out, e.from.0);
+    let to = match e.payload {
+        Payload::Keepalive { leaving: true, .. } => LEAVING,
+        _ => e.to,
+    };
+    put_varint(out, to.0);
+    let epoch = match e.payload {
+        Payload::Keepalive {
+            clock_ms,
+            disk_full,
+            ..
+        } => Epoch {
+            conf_version: clock_ms,
+            version: disk_full.into(),
+        },
+        _ => e.epoch,
+    };
+    put_varint(out, epoch.conf_version);
+    put_varint(out, epoch.version);
+    let kind = match e.payload {
+        Payload::Raft(_) => 0,
+        Payload::Gone => 1,
+        Payload::AmIMember => 2,
+        Payload::AskFrozen { .. } => 3,
+        Payload::Frozen { .. } => 4,
+        Payload::Merged { .. } => 5,
+        Payload::Quiesce(_) => 6,
+        Payload::Wake => 7,
+        Payload::Keepalive { .. } => 8,
+    };
+    out.push(kind | if e.bounds.is_some() { 0x80 } else { 0 });
+    if let Some((start, end)) = &e.bounds {
+        put_bytes(out, start);
+        put_bytes(out, end);
+    }
+    match &e.payload {
+        Payload::Raft(message) => {
+            // This caches the sizes that the next step writes.
+            put_varint(out, u64::from(message.compute_size()));
+            let mut stream = protobuf::CodedOutputStream::vec(out);
+            let written = message.write_to_with_cached_sizes(&mut stream);
+            let written = written.and_then(|()| stream.flush());
+            written.expect("a message always fits in memory");
+        }
+        Payload::AskFrozen { source, begun } => {
+            put_varint(out, source.0);
+            put_varint(out, *begun);
+        }
+        Payload::Frozen { begun, index } => {
+            put_varint(out, *begun);
+            put_varint(out, *index);
+        }
+        Payload::Merged { target, member } => {
+            put_varint(out, target.0);
+            put_varint(out, u64::from(*member));
+        }
+        Payload::Quiesce(at) => {
+            put_varint(out, at.term);
+            put_varint(out, at.index);
+            put_varint(out, at.log_term);
+        }
+        Payload::Keepalive { boot_id, .. } => put_varint(out, *boot_id),
+        Payload::Gone | Payload::AmIMember | Payload::Wake => {}
+    }
+}
+
+/// The reverse of [`encode`].
+pub fn decode(mut bytes: Bytes) -> Result<Vec<Envelope>, Corrupt> {
+    let mut envelopes = Vec::new();
+    while bytes.has_remaining() {
+        let range = RangeId(get_varint(&mut bytes)?);
+        let from = ReplicaId(get_varint(&mut bytes)?);
+        let to = ReplicaId(get_varint(&mut bytes)?);
+        let conf_version = get_varint(&mut bytes)?;
+        let version = get_varint(&mut bytes)?;
+        if !bytes.has_remaining() {
+            return Err(Corrupt("envelope: ends early"));
+        }
+        let kind = bytes.get_u8();
+        let bounds = match kind & 0x80 {
+            0 => None,
+            _ => Some((get_bytes(&mut bytes)?, get_bytes(&mut bytes)?)),
+        };
+        let payload = match kind & 0x7f {
+            0 => {
+                let raw = get_bytes(&mut bytes)?;
+                nesting::check_message(&raw)?;
+                let mut message = Message::default();
+                let mut stream = protobuf::CodedInputStream::from_carllerche_bytes(&raw);
+                message
+                    .merge_from(&mut stream)
+                    .map_err(|_| Corrupt("raft message"))?;
+                message.entries.iter().try_for_each(nesting::check_entry)?;
+                Payload::Raft(message)
+            }
+            1 => Payload::Gone,
+            2 => Payload::AmIMember,
+            3 => Payload::AskFrozen {
+                source: RangeId(get_varint(&mut bytes)?),
+                begun: get_varint(&mut bytes)?,
+            },
+            4 => Payload::Frozen {
+                begun: get_varint(&mut bytes)?,
+                index: get_varint(&mut bytes)?,
+            },
+            5 => Payload::Merged {
+                target: RangeId(get_varint(&mut bytes)?),
+                member: get_varint(&mut bytes)? == 1,
+            },
+            6 => Payload::Quiesce(QuietAt {
+                term: get_varint(&mut bytes)?,
+                index: get_varint(&mut bytes)?,
+                log_term: get_varint(&mut bytes)?,
+            }),
+            7 => Payload::Wake,
+            8 => Payload::Keepalive {
+                boot_id: get_varint(&mut bytes)?,
+                leaving: to == LEAVING,
+                clock_ms: conf_version,
+                disk_full: version == 1,
+            },
+            _ => return Err(Corrupt("envelope: unknown kind")),
+        };
+        let epoch = Epoch {
+            conf_version,
+            version,
+        };
+        let (to, epoch) = match payload {
+            Payload::Keepalive { .. } => (ReplicaId(0), Epoch::default()),
+            _ => (to, epoch),
+        };
+        envelopes.push(Envelope {
+            range,
+            from,
+            to,
+            epoch,
+            bounds,
+            payload,
+        });
+    }
+    Ok(envelopes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keepalives_are_read_by_programs_of_all_ages() {
+        let keepalive = |leaving, clock_ms, disk_full| {
+            Envelope::of_store(Payload::Keepalive {
+                boot_id: 7,
+                leaving,
+                clock_ms,
+                disk_full,
+            })
+        };
+        for sent in [
+            keepalive(false, 1_700_000_000_000, false),
+            keepalive(true, 1, true),
+        ] {
+            assert_eq!(decode(encode([&sent])).unwrap(), [sent]);
+        }
+        // As old programs write it: range, replicas and epoch are zero, then kind and process.
+        let old = Bytes::from_static(&[0, 0, 0, 0, 0, 8, 7]);
+        assert_eq!(decode(old.clone()).unwrap(), [keepalive(false, 0, false)]);
+        // New fields are in places that old programs ignore: between the range and the kind.
+        let new = encode([&keepalive(false, 99, true)]);
+        assert_eq!(new[..], [0, 0, 0, 99, 1, 8, 7]);
+        assert_eq!(new.len(), old.len());
+    }
+}

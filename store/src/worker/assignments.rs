@@ -1,0 +1,493 @@
+//! Lends replicas to helpers, so that a store can use several cores.
+//!
+//! The worker stays the owner of all replicas, and takes in all events. A [`Helper`] is a worker on another thread that
+//! has borrowed some replicas. It does only *plain* work: it evaluates requests, appends and acknowledges entries that
+//! write data, and applies them. All workers share the log and the state engine.
+//!
+//! For everything else the worker takes all loans back: for a tick, an election, a snapshot, a split, a merge or a change
+//! of members. It lends them again after that round. So the code for those cases always sees the whole store.
+//!
+//! Invariants:
+//! - one-holder: a replica is with one worker at a time, and changes hands only between that worker's rounds.
+//! - loans-keep-order: events for a range are handled in the order in which they came. Those that a helper has not
+//!   handled come back with the replica, before all later ones.
+//! - loans-are-plain: a lent replica has no admin entry to apply, and nothing that it gets changes its term, its members
+//!   or its bounds. Nothing is lent while a merge or a snapshot is under way.
+//! - loans-go-forward: a replica never sees an earlier time than before, nor a number for seeds and read contexts twice.
+//! - loans-end: a helper stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
+//!   a helper that hangs silences the store.
+
+use super::{Worker, STALL_NS};
+use crate::event::{Event, Now};
+use crate::payload;
+use crate::replica::Replica;
+use crate::wire::{self, Envelope, Payload};
+use parking_lot::{Mutex, MutexGuard};
+use raft::eraftpb::MessageType;
+use rangekv_proto::{Body, RangeId, ReplicaId};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The ranges are dealt out anew after so many ticks.
+const DEAL_TICKS: u64 = 10;
+/// To take in events and pass them on is one part in so many of all work.
+const DISPATCH_SHARE: u64 = 4;
+/// An append counts as much as a request for each so many bytes.
+const REQUEST_BYTES: usize = 512;
+
+/// See the module's documentation.
+pub struct Helper {
+    /// Held for a whole round. Taken before `mail`.
+    worker: Mutex<Worker>,
+    mail: Mutex<Mail>,
+}
+
+#[derive(Default)]
+struct Mail {
+    events: Vec<Event>,
+    /// Of the commands among them.
+    bytes: usize,
+    /// No round begins from then on, monotonic ns; 0 = nothing is lent.
+    until_ns: u64,
+}
+
+impl Mail {
+    fn insert(&mut self, at: usize, events: Vec<Event>) {
+        let bytes = |event: &Event| match event {
+            Event::Request { request, .. } => match &request.body {
+                Body::Txn(message) => message.len(),
+                body => body.command().map_or(0, |(.., command)| command.len()),
+            },
+            _ => 0,
+        };
+        self.bytes += events.iter().map(bytes).sum::<usize>();
+        self.events.splice(at..at, events);
+    }
+
+    fn take(&mut self) -> Vec<Event> {
+        self.bytes = 0;
+        std::mem::take(&mut self.events)
+    }
+}
+
+/// One round of a helper. The owner can't take its loans back until this is dropped.
+pub struct Turn<'a> {
+    /// To be driven like any worker: it handles the events, and then runs a round.
+    pub worker: MutexGuard<'a, Worker>,
+    /// What has come for it.
+    pub events: Vec<Event>,
+    /// The time after they came.
+    pub now: Now,
+}
+
+impl Helper {
+    /// Begins a round; `None` if there is nothing to do. Then [`Worker::take_called`] names this helper when there is.
+    pub fn turn(&self, clock: impl FnOnce() -> Now) -> Option<Turn<'_>> {
+        let worker = self.worker.lock();
+        let mut mail = self.mail.lock();
+        let now = clock();
+        // loans-end
+        if now.mono_ns >= mail.until_ns || mail.events.is_empty() && !worker.has_work() {
+            return None;
+        }
+        let events = mail.take();
+        Some(Turn {
+            worker,
+            events,
+            now,
+        })
+    }
+
+    /// Puts events back that `turn` had no time for.
+    pub fn put_back(&self, _turn: &Turn<'_>, events: Vec<Event>) {
+        if !events.is_empty() {
+            self.mail.lock().insert(0, events);
+        }
+    }
+}
+
+/// A lent replica.
+struct Assignment {
+    helper: usize,
+    replica: ReplicaId,
+    term: u64,
+}
+
+/// What a worker knows of its helpers.
+#[derive(Default)]
+pub(super) struct Assignments {
+    helpers: Vec<Arc<Helper>>,
+    /// So many of the first helpers get loans.
+    wanted: usize,
+    assigned: BTreeMap<RangeId, Assignment>,
+    /// Helpers that have loans.
+    holders: BTreeSet<usize>,
+    /// When they stop, monotonic ns (loans-end).
+    until_ns: u64,
+    /// Which helper is to have which range.
+    deal: BTreeMap<RangeId, usize>,
+    /// The tick from which on the ranges are dealt out anew.
+    deal_at: u64,
+    /// The work for each range since the last deal, in requests.
+    work: BTreeMap<RangeId, u64>,
+    /// Helpers that have got work.
+    called: BTreeSet<usize>,
+}
+
+impl Assignments {
+    pub fn is_empty(&self) -> bool {
+        self.assigned.is_empty()
+    }
+
+    /// The helpers' workers. Waits for the end of each one's round.
+    pub fn workers(&self) -> impl Iterator<Item = MutexGuard<'_, Worker>> {
+        let holders = self.holders.iter();
+        holders.map(|number| self.helpers[*number].worker.lock())
+    }
+
+    /// Gives each range to the worker with the least work so far, the busiest range first.
+    fn deal_out(&mut self) {
+        let mut ranges: Vec<_> = std::mem::take(&mut self.work).into_iter().collect();
+        ranges.sort_by_key(|(_, work)| Reverse(*work));
+        // The last one is the owner's.
+        let mut sums = vec![0; self.wanted];
+        sums.push(ranges.iter().map(|(_, work)| work).sum::<u64>() / (DISPATCH_SHARE - 1));
+        self.deal.clear();
+        for (range, work) in ranges {
+            let least = (0..sums.len()).min_by_key(|number| sums[*number]);
+            let least = least.expect("the owner is there");
+            sums[least] += work;
+            if least < self.wanted {
+                self.deal.insert(range, least);
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// Adds a helper. Helpers are numbered from 0. A driver that has some passes all events through
+    /// [`sort`](Self::sort), and calls [`lend`](Self::lend) after each round.
+    pub fn add_helper(&mut self, prepare: impl FnOnce(&mut Worker)) -> Arc<Helper> {
+        let mut worker = Worker {
+            is_helper: true,
+            next_tick_ns: u64::MAX,
+            applying: self.applying.clone(),
+            ..Worker::new(
+                self.config.clone(),
+                Box::new(|_| unreachable!("a helper neither ticks nor makes replicas")),
+                self.engine.clone(),
+                self.log.clone(),
+                self.shared.clone(),
+                self.evaluators.clone(),
+            )
+        };
+        prepare(&mut worker);
+        let helper = Arc::new(Helper {
+            worker: Mutex::new(worker),
+            mail: Mutex::default(),
+        });
+        self.assignments.helpers.push(helper.clone());
+        helper
+    }
+
+    /// Shares the work with the first `count` helpers, beginning within two ticks. With 0, the next
+    /// [`sort`](Self::sort) takes all loans back.
+    pub fn use_helpers(&mut self, count: usize) {
+        assert!(count <= self.assignments.helpers.len(), "{count} helpers");
+        self.assignments.wanted = count;
+        self.assignments.deal.clear();
+        self.assignments.deal_at = self.ticks + 2;
+        self.shared.metrics.workers.set(count as u64 + 1);
+    }
+
+    /// Whether this worker shares its log with others now. It should then not wait for a sync unless it must.
+    pub fn has_company(&self) -> bool {
+        self.is_helper || self.assignments.wanted > 0
+    }
+
+    /// The helpers that have got work since the last call.
+    pub fn take_called(&mut self) -> BTreeSet<usize> {
+        std::mem::take(&mut self.assignments.called)
+    }
+
+    /// Whether there are such helpers.
+    pub fn has_called(&self) -> bool {
+        !self.assignments.called.is_empty()
+    }
+
+    /// Calls the helpers that have work left, for a driver that has let each run one round only. Waits for their rounds.
+    pub fn call_unfinished(&mut self) {
+        let assignments = &mut self.assignments;
+        let has_work = |number: &&usize| {
+            let helper = &assignments.helpers[**number];
+            helper.worker.lock().has_work() || !helper.mail.lock().events.is_empty()
+        };
+        assignments
+            .called
+            .extend(assignments.holders.iter().filter(has_work));
+    }
+
+    /// Passes events for lent replicas on, and leaves the others in `events`. If one of them needs the whole store, all
+    /// loans come back instead, and their events are added. Waits for the helpers' rounds then. Returns the time for the next
+    /// round: `now`, or later if a helper has had a round since.
+    #[must_use]
+    pub fn sort(&mut self, now: Now, events: &mut Vec<Event>) -> Now {
+        if self.assignments.wanted == 0 && self.assignments.is_empty() {
+            return now;
+        }
+        self.open_frames(now, events);
+        events.iter().for_each(|event| self.count_work(event));
+        if self.assignments.is_empty() {
+            return now;
+        }
+        let until_ns = self.next_tick_ns.min(self.assignments.until_ns);
+        let goes_on = self.assignments.wanted > 0 && now.mono_ns < until_ns && self.is_calm();
+        if goes_on && events.iter().all(|event| self.is_plain_event(event)) {
+            self.pass_on(events);
+            return now;
+        }
+        // loans-keep-order
+        events.splice(..0, self.take_back());
+        now.max(self.latest)
+    }
+
+    /// The events that helpers have yet to begin with, and the bytes of the commands among them.
+    pub fn passed_on(&self) -> (usize, usize) {
+        let holders = self.assignments.holders.iter();
+        holders.fold((0, 0), |(events, bytes), number| {
+            let mail = self.assignments.helpers[*number].mail.lock();
+            (events + mail.events.len(), bytes + mail.bytes)
+        })
+    }
+
+    /// Replaces each frame by its messages.
+    fn open_frames(&mut self, now: Now, events: &mut Vec<Event>) {
+        for event in std::mem::replace(events, Vec::with_capacity(events.len())) {
+            let opened = match &event {
+                Event::Raft { from, envelopes } => {
+                    Some(*from).zip(wire::decode(envelopes.clone()).ok())
+                }
+                _ => None,
+            };
+            let Some((from, envelopes)) = opened else {
+                events.push(event);
+                continue;
+            };
+            self.heard(now, from);
+            let message = |envelope| Event::Message { from, envelope };
+            events.extend(envelopes.into_iter().map(message));
+        }
+    }
+
+    fn count_work(&mut self, event: &Event) {
+        let (range, work) = match event {
+            Event::Request { request, .. } => (request.range, 1),
+            Event::Message { envelope, .. } => match &envelope.payload {
+                Payload::Raft(message) if !message.entries.is_empty() => {
+                    let bytes: usize = message.entries.iter().map(|e| e.data.len()).sum();
+                    (envelope.range, 1 + bytes / REQUEST_BYTES)
+                }
+                _ => return,
+            },
+            _ => return,
+        };
+        *self.assignments.work.entry(range).or_default() += work as u64;
+    }
+
+    /// Whether nothing is under way that concerns several replicas (loans-are-plain).
+    fn is_calm(&self) -> bool {
+        self.attending.is_empty()
+            && self.installing.is_empty()
+            && self.after_sync.is_empty()
+            && !self.draining
+    }
+
+    /// Whether an event concerns one replica alone, and leaves it as it is except for its data (loans-are-plain).
+    fn is_plain_event(&self, event: &Event) -> bool {
+        match event {
+            Event::Request { request, .. } => {
+                !matches!(request.body, Body::Admin(_)) && self.standing(request.range).is_some()
+            }
+            Event::Message { envelope, .. } => self.is_plain_message(envelope),
+            Event::Synced { .. } | Event::Evaluated(_) | Event::EntriesRead(_) => true,
+            _ => false,
+        }
+    }
+
+    fn is_plain_message(&self, envelope: &Envelope) -> bool {
+        use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
+        match &envelope.payload {
+            Payload::Raft(message) => {
+                let kind = message.get_msg_type();
+                matches!(
+                    kind,
+                    MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse
+                ) && self.standing(envelope.range) == Some((envelope.to, message.term))
+                    && message.entries.iter().all(payload::is_plain)
+            }
+            Payload::Quiesce(_) | Payload::Wake => {
+                !self.assignments.assigned.contains_key(&envelope.range)
+            }
+            _ => false,
+        }
+    }
+
+    /// The id and the term of this store's replica of `range`, wherever it is.
+    fn standing(&self, range: RangeId) -> Option<(ReplicaId, u64)> {
+        match self.assignments.assigned.get(&range) {
+            Some(assignment) => Some((assignment.replica, assignment.term)),
+            None => self.replicas.get(&range).map(|r| (r.id, r.raw.raft.term)),
+        }
+    }
+
+    fn pass_on(&mut self, events: &mut Vec<Event>) {
+        let assignments = &mut self.assignments;
+        let mut passed: Vec<Vec<Event>> = assignments.helpers.iter().map(|_| Vec::new()).collect();
+        for event in std::mem::take(events) {
+            let range = match &event {
+                Event::Request { request, .. } => Some(request.range),
+                Event::Message { envelope, .. } => Some(envelope.range),
+                Event::Evaluated(evaluated) => Some(evaluated.range),
+                Event::EntriesRead(read) => Some(read.range),
+                _ => None,
+            };
+            if let Event::Synced { sequence, .. } = event {
+                for number in &assignments.holders {
+                    passed[*number].push(Event::Durable(sequence));
+                }
+            }
+            match range.and_then(|range| assignments.assigned.get(&range)) {
+                Some(assignment) => passed[assignment.helper].push(event),
+                None => events.push(event),
+            }
+        }
+        for (number, passed) in passed.into_iter().enumerate() {
+            if !passed.is_empty() {
+                let mut mail = assignments.helpers[number].mail.lock();
+                let end = mail.events.len();
+                mail.insert(end, passed);
+                assignments.called.insert(number);
+            }
+        }
+    }
+
+    /// Takes all loans back. Returns the events that the helpers have not handled.
+    fn take_back(&mut self) -> Vec<Event> {
+        let holders = std::mem::take(&mut self.assignments.holders).into_iter();
+        let holders: Vec<_> = holders
+            .map(|n| self.assignments.helpers[n].clone())
+            .collect();
+        // First all are told, so that their rounds end at the same time.
+        for helper in &holders {
+            helper.mail.lock().until_ns = 0;
+        }
+        let mut events = Vec::new();
+        for helper in holders {
+            let mut worker = helper.worker.lock();
+            while let Some(range) = worker.replicas.keys().next().copied() {
+                worker.hand_over(range, self);
+            }
+            // A large write may be under way. Messages may wait for the next round.
+            self.attending.append(&mut worker.attending);
+            self.outbox.append(&mut worker.outbox);
+            worker.poked = false;
+            worker.staged_before.clear();
+            events.extend(helper.mail.lock().take());
+        }
+        self.assignments.assigned.clear();
+        events
+    }
+
+    /// Lends replicas out, if none is lent. To be called when the messages of a round have been sent.
+    pub fn lend(&mut self) {
+        if self.assignments.wanted == 0 || !self.assignments.is_empty() {
+            return;
+        }
+        if self.ticks >= self.assignments.deal_at {
+            self.assignments.deal_at = self.ticks + DEAL_TICKS;
+            self.assignments.deal_out();
+        }
+        if !self.is_calm() {
+            return;
+        }
+        self.assignments.until_ns = self.reckoned_ns + STALL_NS;
+        for number in 0..self.assignments.wanted {
+            let dealt = self
+                .assignments
+                .deal
+                .iter()
+                .filter(|(_, to)| **to == number);
+            let dealt = dealt.filter_map(|(range, _)| self.replicas.get(range));
+            let assignment = |r: &Replica| Assignment {
+                helper: number,
+                replica: r.id,
+                term: r.raw.raft.term,
+            };
+            let assignments = dealt.filter(|r| r.may_be_assigned());
+            let assignments: Vec<_> = assignments.map(|r| (r.range, assignment(r))).collect();
+            if assignments.is_empty() {
+                continue;
+            }
+            let helper = self.assignments.helpers[number].clone();
+            let mut worker = helper.worker.lock();
+            worker.full_stores.clone_from(&self.full_stores);
+            for (range, assignment) in assignments {
+                self.hand_over(range, &mut worker);
+                self.assignments.assigned.insert(range, assignment);
+            }
+            helper.mail.lock().until_ns = self.assignments.until_ns;
+            self.assignments.holders.insert(number);
+            if worker.has_work() {
+                self.assignments.called.insert(number);
+            }
+        }
+    }
+
+    /// Moves an awake replica to another worker, with all that this one has noted of it (one-holder).
+    fn hand_over(&mut self, range: RangeId, to: &mut Worker) {
+        assert!(!self.in_round && !to.in_round, "a loan within a round");
+        let replica = self.replicas.remove(&range).expect("it is here");
+        to.replicas.insert(range, replica);
+        for (from, to) in [
+            (&mut self.awake, &mut to.awake),
+            (&mut self.dirty, &mut to.dirty),
+            (&mut self.unsynced, &mut to.unsynced),
+        ] {
+            to.extend(from.take(&range));
+        }
+        // loans-go-forward
+        to.counter = to.counter.max(self.counter);
+        to.latest = to.latest.max(self.latest);
+        self.traces.hand_over(range, &mut to.traces);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The work of each helper and, last, of the owner.
+    fn dealt(helpers: usize, work: &[u64]) -> Vec<u64> {
+        let ranges = || (1..).map(RangeId).zip(work.iter().copied());
+        let mut assignments = Assignments {
+            wanted: helpers,
+            work: ranges().collect(),
+            ..Assignments::default()
+        };
+        assignments.deal_out();
+        let mut sums = vec![0; helpers + 1];
+        for (range, work) in ranges() {
+            sums[assignments.deal.get(&range).copied().unwrap_or(helpers)] += work;
+        }
+        sums
+    }
+
+    #[test]
+    fn the_owner_gets_less_since_it_takes_everything_in() {
+        assert_eq!(dealt(1, &[900]), [900, 0]);
+        assert_eq!(dealt(1, &[10; 12]), [80, 40]);
+        assert_eq!(dealt(3, &[10; 12]), [40, 40, 40, 0]);
+        assert_eq!(dealt(2, &[1, 1, 100, 1]), [100, 3, 0]);
+    }
+}

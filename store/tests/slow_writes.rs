@@ -1,0 +1,552 @@
+//! Commands that take long, or write more than fits into one log entry, beside others. One store, virtual time; each
+//! test decides when rounds happen and when evaluations on other threads end.
+
+use crate::alone;
+
+use bytes::Bytes;
+use prost::Message as _;
+use rangekv_model::eval::Evaluator;
+use rangekv_model::memory::Guard;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_model_redis::RedisModel;
+use rangekv_proto::internal::{admin_command as admin, txn_request as txn};
+use rangekv_proto::internal::{AdminCommand, Attempt, ParticipantAddress, TxnRequest};
+use rangekv_proto::*;
+use rangekv_store::config::Config;
+use rangekv_store::engine::mem::MemEngine;
+use rangekv_store::event::{Event, Now, Offloaded, Outbox};
+use rangekv_store::metrics::Vote;
+use rangekv_store::shared::StoreShared;
+use rangekv_store::worker::{Evaluators, Worker};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+#[derive(Default)]
+struct Replies(Mutex<BTreeMap<u64, Response>>);
+
+impl ReplySink for Replies {
+    fn complete(&self, token: u64, response: Response) {
+        let before = self.0.lock().unwrap().insert(token, response);
+        assert!(before.is_none(), "request {token} is answered twice");
+    }
+}
+
+/// A store that leads all its ranges.
+struct Store {
+    worker: Worker,
+    shared: Arc<StoreShared>,
+    replies: Arc<Replies>,
+    now: Now,
+    sent: u64,
+    /// Evaluations that have not ended, oldest first.
+    evaluations: VecDeque<Offloaded>,
+}
+
+impl Store {
+    /// With one range over all keys.
+    fn new(configure: impl Fn(&mut Config)) -> Store {
+        let mut config = Config::new(StoreId(1), 1);
+        configure(&mut config);
+        let now = Now {
+            mono_ns: 1_000_000_000,
+            wall_ms: 1_000_000,
+        };
+        let shared = Arc::new(StoreShared::default());
+        shared.raise_cluster_version(ClusterVersion::CURRENT);
+        let redis: Arc<dyn Evaluator> = Arc::new(RedisModel);
+        let worker = alone::worker(
+            config,
+            Arc::new(MemEngine::new()),
+            shared.clone(),
+            Evaluators::new([(EvaluatorId::REDIS, redis)]),
+            now,
+        );
+        let mut store = Store {
+            worker,
+            shared,
+            replies: Arc::default(),
+            now,
+            sent: 0,
+            evaluations: VecDeque::new(),
+        };
+        store.settle();
+        store
+    }
+
+    fn handle(&mut self, event: Event) {
+        self.worker.handle(self.now, event);
+        self.worker.check_invariants();
+    }
+
+    /// One round, a millisecond after the last.
+    fn round(&mut self) {
+        self.now.mono_ns += 1_000_000;
+        let mut outbox = Outbox::default();
+        if self.worker.begin_round(self.now, &mut outbox) {
+            self.worker.sync(self.now);
+        }
+        self.worker.finish_round(self.now, &mut outbox);
+        self.worker.check_invariants();
+        self.evaluations.extend(outbox.offloaded);
+    }
+
+    /// Ends the oldest evaluation on another thread.
+    fn end_evaluation(&mut self) {
+        if let Some(evaluation) = self.evaluations.pop_front() {
+            self.handle(evaluation.run());
+        }
+    }
+
+    /// Ends everything that is under way.
+    fn settle(&mut self) {
+        for _ in 0..100 {
+            self.round();
+            self.end_evaluation();
+        }
+    }
+
+    fn term(&self, range: RangeId) -> u64 {
+        let route = self.shared.cell(range).and_then(|cell| cell.route());
+        route.and_then(|route| route.leader).expect("it leads").term
+    }
+
+    fn request(&mut self, range: RangeId, body: Body) -> u64 {
+        self.sent += 1;
+        let cell = self.shared.cell(range).expect("a range of the store");
+        let is_participant = matches!(body, Body::Txn(_));
+        let request = Request {
+            range,
+            version: cell.version(),
+            term: if is_participant { self.term(range) } else { 0 },
+            mark: Mark::NONE,
+            body,
+        };
+        self.handle(Event::Request {
+            request,
+            sink: self.replies.clone(),
+            token: self.sent,
+            arrived_ns: 0,
+        });
+        self.sent
+    }
+
+    /// Sends a Redis command. Returns its token.
+    fn send(&mut self, range: RangeId, line: &str) -> u64 {
+        let body = Body::Command {
+            evaluator: EvaluatorId::REDIS,
+            read_only: ["\0COUNT", "MGET", "EVAL_RO"]
+                .iter()
+                .any(|name| line.starts_with(name)),
+            command: command(line),
+        };
+        self.request(range, body)
+    }
+
+    /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
+    fn tell(&mut self, kind: txn::Kind) {
+        let request = TxnRequest {
+            attempt: Some(Attempt {
+                store: 9,
+                boot: 1,
+                number: 1,
+            }),
+            kind: Some(kind),
+        };
+        let token = self.request(RangeId(2), Body::Txn(request.encode_to_vec().into()));
+        (0..10).for_each(|_| self.round());
+        self.take_reply(token).expect("an answer").unwrap();
+    }
+
+    fn change(&mut self, range: RangeId, kind: admin::Kind) -> u64 {
+        let command = AdminCommand { kind: Some(kind) };
+        self.request(range, Body::Admin(command.encode_to_vec().into()))
+    }
+
+    fn take_reply(&mut self, token: u64) -> Option<Response> {
+        self.replies.0.lock().unwrap().remove(&token)
+    }
+
+    /// The reply to a command when everything has ended.
+    fn ask(&mut self, line: &str) -> Response {
+        let token = self.send(RangeId(2), line);
+        self.settle();
+        self.take_reply(token).expect("an answer")
+    }
+}
+
+const COUNT: &str = "\0COUNT  1000";
+
+fn command(line: &str) -> Bytes {
+    let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
+    encode_command(Protocol::Resp2, 0, &args)
+}
+
+/// `MSET` of the keys with these numbers.
+fn mset(numbers: std::ops::Range<u32>, value: &str) -> String {
+    let pairs = numbers.map(|n| format!(" {{t}}{n} {value}"));
+    format!("MSET{}", pairs.collect::<String>())
+}
+
+fn counted(reply: Response) -> u32 {
+    let reply = String::from_utf8(reply.expect("a count").to_vec()).unwrap();
+    let (_, count) = reply.trim_end().rsplit_once(':').expect("a number");
+    count.parse().unwrap()
+}
+
+#[test]
+fn a_walk_sees_all_of_a_large_write_or_nothing() {
+    // On the worker, and on other threads.
+    for steps in [4_000, 5] {
+        let mut store = Store::new(|config| {
+            config.chunk_records_max = 2;
+            config.evaluation_steps_max = steps;
+        });
+        let write = store.send(RangeId(2), &mset(0..20, "v"));
+        let mut counts = Vec::new();
+        let mut is_written = false;
+        for _ in 0..60 {
+            store.end_evaluation();
+            is_written |= store.take_reply(write).is_some();
+            let count = store.send(RangeId(2), COUNT);
+            let evaluations = store.evaluations.len();
+            store.round();
+            // The write's own evaluation goes on; that of the walk ends at once.
+            while store.evaluations.len() > evaluations {
+                store.end_evaluation();
+            }
+            store.round();
+            let count = counted(store.take_reply(count).expect("a walk does not wait"));
+            assert!(
+                count == 20 || count == 0 && !is_written,
+                "{count} of 20 keys"
+            );
+            counts.push(count);
+        }
+        assert!(is_written && counts[0] == 0, "{counts:?}");
+        assert!(counts.is_sorted(), "{counts:?}");
+    }
+}
+
+#[test]
+fn a_command_that_finds_keys_on_its_way_waits_for_large_writes_to_them() {
+    for delay in 0..12 {
+        let mut store = Store::new(|config| {
+            config.chunk_bytes_max = 1_000;
+            config.evaluation_steps_max = 75;
+        });
+        store.ask(&mset(0..40, "old")).unwrap();
+        let write = store.send(RangeId(2), &mset(0..60, &"v".repeat(100)));
+        let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+        let offload = store.shared.metrics.long_evaluations.get();
+        assert_eq!(offload, 1, "only the second one takes long");
+        (0..delay).for_each(|_| store.round());
+        store.settle();
+        for token in [write, flush] {
+            let reply = store.take_reply(token).expect("an answer");
+            reply.expect("it is carried out");
+        }
+        let left = counted(store.ask(COUNT));
+        assert!(left == 0 || left == 60, "{left} of 60 keys are left");
+    }
+}
+
+/// Prepares the only transaction. Returns the message that commits it.
+fn prepared(store: &mut Store, line: &str) -> txn::Kind {
+    prepared_after(store, 0, line)
+}
+
+/// The same after so many steps.
+fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
+    let set = command(line);
+    let anchor = RedisModel.named(&set).remove(0);
+    let address = ParticipantAddress {
+        anchor: anchor.clone(),
+        range: 2,
+        version: store.shared.cell(RangeId(2)).unwrap().version(),
+        term: store.term(RangeId(2)),
+    };
+    // Its client may be told OK as soon as all parts are prepared.
+    store.tell(txn::Kind::Prepare(txn::Prepare {
+        commands: Some(txn::Commands {
+            evaluator: EvaluatorId::REDIS.0.into(),
+            commands: vec![set],
+        }),
+        participants: vec![address.clone()],
+        head: Some(address),
+        steps,
+        anchor: anchor.clone(),
+    }));
+    let units = Vec::new();
+    txn::Kind::Commit(txn::Commit { anchor, units })
+}
+
+/// A store with 60 keys, in which the look at the first 20 takes long.
+fn slow_to_clear() -> Store {
+    let mut store = Store::new(|config| {
+        config.evaluation_steps_max = 15;
+        config.clear_records_min = 20;
+    });
+    store.ask(&mset(0..60, "old")).unwrap();
+    store
+}
+
+#[test]
+fn a_flush_that_takes_long_clears_spans_too() {
+    let mut store = slow_to_clear();
+    store.ask("\0FLUSH  5 ALL").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0, "it went key by key");
+}
+
+#[test]
+fn a_long_flush_spares_what_other_databases_get_meanwhile() {
+    let mut store = Store::new(|config| {
+        config.evaluation_steps_max = 15;
+        config.clear_records_min = 20;
+    });
+    let keys = (0..2_000).map(|n| format!(" key{n} v"));
+    let mset = format!("MSET{}", keys.collect::<String>());
+    store.ask(&mset).unwrap();
+    let in_other = |args: &[&'static str]| Body::Command {
+        evaluator: EvaluatorId::REDIS,
+        read_only: false,
+        command: encode_command(
+            Protocol::Resp2,
+            1,
+            &Vec::from_iter(args.iter().copied().map(Bytes::from)),
+        ),
+    };
+    store.send(RangeId(2), "\0FLUSH  5");
+    // In slot 229, among the keys of the page.
+    store.request(RangeId(2), in_other(&["SET", "key127", "v"]));
+    store.settle();
+    assert!(counted(store.ask("\0COUNT  9000")) < 1_980, "key by key");
+    let get = store.request(RangeId(2), in_other(&["EXISTS", "key127"]));
+    store.settle();
+    assert_eq!(store.take_reply(get).unwrap().unwrap(), ":1\r\n");
+}
+
+#[test]
+fn a_long_flush_clears_up_to_a_lock() {
+    let mut store = slow_to_clear();
+    let commit = prepared(&mut store, "APPEND {t}9 er");
+    store.ask("\0FLUSH  5 ALL").unwrap();
+    store.tell(commit);
+    assert_eq!(counted(store.ask(COUNT)), 1);
+}
+
+#[test]
+fn a_long_flush_clears_nothing_that_was_locked_meanwhile() {
+    let mut store = slow_to_clear();
+    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+    // The last key, which the flush has not looked at.
+    let commit = prepared(&mut store, "APPEND {t}9 er");
+    store.settle();
+    assert!(store.take_reply(flush).is_none(), "it has broken a lock");
+    store.tell(commit);
+    store.settle();
+    store.take_reply(flush).expect("an answer").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0);
+}
+
+#[test]
+fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 75);
+    store.ask(&mset(0..60, "old")).unwrap();
+    let commit = prepared(&mut store, "SET new v");
+    let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
+    store.tell(commit);
+    assert_eq!(store.evaluations.len(), 1, "the flush takes long");
+    store.settle();
+    store.take_reply(flush).expect("an answer").unwrap();
+    assert_eq!(counted(store.ask(COUNT)), 0);
+}
+
+#[test]
+fn large_writes_count_as_writes_in_flight() {
+    let mut store = Store::new(|config| {
+        config.chunk_records_max = 2;
+        // Large writes count by an eighth.
+        config.overlay_bytes_max = 200;
+    });
+    let large = store.send(RangeId(2), &mset(0..20, &"v".repeat(100)));
+    let refused = store.send(RangeId(2), "SET other v");
+    store.settle();
+    assert!(store.take_reply(large).unwrap().is_ok());
+    let refused = store.take_reply(refused).unwrap();
+    assert!(
+        matches!(refused, Err(RequestError::Busy { .. })),
+        "{refused:?}"
+    );
+    assert!(store.ask("SET other v").is_ok());
+}
+
+#[test]
+fn a_read_removes_only_keys_that_have_expired_and_not_returned() {
+    // The removals fit into one entry, or don't.
+    for records_max in [1_000, 2] {
+        let mut store = Store::new(|config| {
+            config.chunk_records_max = records_max;
+            config.evaluation_steps_max = 5;
+        });
+        for n in 0..10 {
+            store.ask(&format!("SET {{t}}{n} old PX 1000")).unwrap();
+        }
+        store.now.mono_ns += 2_000_000_000;
+        store.now.wall_ms += 2_000;
+        store.round();
+        let names: Vec<String> = (0..10).map(|n| format!("{{t}}{n}")).collect();
+        let read = store.send(RangeId(2), &format!("MGET {}", names.join(" ")));
+        store.round();
+        assert_eq!(store.evaluations.len(), 1, "the case is too small");
+        let write = store.send(RangeId(2), "SET {t}7 new");
+        (0..5).for_each(|_| store.round());
+        store
+            .take_reply(write)
+            .expect("no reader delays it")
+            .unwrap();
+        store.settle();
+        store.take_reply(read).expect("an answer").unwrap();
+        assert_eq!(counted(store.ask(COUNT)), 1, "the new value is lost");
+    }
+}
+
+#[test]
+fn a_key_that_a_long_read_found_expired_is_not_kept_by_an_older_transaction() {
+    let others = (0..200).map(|n| format!(" {{t}}{n}")).collect::<String>();
+    let script = "for\ti=1,1e5\tdo\tend\treturn\tredis.call('mget','k')";
+    for read in [format!("MGET k{others}"), format!("EVAL_RO {script} 0")] {
+        let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+        store.ask("SET k old PX 1000").unwrap();
+        // The transaction's time stands still from here on.
+        store.tell(txn::Kind::Step(txn::Step {
+            commands: Some(txn::Commands {
+                evaluator: EvaluatorId::REDIS.0.into(),
+                commands: vec![command("GET other")],
+            }),
+            ..txn::Step::default()
+        }));
+        store.now.mono_ns += 2_000_000_000;
+        store.now.wall_ms += 2_000;
+        let token = store.send(RangeId(2), &read);
+        store.round();
+        assert_eq!(store.evaluations.len(), 1, "the case is too small");
+        // The range may refuse it. Then there is nothing to commit.
+        let commit = prepared_after(&mut store, 1, "PERSIST k");
+        if store.shared.metrics.votes.of(Vote::Yes).get() == 1 {
+            store.tell(commit);
+        }
+        store.settle();
+        let has_key = |reply: Response| reply.unwrap().windows(3).any(|part| part == b"old");
+        let found = has_key(store.take_reply(token).expect("an answer"));
+        assert_eq!(found, has_key(store.ask("MGET k")), "{read:.8}");
+    }
+}
+
+/// Keeps several long commands under way until `token` is answered.
+fn reply_among_long_writes(store: &mut Store, ranges: &[(RangeId, &str)], token: u64) -> Response {
+    let mut open: Vec<u64> = Vec::new();
+    for n in 0..400 {
+        open.retain(|token| store.take_reply(*token).is_none());
+        for (range, tag) in ranges {
+            if open.len() < 3 * ranges.len() && store.shared.cell(*range).is_some() {
+                let keys = ["x", "y", "z"].map(|key| format!(" {{{tag}}}{key}{n} v"));
+                open.push(store.send(*range, &format!("MSET{}", keys.concat())));
+            }
+        }
+        store.round();
+        // The others go on.
+        if store.evaluations.len() > 1 || n % 5 == 0 {
+            store.end_evaluation();
+        }
+        if let Some(reply) = store.take_reply(token) {
+            return reply;
+        }
+    }
+    panic!("no answer while commands that take long write");
+}
+
+#[test]
+fn a_range_changes_although_there_is_always_a_long_command() {
+    for (steps, records_max) in [(1, 1_000), (1, 1), (4_000, 1)] {
+        let mut store = Store::new(|config| {
+            config.evaluation_steps_max = steps;
+            config.chunk_records_max = records_max;
+        });
+        // "foo" lies in slot 12182, "bar" in slot 5061.
+        let (left, right) = ((RangeId(2), "bar"), (RangeId(3), "foo"));
+        let all = [left, (RangeId(2), "foo")];
+        let begin = store.send(RangeId(2), "SET {bar} v");
+        reply_among_long_writes(&mut store, &all, begin).unwrap();
+
+        let learner = admin::ChangeReplicas {
+            conf_version: 1,
+            changes: vec![admin::Change {
+                kind: admin::ChangeKind::AddLearner as i32,
+                replica: 9,
+                store: 2,
+            }],
+            leave_joint: false,
+        };
+        let change = store.change(RangeId(2), admin::Kind::ChangeReplicas(learner));
+        reply_among_long_writes(&mut store, &all, change).expect("a learner more");
+        let no_learner = admin::ChangeReplicas {
+            conf_version: 2,
+            changes: vec![admin::Change {
+                kind: admin::ChangeKind::RemoveLearner as i32,
+                replica: 9,
+                store: 2,
+            }],
+            leave_joint: false,
+        };
+        let change = store.change(RangeId(2), admin::Kind::ChangeReplicas(no_learner));
+        reply_among_long_writes(&mut store, &all, change).expect("a learner less");
+
+        let split = admin::Split {
+            key: slot_start(8_000),
+            new_range: 3,
+            new_replicas: vec![31],
+        };
+        let split = store.change(RangeId(2), admin::Kind::Split(split));
+        reply_among_long_writes(&mut store, &all, split).expect("a split");
+        let both = [left, right];
+        let begin = store.send(RangeId(3), "SET {foo} v");
+        reply_among_long_writes(&mut store, &both, begin).unwrap();
+
+        let merge = admin::Merge {
+            source: 3,
+            source_conf_version: 3,
+            source_version: 2,
+        };
+        let merge = store.change(RangeId(2), admin::Kind::Merge(merge));
+        reply_among_long_writes(&mut store, &both, merge).expect("a merge");
+        store.settle();
+        assert!(store.ask("SET {foo} v").is_ok());
+    }
+}
+
+#[test]
+fn a_command_without_memory_for_its_result_is_refused_and_changes_nothing() {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 5);
+    let value = "v".repeat(100_000);
+    for field in 0..30 {
+        store.ask(&format!("HSET {{t}}h {field} {value}")).unwrap();
+    }
+    store.ask(&format!("SET {{t}}s {value}")).unwrap();
+    let mget = format!("MGET{}", " {t}s".repeat(30));
+    for line in ["HGETALL {t}h", "COPY {t}h {t}copy", &mget] {
+        let token = store.send(RangeId(2), line);
+        store.round();
+        let evaluation = store.evaluations.pop_front().expect("it takes long");
+        let guard: Guard = Arc::new(|read| read.scanned_bytes + read.fetched_bytes < 2 << 20);
+        store.handle(evaluation.run_while(&guard));
+        store.settle();
+        match store.take_reply(token) {
+            Some(Err(RequestError::Busy { reason, .. })) => assert!(reason.contains("memory")),
+            other => panic!("{line}: {:?}", other.map(|reply| reply.map(|r| r.len()))),
+        }
+    }
+    // The refused commands hold no keys.
+    assert_eq!(store.ask("EXISTS {t}copy").unwrap(), ":0\r\n");
+    assert_eq!(store.ask("COPY {t}h {t}copy").unwrap(), ":1\r\n");
+}

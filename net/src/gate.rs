@@ -1,6 +1,6 @@
 //! Accepts the connections of a port, and shakes hands with those that begin with TLS.
 //!
-//! A connection comes out as a stranger, with the limits of the `pre_auth`, unless its certificate has rights. Its door
+//! A connection comes out unauthenticated, with the limits of `pre_auth`, unless its certificate has rights. Its door
 //! must call [`Visitor::check`] before it serves anything. The gate does not hang up on a client without TLS itself,
 //! so that the door can say why in the client's own protocol.
 
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 /// The first byte of TLS: the record type of a handshake.
 const HANDSHAKE: u8 = 22;
-/// Pause while the lobby is full, or the process has no file descriptor left.
+/// Pause while the pre-authentication limit is reached, or the process has no file descriptor left.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What a port asks of its connections.
@@ -35,9 +35,9 @@ pub struct Rules {
     pub protocols: &'static [Protocol],
     /// A client with TLS must show a certificate.
     pub needs_certificate: bool,
-    /// Strangers at the same time.
+    /// Unauthenticated connections at the same time.
     pub unauthenticated_max: usize,
-    /// How long a connection may stay a stranger.
+    /// How long a connection may stay unauthenticated.
     pub unauthenticated_time_max: Duration,
 }
 
@@ -174,21 +174,21 @@ impl Visitor {
         self.rules.tls.as_ref().is_none_or(|tls| tls.allows_plain())
     }
 
-    /// Lifts the limits of a stranger.
+    /// Lifts the pre-authentication limits.
     pub fn trust(&self) {
         if !self.trusted.swap(true, Ordering::Relaxed) {
             self.ticket.trust();
         }
     }
 
-    /// Lifts a stranger's limit of bytes alone, for a door that bounds them itself.
+    /// Lifts the pre-authentication limit of bytes alone, for a door that bounds them itself.
     pub fn read_on(&self) {
         if !self.is_trusted() {
             self.ticket.read_on();
         }
     }
 
-    /// Whether the limits of a stranger are lifted.
+    /// Whether the pre-authentication limits are lifted.
     pub fn is_trusted(&self) -> bool {
         self.trusted.load(Ordering::Relaxed)
     }

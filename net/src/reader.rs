@@ -1,6 +1,6 @@
 //! Cuts [frames](crate::frame) out of the bytes that a link brings.
 //!
-//! The store that makes a reply does not know how much memory the asking store has. So a long reply travels in a frame
+//! The store that makes a reply does not know how much memory the asking store has. So a large reply travels in a frame
 //! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
 use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX, HEADER_BYTES};
@@ -22,14 +22,14 @@ pub type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send>;
 pub struct Reader {
     buffer: BytesMut,
     reserve: Option<Reserve>,
-    /// For the long reply that is arriving.
+    /// For the large reply that is arriving.
     reservation: Option<Reservation>,
     /// Bytes of a skipped reply that have yet to arrive.
     to_skip: usize,
 }
 
 impl Reader {
-    /// A reader that asks `reserve` before it takes a long reply.
+    /// A reader that asks `reserve` before it takes a large reply.
     pub fn new(reserve: Reserve) -> Self {
         Reader {
             reserve: Some(reserve),
@@ -89,7 +89,7 @@ impl Reader {
         !self.buffer.is_empty() || self.to_skip > 0
     }
 
-    /// Makes room for the frame of `all` bytes that has begun, if it is one reply. Returns the frame if it is skipped.
+    /// Reserves memory for the frame of `all` bytes that has begun, if it is one reply. Returns the frame if it is skipped.
     #[cold]
     fn reserve_or_skip(&mut self, all: usize) -> Option<Frame> {
         let reserve = self
@@ -142,7 +142,7 @@ mod tests {
     fn a_reply_without_memory_is_skipped_and_its_neighbours_arrive() {
         let (fits, too_long) = (FRAME_BYTES + 1, 2 * FRAME_BYTES);
         let reply = |bytes| Bytes::from(vec![7; bytes]);
-        // A frame may hold other responses beside a long one.
+        // A frame may hold other responses beside a large one.
         let mut two = BytesMut::new();
         put_response(&mut two, 4, &Ok(reply(1)));
         put_response(&mut two, 5, &Ok(reply(too_long)));

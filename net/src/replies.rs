@@ -22,7 +22,7 @@ pub struct Replies(Outlet<ReplyQueue>);
 /// What waits.
 #[derive(Default)]
 pub struct ReplyQueue {
-    /// Frames up to the last long reply.
+    /// Frames up to the last large reply.
     closed: VecDeque<Buffers>,
     /// The responses behind it.
     open: Messages,
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_reply_has_a_frame_of_its_own_and_keeps_its_place() {
+    fn a_large_reply_has_a_frame_of_its_own_and_keeps_its_place() {
         let replies = Arc::new(Replies::default());
         let mut far = open(&replies);
         let lengths = [1, COPIED_BYTES_MAX + 1, 2];

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
 
-/// Most bytes of one read from a stranger. An HTTP server enlarges its buffer after each read that fills it.
+/// Most bytes of one read from an unauthenticated connection. An HTTP server enlarges its buffer after each read that fills it.
 const UNAUTHENTICATED_READ_BYTES: usize = 8 << 10;
 
 /// See the module's documentation.
@@ -23,7 +23,7 @@ pub struct Stream {
     kind: Kind,
     /// Of a connection that was accepted.
     pub(crate) visitor: Option<Arc<Visitor>>,
-    /// Follows what is read while the visitor is a stranger.
+    /// Follows what is read while the visitor is unauthenticated.
     frames: Frames,
 }
 
@@ -77,7 +77,7 @@ impl Stream {
         })
     }
 
-    /// Takes the connection out of tokio's epoll, and out of its port's lobby. It stays non-blocking.
+    /// Takes the connection out of tokio's epoll, and out of its port's pre-authentication limit. It stays non-blocking.
     pub fn into_socket(self) -> io::Result<Socket> {
         let (tcp, connection) = match self.kind {
             Kind::Plain(tcp) => return Ok(tcp.into_std()?.into()),
@@ -95,7 +95,7 @@ impl Stream {
         Ok(Socket::with_tls(tcp.into_std()?, connection))
     }
 
-    /// Reads from a stranger. Fails before the server sees more requests than the port has room for.
+    /// Reads from an unauthenticated connection. Fails before the server sees more requests than the port's limit allows.
     #[cold]
     fn poll_unauthenticated(
         mut self: Pin<&mut Self>,

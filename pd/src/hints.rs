@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn many_manual_splits_take_bounded_room_and_none_is_lost() {
+    fn many_manual_splits_take_bounded_space_and_none_is_lost() {
         let (mut range, config) = (Range1::default(), Config::default());
         let ids = || (0..1_000).map(|n| n * 10);
         for id in ids() {

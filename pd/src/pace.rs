@@ -2,7 +2,7 @@
 //!
 //! Three figures go into each heartbeat:
 //! - how long a sync of the raft log takes;
-//! - how long the worker leaves a message waiting: long if the process gets too little CPU, or if rounds are long;
+//! - how long the worker leaves a message waiting: long if the process gets too little CPU, or if rounds are slow;
 //! - how long a message to another store takes, and its answer. The quicker half of the other stores decides. So the way
 //!   to one slow store makes no other store slow.
 //!

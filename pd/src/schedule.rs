@@ -6,7 +6,7 @@
 //! all of them:
 //! - A range has at most one operator. A repair replaces an operator that only evens out.
 //! - A leader moves only to a voter that doesn't lag, on a live store that is neither draining nor slow.
-//! - A replica moves only to a store that is live, isn't draining, has room, and isn't receiving
+//! - A replica moves only to a store that is live, isn't draining, has disk space, and isn't receiving
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
 //! - Nothing that is gathered for transactions is moved to even out. Such leaders count as one.

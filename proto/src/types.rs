@@ -189,9 +189,9 @@ pub struct AttemptId {
 pub struct Orphan {
     /// Which attempt of which transaction.
     pub id: AttemptId,
-    /// The anchor of the part that the leader found.
+    /// The anchor of the participant that the leader found.
     pub anchor: Bytes,
-    /// Locked units of the part, if its anchor lies in another range.
+    /// Locked units of the participant, if its anchor lies in another range.
     pub units: Vec<Bytes>,
     /// The process of the attempt's door has ended, for certain, or has stopped to ask for the outcome. Silence is not
     /// enough. So the attempt's marks may go.

@@ -68,7 +68,7 @@ pub enum Bug {
     /// Readers on other threads see the old value of a unit that a committed transaction has
     /// locked.
     HeldAfterYes,
-    /// A part of a transaction is said to be prepared before its locks have committed.
+    /// A participant of a transaction is said to be prepared before its locks have committed.
     YesBeforeApplied,
     /// A new leader prepares a transaction whose steps an earlier one has answered.
     StepsNotCounted,
@@ -78,7 +78,7 @@ pub enum Bug {
     ProbeOfUnapplied,
     /// A leader denies a transaction, and prepares it later.
     ProbeWithoutFence,
-    /// Others create keys where a transaction has walked through, before it is over.
+    /// Others create keys where a transaction has scanned, before it is over.
     GapsOpen,
     /// What was written earlier in the same round survives when a span is cleared.
     ClearedTooEarly,

@@ -34,9 +34,9 @@ pub struct Config {
     /// Steps after which another thread takes over an evaluation. One step takes about 0.5 µs; see
     /// [`Txn::with_steps`](rangekv_model::eval::Txn::with_steps).
     pub evaluation_steps_max: u64,
-    /// Records that one command may write in one entry. More travel in parts.
+    /// Records that one command may write in one entry. More travel in chunks.
     pub chunk_records_max: usize,
-    /// Bytes of keys and values that one command may write in one entry. More travel in parts.
+    /// Bytes of keys and values that one command may write in one entry. More travel in chunks.
     pub chunk_bytes_max: usize,
     /// A command that removes all records of a span does so at once from this many on. It removes fewer one by one.
     pub clear_records_min: usize,

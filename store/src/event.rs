@@ -81,7 +81,7 @@ pub enum Event {
     Unreachable(StoreId),
     /// The ranges that this store has in a new cluster.
     Initialise(Vec<RangeDescriptor>),
-    /// Whether the disk is almost full, so that only writes that make room are allowed.
+    /// Whether the disk is almost full, so that only writes that free disk space are allowed.
     DiskFull(bool),
     /// Move all leaderships away, and accept no new ones.
     Drain,
@@ -106,7 +106,7 @@ pub enum Event {
 
 /// Work of a round for another thread.
 pub enum Offloaded {
-    /// A request that takes long.
+    /// A slow request.
     Evaluate(Box<SlowEvaluation>),
     /// Entries for a replica that lags.
     Read(LogRead),
@@ -175,7 +175,7 @@ pub struct Outbox {
     pub snapshots: Vec<SnapshotToSend>,
     /// Work for other threads. The event that each returns must follow.
     pub offloaded: Vec<Offloaded>,
-    /// Transactions across ranges that somebody should end, by asking all of their parts. The same one may come again.
+    /// Transactions across ranges that somebody should end, by asking all of their participants. The same one may come again.
     pub orphans: Vec<Orphan>,
     /// Timings of traced requests.
     pub traced: Vec<Traced>,

@@ -2,7 +2,7 @@
 //! of the units that they lock, so each range has those of its own units ([`crate::meta::spans`]).
 //!
 //! ```text
-//! 00 FF | unit | store, boot id, number | 0     a lock, with the unit's new values, or a committed part's mark
+//! 00 FF | unit | store, boot id, number | 0     a lock, with the unit's new values, or a committed participant's mark
 //! 00 FF | unit | store, boot id, number | n     more new values of the unit, n = 1, 2, …
 //! ```
 //!
@@ -66,7 +66,7 @@ pub fn encode(record: &LockRecord) -> Bytes {
     record.encode_to_vec().into()
 }
 
-/// The records of one lock, without its anchor's part. A lock without `writes` lets others read.
+/// The records of one lock, without the fields that only an anchor has. A lock without `writes` lets others read.
 pub fn lock(
     unit: &Bytes,
     attempt: Attempt,

@@ -6,7 +6,7 @@
 //! - `00 | range id, 8 bytes big-endian | 'a'`: the applied state: index, term, clock (3 × u64, big-endian);
 //! - `00 | range id, 8 bytes big-endian | 'm'`: this store's replica id (u64, big-endian), then the descriptor
 //!   (protobuf);
-//! - `00 | range id, 8 bytes big-endian | 'g'`: the range's part in a merge, [`Merging`], if it has one;
+//! - `00 | range id, 8 bytes big-endian | 'g'`: the range's role in a merge, [`Merging`], if it has one;
 //! - `00 | range id, 8 bytes big-endian | 'x'`: instead of all these: the range that absorbed this one, [`MergedInto`].
 //!
 //! Range 0, which does not exist, stands for the store: its record 'l' names the store's raft log (u64, big-endian).
@@ -64,7 +64,7 @@ impl Applied {
     }
 }
 
-/// A range's part in a merge. `begun`, the index at which the absorbing range's log began the
+/// A range's role in a merge. `begun`, the index at which the absorbing range's log began the
 /// merge, identifies it: no other merge of that range has the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Merging {

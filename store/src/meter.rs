@@ -30,12 +30,12 @@ const MESSAGE_STEPS: u64 = 2;
 pub struct TransactionCounters {
     reads: Tally,
     writes: Tally,
-    /// Counts the prepared parts, and the steps of all messages.
+    /// Counts the prepared participants, and the steps of all messages.
     parts: Tally,
-    /// Transactions across ranges whose first part was prepared here.
+    /// Transactions across ranges whose first participant was prepared here.
     cross_range: AtomicU64,
     waited_ns: AtomicU64,
-    /// The keyspaces of all parts of those transactions, since a [`Meter`] took them.
+    /// The keyspaces of all participants of those transactions, since a [`Meter`] took them.
     keyspaces: Mutex<BTreeSet<Keyspace>>,
 }
 
@@ -64,7 +64,7 @@ impl TransactionCounters {
         self.parts.steps.fetch_add(MESSAGE_STEPS + steps, Relaxed);
     }
 
-    /// Counts a prepared part. Only the first part of a transaction knows the `anchors` of all parts.
+    /// Counts a prepared participant. Only the first participant of a transaction knows the `anchors` of all participants.
     pub fn prepared<'a>(&self, anchors: impl ExactSizeIterator<Item = &'a Bytes>) {
         self.parts.requests.fetch_add(1, Relaxed);
         if anchors.len() > 1 {
@@ -89,7 +89,7 @@ pub struct Meter {
     pub writes: u64,
     /// `None` = all requests use one key each.
     pub transactions: Option<TransactionLoad>,
-    /// Steps per second of the commands on several keys, and of the parts of transactions across ranges.
+    /// Steps per second of the commands on several keys, and of the participants of transactions across ranges.
     work: (u64, u64),
     /// The time and the counters of the last reading.
     last: Option<(u64, [u64; 10])>,
@@ -145,7 +145,7 @@ impl Meter {
         self.reads + self.writes
     }
 
-    /// The [best key](Samples::best_cut) at which to split `range` for its load. With it comes the part of the range's
+    /// The [best key](Samples::best_cut) at which to split `range` for its load. With it comes the share of the range's
     /// work, percent, that would then be for transactions across ranges.
     pub fn load_key(
         &self,

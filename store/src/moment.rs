@@ -17,7 +17,7 @@
 //!   reader that finds `changes` as it was when all was right need not check the rest again.
 //! - A unit that is *held* shows only a part of what one command wrote, or is locked by a transaction across ranges that
 //!   may have been committed (held-before-yes). Only the worker answers for it.
-//! - A scan over several units (a page of a walk) reads a snapshot, too.
+//! - A scan over several units (a page of a keyspace scan) reads a snapshot, too.
 //!
 //! Memory orderings: a thread that sees a record also sees everything that the worker did before it wrote the record
 //! ([`StateEngine`] promises this). So a reader that has read a record of a batch finds the marks changed. In the other

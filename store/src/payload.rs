@@ -7,8 +7,8 @@
 //! - merge (2): a `MergeEntry` in protobuf, except for its `Commit`;
 //! - commit of a merge (3): `MergeEntry.Commit` in protobuf. It has a kind of its own, so that it is recognised before
 //!   it is decoded;
-//! - part (4) of the writes of one command: the clock, the part's number from 0, 1 if it is the last (otherwise 0),
-//!   then as data, with the outcome in the last part; see [`crate::replica`], `large`;
+//! - chunk (4) of the writes of one command: the clock, the chunk's number from 0, 1 if it is the last (otherwise 0),
+//!   then as data, with the outcome in the last chunk; see [`crate::replica`], `large`;
 //! - clear (5): the clock, the number of spans, per span its start and its end, then the outcome; see
 //!   [`crate::replica`], `clear`.
 //!
@@ -72,7 +72,7 @@ pub enum Payload {
         /// As in [`Payload::Data`].
         outcomes: Bytes,
     },
-    /// One part of a large write. All parts take effect together.
+    /// One chunk of a large write. All chunks take effect together.
     Chunk(WriteChunk),
     /// A split of the range.
     Split(pb::admin_command::Split),
@@ -82,18 +82,18 @@ pub enum Payload {
     MergeCommit(pb::merge_entry::Commit),
 }
 
-/// One part of the writes of a command.
+/// One chunk of the writes of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteChunk {
     /// As in [`Payload::Data`].
     pub clock_ms: u64,
-    /// Number of the part, from 0.
+    /// Number of the chunk, from 0.
     pub number: u64,
-    /// Whether this is the last part.
+    /// Whether this is the last chunk.
     pub is_last: bool,
     /// In key order.
     pub writes: Vec<(Bytes, Option<Bytes>)>,
-    /// The outcome of the command, in the last part.
+    /// The outcome of the command, in the last chunk.
     pub outcomes: Bytes,
 }
 
@@ -121,7 +121,7 @@ pub fn size<'a>(writes: impl IntoIterator<Item = (&'a Bytes, &'a Option<Bytes>)>
     writes.into_iter().map(bytes).sum()
 }
 
-/// Encodes the writes of a part.
+/// Encodes the writes of a chunk.
 pub fn encode_writes(writes: &[(&Bytes, &Option<Bytes>)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(size(writes.iter().copied()) + 8 * writes.len() + 16);
     put_writes(&mut out, writes.iter().copied());
@@ -143,7 +143,7 @@ pub fn encode_pieces(writes: &[(&Bytes, &Option<Bytes>)], limits: Limits) -> Vec
     pieces
 }
 
-/// Encodes a part. `writes` are already encoded.
+/// Encodes a chunk. `writes` are already encoded.
 pub fn encode_chunk(clock_ms: u64, number: u64, is_last: bool, writes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(writes.len() + 16);
     out.push(CHUNK);

@@ -48,7 +48,7 @@ pub fn conf_state(d: &RangeDescriptor) -> ConfState {
 pub struct SnapshotData {
     /// The range's clock, see [`crate::meta::Applied`], ms.
     pub clock_ms: u64,
-    /// The range's part in a merge.
+    /// The range's role in a merge.
     pub merging: Option<Merging>,
     /// Bounds and members.
     pub descriptor: RangeDescriptor,
@@ -108,14 +108,14 @@ pub struct GroupStorage {
     pub applied: Applied,
     /// `None` while uninitialised.
     descriptor: Option<RangeDescriptor>,
-    /// The range's part in a merge.
+    /// The range's role in a merge.
     merging: Option<Merging>,
     engine: Arc<dyn StateEngine>,
     /// False while entries are being applied: the engine does not show `applied` then
     /// (snapshots-without-overlay, E12).
     pub snapshots_allowed: bool,
-    /// The applied state before the first part of a large write, while the engine lacks parts at or below `applied`. A
-    /// snapshot then carries this index, as its receiver has to apply the parts again.
+    /// The applied state before the first chunk of a large write, while the engine lacks chunks at or below `applied`. A
+    /// snapshot then carries this index, as its receiver has to apply the chunks again.
     pub before_chunks: Option<Applied>,
     prepared: RefCell<Vec<PreparedSnapshot>>,
     /// Receivers of snapshots that are under way.
@@ -181,7 +181,7 @@ impl GroupStorage {
         self.descriptor = Some(d);
     }
 
-    /// Sets the range's part in a merge, which its snapshots include.
+    /// Sets the range's role in a merge, which its snapshots include.
     pub fn set_merging(&mut self, merging: Option<Merging>) {
         self.merging = merging;
     }

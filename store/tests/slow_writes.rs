@@ -1,4 +1,4 @@
-//! Commands that take long, or write more than fits into one log entry, beside others. One store, virtual time; each
+//! Commands that are slow, or write more than fits into one log entry, beside others. One store, virtual time; each
 //! test decides when rounds happen and when evaluations on other threads end.
 
 use crate::alone;
@@ -195,7 +195,7 @@ fn counted(reply: Response) -> u32 {
 }
 
 #[test]
-fn a_walk_sees_all_of_a_large_write_or_nothing() {
+fn a_keyspace_scan_sees_all_of_a_large_write_or_nothing() {
     // On the worker, and on other threads.
     for steps in [4_000, 5] {
         let mut store = Store::new(|config| {
@@ -211,7 +211,7 @@ fn a_walk_sees_all_of_a_large_write_or_nothing() {
             let count = store.send(RangeId(2), COUNT);
             let evaluations = store.evaluations.len();
             store.round();
-            // The write's own evaluation goes on; that of the walk ends at once.
+            // The write's own evaluation goes on; that of the keyspace scan ends at once.
             while store.evaluations.len() > evaluations {
                 store.end_evaluation();
             }
@@ -266,7 +266,7 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
         version: store.shared.cell(RangeId(2)).unwrap().version(),
         term: store.term(RangeId(2)),
     };
-    // Its client may be told OK as soon as all parts are prepared.
+    // Its client may be told OK as soon as all participants are prepared.
     store.tell(txn::Kind::Prepare(txn::Prepare {
         commands: Some(txn::Commands {
             evaluator: EvaluatorId::REDIS.0.into(),
@@ -281,7 +281,7 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
     txn::Kind::Commit(txn::Commit { anchor, units })
 }
 
-/// A store with 60 keys, in which the look at the first 20 takes long.
+/// A store with 60 keys, in which the look at the first 20 is slow.
 fn slow_to_clear() -> Store {
     let mut store = Store::new(|config| {
         config.evaluation_steps_max = 15;
@@ -292,14 +292,14 @@ fn slow_to_clear() -> Store {
 }
 
 #[test]
-fn a_flush_that_takes_long_clears_spans_too() {
+fn a_slow_flush_clears_spans_too() {
     let mut store = slow_to_clear();
     store.ask("\0FLUSH  5 ALL").unwrap();
     assert_eq!(counted(store.ask(COUNT)), 0, "it went key by key");
 }
 
 #[test]
-fn a_long_flush_spares_what_other_databases_get_meanwhile() {
+fn a_slow_flush_spares_what_other_databases_get_meanwhile() {
     let mut store = Store::new(|config| {
         config.evaluation_steps_max = 15;
         config.clear_records_min = 20;
@@ -327,7 +327,7 @@ fn a_long_flush_spares_what_other_databases_get_meanwhile() {
 }
 
 #[test]
-fn a_long_flush_clears_up_to_a_lock() {
+fn a_slow_flush_clears_up_to_a_lock() {
     let mut store = slow_to_clear();
     let commit = prepared(&mut store, "APPEND {t}9 er");
     store.ask("\0FLUSH  5 ALL").unwrap();
@@ -336,7 +336,7 @@ fn a_long_flush_clears_up_to_a_lock() {
 }
 
 #[test]
-fn a_long_flush_clears_nothing_that_was_locked_meanwhile() {
+fn a_slow_flush_clears_nothing_that_was_locked_meanwhile() {
     let mut store = slow_to_clear();
     let flush = store.send(RangeId(2), "\0FLUSH  1000 ALL");
     // The last key, which the flush has not looked at.
@@ -350,7 +350,7 @@ fn a_long_flush_clears_nothing_that_was_locked_meanwhile() {
 }
 
 #[test]
-fn a_long_flush_removes_the_keys_of_a_transaction_that_came_before() {
+fn a_slow_flush_removes_the_keys_of_a_transaction_that_came_before() {
     let mut store = Store::new(|config| config.evaluation_steps_max = 75);
     store.ask(&mset(0..60, "old")).unwrap();
     let commit = prepared(&mut store, "SET new v");
@@ -412,7 +412,7 @@ fn a_read_removes_only_keys_that_have_expired_and_not_returned() {
 }
 
 #[test]
-fn a_key_that_a_long_read_found_expired_is_not_kept_by_an_older_transaction() {
+fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
     let others = (0..200).map(|n| format!(" {{t}}{n}")).collect::<String>();
     let script = "for\ti=1,1e5\tdo\tend\treturn\tredis.call('mget','k')";
     for read in [format!("MGET k{others}"), format!("EVAL_RO {script} 0")] {
@@ -443,7 +443,7 @@ fn a_key_that_a_long_read_found_expired_is_not_kept_by_an_older_transaction() {
     }
 }
 
-/// Keeps several long commands under way until `token` is answered.
+/// Keeps several slow commands under way until `token` is answered.
 fn reply_among_long_writes(store: &mut Store, ranges: &[(RangeId, &str)], token: u64) -> Response {
     let mut open: Vec<u64> = Vec::new();
     for n in 0..400 {
@@ -467,7 +467,7 @@ fn reply_among_long_writes(store: &mut Store, ranges: &[(RangeId, &str)], token:
 }
 
 #[test]
-fn a_range_changes_although_there_is_always_a_long_command() {
+fn a_range_changes_although_there_is_always_a_slow_command() {
     for (steps, records_max) in [(1, 1_000), (1, 1), (4_000, 1)] {
         let mut store = Store::new(|config| {
             config.evaluation_steps_max = steps;

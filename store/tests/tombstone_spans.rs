@@ -1,4 +1,4 @@
-//! Scans that skip stretches without records. Each must show one state of the engine whatever is written meanwhile, and
+//! Scans that skip tombstone spans. Each must show one state of the engine whatever is written meanwhile, and
 //! cost only as much as the present records, not the removed ones.
 //!
 //! `STORAGE_SEEDS=n` runs n seeds instead of the default. A failure prints its seed.
@@ -624,7 +624,7 @@ mod rocks {
         assert_eq!(count(engine, false), 1_000);
     }
 
-    /// Records move about in a large stretch of tombstones. Each move is one write, which removes the record in one
+    /// Records move about in a large tombstone span. Each move is one write, which removes the record in one
     /// place and puts it in another. Sometimes all are removed as a range, or replaced by an installation. A scan must
     /// find each record exactly once, and never in an older state than any scan has seen before.
     #[test]

@@ -6,7 +6,7 @@ use crate::support;
 
 use support::Cluster;
 
-/// Its door sends these messages, if all goes well. `a` and `x` are the anchors of its parts.
+/// Its door sends these messages, if all goes well. `a` and `x` are the anchors of its participants.
 const STEPS: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -114,7 +114,7 @@ impl Run {
         panic!("{}: no answer to {line}", self.case);
     }
 
-    /// Asks both parts. Returns how the transaction is to be ended, by the rules for recovery.
+    /// Asks both participants. Returns how the transaction is to be ended, by the rules for recovery.
     fn outcome(&mut self) -> &'static str {
         let known = ["a", "x"].map(|anchor| self.tell(&format!("probe T1 {anchor}")));
         let is_committed = known.iter().any(|known| known.starts_with("committed"));
@@ -125,7 +125,7 @@ impl Run {
         }
     }
 
-    /// Ends a part, and its units that lie apart from their anchor.
+    /// Ends a participant, and its units that lie in another range than their anchor.
     fn end(&mut self, verb: &str, anchor: &str) {
         let mut apart = vec![String::new()];
         while let Some(units) = apart.pop() {

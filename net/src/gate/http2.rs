@@ -1,7 +1,8 @@
 //! Counts the requests that a connection opens with HTTP/2, before the server sees them (RFC 9113, sections 3.4 and 4.1).
 //!
-//! The limit of a stranger's bytes does not bound its memory there. Headers are compressed, so 30 KiB can open hundreds
-//! of requests that hold megabytes. The server's own limit of requests can't be raised once the client is trusted.
+//! The pre-authentication limit of bytes does not bound a connection's memory there. Headers are compressed, so 30 KiB
+//! can open hundreds of requests that hold megabytes. The server's own limit of requests can't be raised once the client
+//! is trusted.
 
 /// Bytes before the payload of a frame.
 const HEAD_BYTES: usize = 9;

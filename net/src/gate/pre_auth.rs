@@ -1,8 +1,8 @@
-//! Bounds what strangers cost. A stranger is a connection that its door does not trust yet.
+//! Admission control for unauthenticated connections: those that their door does not trust yet.
 //!
-//! A stranger has a deadline, and only its first bytes are read. These limits lie below TLS and HTTP, so they hold
-//! whatever those would buffer. A port has room for a number of strangers. If it is full, the oldest connection of the
-//! address with the most connections makes room. So one host can't keep the others out.
+//! Such a connection has a deadline, and only its first bytes are read. These limits lie below TLS and HTTP, so they hold
+//! whatever those would buffer. A port admits only so many such connections. If it is full, the oldest connection of the
+//! address with the most connections is closed. So one host can't keep the others out.
 
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -21,14 +21,15 @@ use tokio::time::{Instant, Sleep};
 
 /// Enough for a handshake with a chain of certificates, and the head of a request.
 const BYTES_MAX: u64 = 32 << 10;
-/// So many requests of HTTP/2 are a stranger's own. A dozen bytes open one, and it may hold tens of KiB.
+/// Each unauthenticated connection may open so many requests of HTTP/2. A dozen bytes open one, and it may hold tens of KiB.
 const REQUESTS_OWN: usize = 2;
-/// The strangers of a port share so many more. A client may send many requests before its first one is checked.
+/// The unauthenticated connections of a port share so many more. A client may send many requests before its first one is
+/// checked.
 const REQUESTS_SHARED: usize = 2048;
-/// No connection makes room before it is this old. A burst of honest clients waits in the kernel's queue instead.
+/// No connection is evicted before it is this old. A burst of honest clients waits in the kernel's queue instead.
 const STAY_MIN: Duration = Duration::from_millis(250);
 
-/// The strangers of one port.
+/// The unauthenticated connections of one port.
 #[derive(Default)]
 pub(crate) struct PreAuthLimit(Mutex<UnauthenticatedSet>);
 
@@ -127,7 +128,7 @@ impl PreAuthLimit {
     }
 }
 
-/// Names a connection in its lobby.
+/// Names a connection in its `PreAuthLimit`.
 #[derive(Clone)]
 pub(crate) struct Ticket {
     pre_auth: Arc<PreAuthLimit>,
@@ -154,7 +155,7 @@ impl Ticket {
         }
     }
 
-    /// Counts `more` requests of HTTP/2. Returns whether the port has room for them.
+    /// Counts `more` requests of HTTP/2. Returns whether the port's limit allows them.
     pub fn add_requests(&self, more: usize) -> bool {
         let UnauthenticatedSet {
             by_host, requests, ..
@@ -177,7 +178,7 @@ impl Ticket {
     }
 }
 
-/// A TCP connection that keeps to the limits of a stranger, if it is one. One task reads and writes it.
+/// A TCP connection that keeps to the pre-authentication limits while it is unauthenticated. One task reads and writes it.
 pub(crate) struct Watched {
     tcp: TcpStream,
     standing: Standing,
@@ -233,7 +234,7 @@ impl Watched {
         .await
     }
 
-    /// Fails with `TimedOut` once a stranger has to go. The task is woken when the standing changes.
+    /// Fails with `TimedOut` once an unauthenticated connection has to go. The task is woken when the standing changes.
     fn watch(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if let Standing::Unauthenticated(limits) = &mut self.standing {
             if let Some(Poll::Ready(sent)) =

@@ -66,7 +66,7 @@ fn transfers(reply: &HeartbeatReply) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_stranger_is_refused_and_changes_nothing() {
+fn an_unknown_store_is_refused_and_changes_nothing() {
     let mut leader = Leader::default();
     let mut state = state(3);
     state.stores[1].state = StoreState::Removed as u32;

@@ -107,7 +107,7 @@ fn needs_repair(view: &ClusterView, range: &RangeView) -> bool {
         || range.voters().count() < view.target(range) && range.leader.is_some() && is_whole(view)
 }
 
-/// Whether all stores are live and have room. Otherwise a range may lack voters for a long time.
+/// Whether all stores are live and have disk space. Otherwise a range may lack voters for a long time.
 fn is_whole(view: &ClusterView) -> bool {
     view.stores.iter().all(|s| s.live && s.spare_bytes > 0)
 }

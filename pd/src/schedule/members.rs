@@ -17,7 +17,7 @@ pub enum Refusal {
     Silent,
     /// It is being emptied.
     Draining,
-    /// Its disk has no room for the range, beside those that it is receiving.
+    /// Its disk has no space for the range, beside those that it is receiving.
     Full,
     /// It is receiving its maximum number of replicas.
     Busy,

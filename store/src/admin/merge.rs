@@ -68,7 +68,7 @@ fn done(union: &RangeDescriptor) -> Bytes {
     reply.encode_to_vec().into()
 }
 
-/// A range's part in merges, as one of its replicas knows it.
+/// A range's role in merges, as one of its replicas knows it.
 #[derive(Default)]
 pub(crate) struct Merges {
     /// The merge that the range takes part in, as applied.
@@ -84,7 +84,7 @@ pub(crate) struct Merges {
 /// Why a merge can't begin now.
 enum Obstacle {
     Refused(RequestError),
-    /// Commands that take long write in one of the ranges. The merge has its turn when they have ended.
+    /// Slow commands write in one of the ranges. The merge has its turn when they have ended.
     SlowWrites,
 }
 
@@ -104,7 +104,7 @@ fn stores(d: &RangeDescriptor) -> BTreeSet<StoreId> {
 }
 
 impl Replica {
-    /// This range's part in a merge, as applied.
+    /// This range's role in a merge, as applied.
     pub fn merging(&self) -> Option<&Merging> {
         self.merges.current.as_ref()
     }
@@ -234,7 +234,7 @@ impl Replica {
         source.check_mergeable(ctx)
     }
 
-    /// Proposes to absorb `source`, which is led by the same store. Returns the request if it must wait, because long
+    /// Proposes to absorb `source`, which is led by the same store. Returns the request if it must wait, because slow
     /// commands write in one of the two ranges.
     pub(crate) fn propose_begin(
         &mut self,
@@ -316,7 +316,7 @@ impl Replica {
     }
 
     /// Whether all replicas have the entry that began the merge, so that each store knows of this
-    /// range's part.
+    /// range's role.
     pub(crate) fn all_know(&self, begun: u64) -> bool {
         let mut progress = self.raw.raft.prs().iter();
         progress.all(|(_, p)| p.matched >= begun)
@@ -515,7 +515,7 @@ impl Replica {
         self.read_locks_again();
     }
 
-    /// Adopts the part in a merge that the state engine has stored.
+    /// Adopts the role in a merge that the state engine has stored.
     pub(crate) fn set_merging(&mut self, merging: Option<Merging>) {
         self.merges.released = false;
         self.raw.mut_store().set_merging(merging.clone());

@@ -1,7 +1,7 @@
 //! Splits a range in two at a key.
 //!
 //! Propose: the leader checks the epoch (as for any request), that the key lies strictly
-//!   inside and parts no unit (a Redis key from its elements, or a lock from its records), that
+//!   inside and divides no unit (a Redis key from its elements, or a lock from its records), that
 //!   each replica gets a new id, and that no membership change is under way.
 //!   What the data models need in both halves is proposed first.
 //!   Nothing else is proposed in this range until the entry is applied (nothing-behind-a-split, E3).

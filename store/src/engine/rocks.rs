@@ -54,7 +54,7 @@ const SIZE_BY_FILES_BYTES: u64 = 32 << 20;
 /// as a flush takes a processor.
 const OLD_VERSIONS_MAX: u64 = 250_000;
 
-/// A scan that steps over more tombstones than this, and more than half as many as records, leaves a mirror.
+/// A scan that steps over more tombstones than this, and more than half as many as records, leaves a cached span.
 const TOMBSTONES_MIN: u64 = 24;
 
 /// RocksDB compacts level 0 when it has so many files.
@@ -162,7 +162,7 @@ impl RocksEngine {
         if view::is_empty(start, end) {
             return;
         }
-        // A mirror has an end.
+        // A cached span has an end.
         let span_cache = Some(&self.span_cache).filter(|_| !end.is_empty());
         match span_cache.and_then(|span_cache| span_cache.find(start, end)) {
             Some(records) if reverse => return records.scan_reverse(start, end, visit),

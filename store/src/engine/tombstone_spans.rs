@@ -1,21 +1,21 @@
-//! Stretches of the keyspace that hold no record, so that scans can skip them.
+//! Tombstone spans: spans of the keyspace that hold no record, and that scans can skip.
 //!
 //! RocksDB keeps a tombstone for each removed record until a compaction drops it, and a scan steps over every one. A
 //! queue would get slower with each element taken from it. So scans remember where they stepped over many tombstones,
-//! and later scans skip these stretches. The memory is bounded and not durable: a forgotten stretch costs one slow
+//! and later scans skip these spans. The memory is bounded and not durable: a forgotten span costs one slow
 //! scan.
 //!
 //! Writes are numbered in the order in which they begin. A scan belongs to a *moment*, the number of a write: that
 //! write and all before it had ended when the scan fixed the state that it reads.
 //!
 //! Invariants, which together give only-empty-skipped:
-//! - S1: a stretch holds no record in any state that includes all writes up to its `since`, except in states with a
-//!   write that has cut the stretch.
-//! - S2: a write cuts the stretches of the records that it puts before the engine shows any of them.
-//! - S3: a scan looks for stretches after it has fixed its state, and uses those whose `since` is not after its moment.
+//! - S1: a tombstone span holds no record in any state that includes all writes up to its `since`, except in states with a
+//!   write that has cut the span.
+//! - S2: a write cuts the tombstone spans of the records that it puts before the engine shows any of them.
+//! - S3: a scan looks for tombstone spans after it has fixed its state, and uses those whose `since` is not after its moment.
 //!
-//! So a scan misses nothing: S2 has cut every record of its state out of the stretches before the scan looks. A scan
-//! records a stretch only if no write can have put a record there since the scan fixed its state; see [`Known::learn`].
+//! So a scan misses nothing: S2 has cut every record of its state out of the tombstone spans before the scan looks. A scan
+//! records a tombstone span only if no write can have put a record there since the scan fixed its state; see [`Known::learn`].
 
 use super::WriteBatch;
 use crate::sync::{AtomicU64, AtomicUsize, Mutex};
@@ -26,15 +26,15 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
-/// Least number of tombstones in a stretch. Skipping a stretch takes a scan about as long as
+/// Least number of tombstones in a span. Skipping one takes a scan about as long as
 /// stepping over this many.
 const TOMBSTONES_MIN: u64 = 64;
-/// Least number of tombstones by which an adjacent stretch grows.
+/// Least number of tombstones by which an adjacent span grows.
 const GROWTH_MIN: u64 = 8;
-/// Memory of all stretches, keys and overhead, bytes.
+/// Memory of all tombstone spans, keys and overhead, bytes.
 const BYTES_MAX: usize = 1 << 20;
 const TOMBSTONE_SPAN_OVERHEAD_BYTES: usize = 160;
-/// How many stretches that are too new a scan passes while it looks for one that it can use.
+/// How many tombstone spans that are too new a scan passes while it looks for one that it can use.
 const NEWER_MAX: usize = 16;
 const SIGHTINGS_MAX: usize = 8;
 /// Every write checks all sightings, so they are forgotten after at most this many writes.
@@ -58,28 +58,28 @@ struct TombstoneSpan {
     tombstones: u64,
 }
 
-/// A stretch that a scan found empty while other threads were writing. No write after `since` has put a record there.
+/// A tombstone span that a scan found empty while other threads were writing. No write after `since` has put a record there.
 struct Sighting {
     from: Bytes,
     to: Bytes,
     since: u64,
 }
 
-/// The next part of a scan, in its direction.
+/// The next segment of a scan, in its direction.
 #[derive(Default)]
 struct ScanSegment {
-    /// Where the part begins, if the scan first skips a stretch.
+    /// Where the segment begins, if the scan first skips a tombstone span.
     begin: Option<Bytes>,
-    /// The near and the far end of the next stretch. The part ends at the near end.
+    /// The near and the far end of the next tombstone span. The segment ends at the near end.
     stop: Option<(Bytes, Bytes)>,
 }
 
-/// Stretches never overlap or touch.
+/// Tombstone spans never overlap or touch.
 #[derive(Default)]
 struct Known {
     tombstone_spans: BTreeMap<Bytes, TombstoneSpan>,
     bytes: usize,
-    /// The stretch that was forgotten last. The next one in key order follows.
+    /// The tombstone span that was forgotten last. The next one in key order follows.
     hand: Bytes,
     sightings: Vec<Sighting>,
     /// Number of the last write that has begun.
@@ -87,14 +87,14 @@ struct Known {
     under_way: u64,
 }
 
-/// The known stretches of one engine; see the module's documentation.
+/// The known tombstone spans of one engine; see the module's documentation.
 #[derive(Default)]
 pub struct TombstoneSpans {
     // Held for a few lookups, never while the engine works.
     known: Mutex<Known>,
     /// The moment of a scan that begins now.
     moment: AtomicU64,
-    /// Number of stretches. Scans take no lock while it is zero.
+    /// Number of tombstone spans. Scans take no lock while it is zero.
     count: AtomicUsize,
 }
 
@@ -220,7 +220,7 @@ impl TombstoneSpans {
         }
     }
 
-    /// Whether `[start, end)` overlaps a stretch.
+    /// Whether `[start, end)` overlaps a tombstone span.
     fn touch(&self, start: &[u8], end: &[u8]) -> bool {
         if self.count.load(Ordering::Relaxed) == 0 {
             return false;
@@ -245,8 +245,8 @@ impl TombstoneSpans {
     }
 }
 
-/// Visits the records of one part of a scan, and remembers where it stepped over many tombstones. `touches`: whether a
-/// stretch adjoins the part's beginning, and its end, in the scan's direction.
+/// Visits the records of one segment of a scan, and remembers where it stepped over many tombstones. `touches`: whether a
+/// tombstone span adjoins the segment's beginning, and its end, in the scan's direction.
 fn walk(
     records: &dyn Records,
     (tombstone_spans, moment): (&TombstoneSpans, u64),
@@ -255,7 +255,7 @@ fn walk(
     touches: [bool; 2],
     visit: Visitor<'_>,
 ) -> ControlFlow<()> {
-    // The near end of a possible stretch.
+    // The near end of a possible tombstone span.
     let mut edge = if reverse { end } else { start }.to_vec();
     let mut behind = touches[0];
     let mut flow = ControlFlow::Continue(());
@@ -314,7 +314,7 @@ fn share(tombstones: u64, from: &[u8], key: &[u8], to: &[u8]) -> u64 {
 }
 
 impl Known {
-    /// Stretches that begin at `start` or later, and before `end` (empty = unbounded).
+    /// Tombstone spans that begin at `start` or later, and before `end` (empty = unbounded).
     fn range(&self, start: Bound<&[u8]>, end: &[u8]) -> btree_map::Range<'_, Bytes, TombstoneSpan> {
         let end = if end.is_empty() {
             Unbounded
@@ -324,14 +324,14 @@ impl Known {
         self.tombstone_spans.range::<[u8], _>((start, end))
     }
 
-    /// The last stretch that begins at or before `key`.
+    /// The last tombstone span that begins at or before `key`.
     fn last(&self, key: &[u8]) -> Option<(&Bytes, &TombstoneSpan)> {
         self.tombstone_spans
             .range::<[u8], _>((Unbounded, Included(key)))
             .next_back()
     }
 
-    /// The next part of a scan of `[start, end)`, which is not empty.
+    /// The next segment of a scan of `[start, end)`, which is not empty.
     fn part(&mut self, start: &[u8], end: &[u8], reverse: bool, moment: u64) -> ScanSegment {
         let usable = |tombstone_span: &TombstoneSpan| tombstone_span.since <= moment;
         if reverse {
@@ -370,8 +370,8 @@ impl Known {
         ScanSegment { begin, stop }
     }
 
-    /// A scan skips the stretch at `from`, whose tombstones may be gone by now. So a stretch is forgotten after as many
-    /// scans as it had tombstones, and learned again if they are still there.
+    /// A scan skips the tombstone span at `from`, whose tombstones may be gone by now. So a tombstone span is forgotten
+    /// after as many scans as it had tombstones, and learned again if they are still there.
     fn wear(&mut self, from: &Bytes) {
         let tombstone_span = self
             .tombstone_spans
@@ -385,7 +385,7 @@ impl Known {
 
     /// A scan of `moment` stepped over `tombstones` and found no record in `[from, to)`.
     ///
-    /// If no write has begun since `moment`, the scan saw the newest state, and the stretch is recorded. Otherwise a
+    /// If no write has begun since `moment`, the scan saw the newest state, and the tombstone span is recorded. Otherwise a
     /// write may have put a record there that the scan could not see. Then the place is only noted as a sighting. If a
     /// scan of a later moment finds it empty too, and no write has put a record there in between, it is empty in the
     /// newest state.
@@ -404,7 +404,7 @@ impl Known {
                 let since = self.begun;
                 return self.sightings.push(Sighting { from, to, since });
             };
-            // Scans that begin while a write is under way belong to an earlier moment. Stretches that grew by this one
+            // Scans that begin while a write is under way belong to an earlier moment. Tombstone spans that grew by this one
             // would be too new for them.
             if self.sightings[i].since > moment || self.under_way > 0 {
                 return;
@@ -425,7 +425,7 @@ impl Known {
         }
     }
 
-    /// A stretch that overlaps `[from, to)` or touches it.
+    /// A tombstone span that overlaps `[from, to)` or touches it.
     fn touching(&self, from: &[u8], to: &[u8]) -> Option<(&Bytes, &TombstoneSpan)> {
         self.last(to)
             .filter(|(_, tombstone_span)| &tombstone_span.to[..] >= from)
@@ -476,7 +476,7 @@ impl Known {
         tombstone_span
     }
 
-    /// Forgets a stretch: each time the next one in key order.
+    /// Forgets a tombstone span: each time the next one in key order.
     fn forget_one(&mut self) {
         let next = self.range(Excluded(&self.hand), &[]).next();
         let next = next.or_else(|| self.tombstone_spans.iter().next());
@@ -484,7 +484,7 @@ impl Known {
         self.take(&self.hand.clone());
     }
 
-    /// Forgets all stretches between `first` and `last`, where records may appear anywhere.
+    /// Forgets all tombstone spans between `first` and `last`, where records may appear anywhere.
     fn forget_between(&mut self, first: &[u8], last: &[u8]) {
         self.sightings.clear();
         while let Some((from, _)) = self.touching(first, last) {

@@ -1,10 +1,10 @@
 //! The raft log of a store: one sequence of records, cut into segments.
 //!
-//! All groups of a round share one record, one write and one sync. The raft storage above keeps live
+//! All groups of a round share one record, one write and one sync (group commit). The raft storage above keeps live
 //! entries in memory. So this log remembers per group only where its oldest live entry lies, and how
 //! much is live.
 //!
-//! Segments without live entries are kept for a while, as far as the disk has room. Replicas that were
+//! Segments without live entries are kept for a while, as far as the disk has space. Replicas that were
 //! away get their entries from there (`places`). They are not needed after a crash, and are gone then.
 //!
 //! Invariants, besides those of [`RaftLog`]:
@@ -617,7 +617,7 @@ impl<D: LogDisk> RaftLog for SegmentedLog<D> {
 
     fn pinning_groups(&self, is_disk_full: bool) -> Vec<RangeId> {
         let (total, live) = (self.total_bytes(), self.live_bytes());
-        // The copies take room before they free any.
+        // The copies take disk space before they free any.
         let target = if is_disk_full && live <= self.config.segment_bytes / 4 {
             0
         } else {

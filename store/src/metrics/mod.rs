@@ -94,7 +94,7 @@ label! {
 label! {
     /// A leader's answer to a transaction across ranges that wants to write or reserve something.
     Vote {
-        /// The part is prepared.
+        /// The participant is prepared.
         Yes = "yes",
         /// A condition does not hold.
         No = "no",
@@ -106,7 +106,7 @@ label! {
 }
 
 label! {
-    /// How a transaction's part in a range has ended.
+    /// How a transaction's participant in a range has ended.
     Ending {
         /// Its new values are there.
         Committed = "committed",
@@ -248,21 +248,21 @@ pub struct Metrics {
     pub commands: Counter,
     /// Lookups of these commands.
     pub lookups: LookupCounters,
-    /// Long evaluations that went to other threads.
+    /// Slow evaluations that went to other threads.
     pub long_evaluations: Counter,
-    /// Votes on parts of transactions across ranges.
+    /// Votes on participants of transactions across ranges.
     pub votes: Counters<Vote>,
-    /// Parts of transactions that ended on this store as their leader.
+    /// Participants of transactions that ended on this store as their leader.
     pub participants_ended: Counters<Ending>,
-    /// Requests that waited for a unit that a transaction, or a command that takes long, had to itself.
+    /// Requests that waited for a unit that a transaction, or a slow command, had to itself.
     pub lock_waits: Counter,
     /// How long transactions across ranges have waited for units.
     pub transaction_waits: Histogram,
     /// How often this store has asked for the end of a transaction.
     pub orphans: Counter,
-    /// Parts of transactions and reservations in ranges that this store leads, and requests that wait for them.
+    /// Participants of transactions and reservations in ranges that this store leads, and requests that wait for them.
     pub transactions: Gauge,
-    /// Parts of transactions that have held keys for long.
+    /// Participants of transactions that have held keys for long.
     pub old_transactions: Gauge,
     /// Entries applied, on leaders and followers.
     pub entries_applied: Counter,

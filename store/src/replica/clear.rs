@@ -1,16 +1,16 @@
 //! Clears spans: one log entry removes all records of a span, whatever lies there.
 //!
 //! Evaluate: the model names the spans instead of writes ([`Txn::clear_span`]). No unit in them is held, nobody waits for
-//!   one, and no transaction has walked through. So only-the-holder-writes and no-overtaking hold without a look at
+//!   one, and no transaction has scanned there. So only-the-holder-writes and no-overtaking hold without a look at
 //!   what the spans contain.
 //! Propose: after this round's batch. Nothing else is proposed or evaluated until the entry is applied
-//!   (nothing-behind-a-split), because the overlay can't show that records of the state engine are gone. Clears and parts
-//!   of large writes exclude each other, as admin entries and parts do.
+//!   (nothing-behind-a-split), because the overlay can't show that records of the state engine are gone. Clears and chunks
+//!   of large writes exclude each other, as admin entries and chunks do.
 //! Apply: the spans become range deletions in the round's batch, together with the applied index (one-batch). They
 //!   are blind writes and may be replayed.
 //!
 //! Invariant cleared-for-all: nobody knows which units were removed, so everybody who asks hears that all were written:
-//! `WATCH`, long evaluations, blocked commands, readers on other threads, and those who keep copies.
+//! `WATCH`, slow evaluations, blocked commands, readers on other threads, and those who keep copies.
 //!
 //! [`Txn::clear_span`]: rangekv_model::eval::Txn::clear_span
 

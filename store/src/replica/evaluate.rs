@@ -208,8 +208,8 @@ impl Replica {
         }
     }
 
-    /// Whether the disk of this store is almost full, or the stores with room are no quorum of the range. A leader with
-    /// room would otherwise make the followers write until they stop, and the range would stop with them.
+    /// Whether the disk of this store is almost full, or the stores with disk space are no quorum of the range. A leader with
+    /// disk space would otherwise make the followers write until they stop, and the range would stop with them.
     pub(super) fn is_short_of_disk_space(&self, full_stores: &BTreeSet<StoreId>) -> bool {
         let has_disk_space = |store| !full_stores.contains(&store);
         if full_stores.is_empty() {
@@ -219,7 +219,7 @@ impl Replica {
     }
 
     /// Memory of evaluated writes that are not applied, or not written yet, bytes, approximately. Those that travel in
-    /// parts, or wait for the rest of their transaction, count by an eighth: one of them must not keep others waiting.
+    /// chunks, or wait for the rest of their transaction, count by an eighth: one of them must not keep others waiting.
     fn bytes_in_flight(&self) -> usize {
         let large = |lead: &Lead| (lead.slow.large_bytes() + lead.txns.step_bytes()) / 8;
         self.overlay.bytes() + self.lead.as_ref().map_or(0, large)
@@ -309,7 +309,7 @@ impl Replica {
         let seed = ctx.next().wrapping_mul(SEED_STEP);
         let context = context(descriptor, ctx, latest_ms, seed);
         // Only this thread applies entries, and their batch is written by now: the engine shows
-        // exactly the applied state (evaluated-on-applied-state, E8), except for parts of a large write.
+        // exactly the applied state (evaluated-on-applied-state, E8), except for chunks of a large write.
         let through_chunks = self.collected.unwritten().map(|u| u.over(&**ctx.engine));
         let applied: &dyn View = match &through_chunks {
             Some(view) => view,

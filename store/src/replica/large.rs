@@ -1,19 +1,19 @@
 //! Writes of one command that are too many for one log entry.
 //!
 //! Encoding, sending, syncing and applying hundreds of thousands of records in one piece would block the worker of each
-//! replica. So they travel as *parts*, entries of bounded size. A replica collects the committed parts, and writes none
-//! of them before it has the last. Then it writes one part per round.
+//! replica. So they travel as *chunks*, entries of bounded size. A replica collects the committed chunks, and writes none
+//! of them before it has the last. Then it writes one chunk per round.
 //!
 //! Invariants:
-//! - All parts take effect, or none (all-parts-or-none). Only the leader that has logged the first part logs the last,
+//! - All chunks take effect, or none (all-parts-or-none). Only the leader that has logged the first chunk logs the last,
 //!   in the same term. An entry of a later term ends an incomplete write.
-//! - Until all parts are written, the stored applied index stays before the first part. A crash then replays the parts
+//! - Until all chunks are written, the stored applied index stays before the first chunk. A crash then replays the chunks
 //!   and everything after them. Blind writes can be repeated in their order. Admin entries can't, so none is proposed
 //!   or applied meanwhile. A snapshot for another replica carries the same index. It can't wait: it may be what a new
 //!   leader needs to commit an entry, which ends an incomplete write.
-//! - A follower applies nothing else meanwhile. The leader does, since it holds the units that the parts touch: no
+//! - A follower applies nothing else meanwhile. The leader does, since it holds the units that the chunks touch: no
 //!   other entry writes to them. [`Marks`] tell readers on other threads which units are held.
-//!   Evaluations that read other units as well, such as a walk over many keys, read through the parts that the engine
+//!   Evaluations that read other units as well, such as a keyspace scan over many keys, read through the chunks that the engine
 //!   does not show yet ([`super::unwritten`]).
 
 use super::lock_table::{Access, Hold as How, Holder, Touched};
@@ -32,7 +32,7 @@ use raft::eraftpb::Entry;
 use rangekv_model::eval::{Evaluator, View};
 use std::collections::{BTreeSet, VecDeque};
 
-/// Parts that a leader proposes in one round, at most.
+/// Chunks that a leader proposes in one round, at most.
 const CHUNKS_PER_ROUND: usize = 4;
 
 /// The writes of a command.
@@ -68,7 +68,7 @@ pub(super) struct Chunks {
 }
 
 impl Written {
-    /// Cuts `writes` into parts if they are too many for one entry.
+    /// Cuts `writes` into chunks if they are too many for one entry.
     pub fn new(writes: Writes, model: &dyn Evaluator, limits: Limits) -> Written {
         Self::cut(writes, Some(model), limits)
     }
@@ -190,7 +190,7 @@ impl Chunks {
         self.bodies.is_empty() && self.locks.is_empty()
     }
 
-    /// The next part, and whether it is the last. `state` has the lock records.
+    /// The next chunk, and whether it is the last. `state` has the lock records.
     fn next(&mut self, state: &dyn View, limits: Limits) -> (&[u8], bool) {
         if self.bodies.is_empty() {
             let (mut writes, mut bytes) = (Vec::new(), 0);
@@ -213,7 +213,7 @@ impl Chunks {
     }
 }
 
-/// What a write in parts is for.
+/// What a write in chunks is for.
 pub(super) enum Purpose {
     /// A command of this range alone. The number is that of its [`Holder`].
     Command(u64),
@@ -223,15 +223,15 @@ pub(super) enum Purpose {
     Resolve(Resolving),
 }
 
-/// A write that travels in parts, at the leader.
+/// A write that travels in chunks, at the leader.
 pub(super) struct LargeWrite {
     pub waiter: Waiter,
     reply: Bytes,
     chunks: Chunks,
     purpose: Purpose,
-    /// How many parts are proposed.
+    /// How many chunks are proposed.
     proposed: u64,
-    /// Held while the parts are written: keeps readers on other threads away from the units.
+    /// Held while the chunks are written: keeps readers on other threads away from the units.
     hold: Option<Hold>,
 }
 
@@ -241,45 +241,45 @@ impl LargeWrite {
         self.chunks.bytes
     }
 
-    /// Whether all parts are proposed, so that the write may take effect even if the leadership is lost.
+    /// Whether all chunks are proposed, so that the write may take effect even if the leadership is lost.
     pub fn is_proposed(&self) -> bool {
         self.chunks.is_empty()
     }
 }
 
-/// Committed parts, on any replica.
+/// Committed chunks, on any replica.
 #[derive(Default)]
 pub(super) struct Collected {
     /// The term of the leader that has logged them.
     term: u64,
-    /// The applied state before the first part.
+    /// The applied state before the first chunk.
     before: Option<Applied>,
     chunks: Unwritten,
-    /// The outcome, once the last part is there.
+    /// The outcome, once the last chunk is there.
     outcomes: Bytes,
-    /// The last part is there: the parts are being written.
+    /// The last chunk is there: the chunks are being written.
     complete: bool,
 }
 
 impl Collected {
-    /// Whether the last part is there.
+    /// Whether the last chunk is there.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// The parts that have taken effect, and that the state engine does not show yet.
+    /// The chunks that have taken effect, and that the state engine does not show yet.
     pub fn unwritten(&self) -> Option<&Unwritten> {
         (self.complete && !self.chunks.is_empty()).then_some(&self.chunks)
     }
 }
 
 impl Replica {
-    /// The applied state before the first part, while parts are collected or written.
+    /// The applied state before the first chunk, while chunks are collected or written.
     pub(super) fn before_chunks(&self) -> Option<Applied> {
         self.collected.before
     }
 
-    /// Queues the writes of a command that travel in parts, and holds their units until they are written.
+    /// Queues the writes of a command that travel in chunks, and holds their units until they are written.
     pub(super) fn write_command_in_chunks(&mut self, waiter: Waiter, reply: Bytes, chunks: Chunks) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
@@ -293,7 +293,7 @@ impl Replica {
         self.write_in_chunks(waiter, reply, chunks, Purpose::Command(number));
     }
 
-    /// Queues a write that travels in parts, behind earlier ones.
+    /// Queues a write that travels in chunks, behind earlier ones.
     pub(super) fn write_in_chunks(
         &mut self,
         waiter: Waiter,
@@ -312,14 +312,14 @@ impl Replica {
         });
     }
 
-    /// Whether parts are under way. Bounds, members and leader then stay as they are.
+    /// Whether chunks are under way. Bounds, members and leader then stay as they are.
     pub(crate) fn is_writing_chunks(&self) -> bool {
         let lead = self.lead.as_ref();
         lead.and_then(|lead| lead.slow.large.front())
             .is_some_and(|large| large.proposed > 0)
     }
 
-    /// Whether the next parts can be proposed.
+    /// Whether the next chunks can be proposed.
     pub(super) fn has_chunks_to_propose(&self) -> bool {
         let large = self.lead.as_ref().and_then(|lead| lead.slow.large.front());
         large.is_some_and(|large| {
@@ -329,7 +329,7 @@ impl Replica {
         })
     }
 
-    /// Proposes the next parts, after this round's batch.
+    /// Proposes the next chunks, after this round's batch.
     pub(crate) fn propose_chunks(&mut self, ctx: &mut Ctx<'_>) {
         for _ in 0..CHUNKS_PER_ROUND {
             if !self.has_chunks_to_propose() || self.overlay.has_batch() {
@@ -374,7 +374,7 @@ impl Replica {
         }
     }
 
-    /// Collects a committed part.
+    /// Collects a committed chunk.
     pub(super) fn collect_chunk(
         &mut self,
         ctx: &Ctx<'_>,
@@ -413,14 +413,14 @@ impl Replica {
         }
     }
 
-    /// The write that the collected parts belong to, if this replica has led ever since.
+    /// The write that the collected chunks belong to, if this replica has led ever since.
     fn own_large(&mut self) -> Option<&mut LargeWrite> {
         let term = self.collected.term;
         let lead = self.lead.as_mut().filter(|lead| lead.term == term)?;
         lead.slow.large.front_mut()
     }
 
-    /// An entry of `term` is about to be applied. Drops parts of earlier terms that lack the last one: it will never
+    /// An entry of `term` is about to be applied. Drops chunks of earlier terms that lack the last one: it will never
     /// come (all-parts-or-none).
     pub(super) fn end_incomplete_chunks(&mut self, term: u64) {
         if self.collected.before.is_some() && !self.collected.complete && term > self.collected.term
@@ -434,19 +434,19 @@ impl Replica {
         !self.collected.complete
     }
 
-    /// Whether complete parts wait to be written.
+    /// Whether complete chunks wait to be written.
     pub(super) fn has_chunks_to_write(&self) -> bool {
         self.collected.complete
     }
 
-    /// Whether `entry` may be applied while parts are written.
+    /// Whether `entry` may be applied while chunks are written.
     pub(super) fn may_overtake_chunks(&self, entry: &Entry) -> bool {
         let leads = |lead: &super::Lead| lead.term == self.collected.term;
         !self.collected.complete
             || self.lead.as_ref().is_some_and(leads) && payload::is_plain(entry)
     }
 
-    /// Writes the next part. Returns whether it was the last.
+    /// Writes the next chunk. Returns whether it was the last.
     pub(super) fn write_chunk(&mut self, ctx: &Ctx<'_>, round: &mut Round<'_>) -> bool {
         if !self.collected.complete {
             return false;
@@ -479,7 +479,7 @@ impl Replica {
         true
     }
 
-    /// The last part is visible: other requests may read and write its units again.
+    /// The last chunk is visible: other requests may read and write its units again.
     pub(super) fn end_chunks(&mut self, ctx: &mut Ctx<'_>) {
         if !self.collected.complete || !self.collected.chunks.is_empty() {
             return;

@@ -1,7 +1,7 @@
 //! Which units of a range are held, who holds them, and who waits for them.
 //!
 //! A *unit* is what one lock covers, see [`Evaluator::unit`](rangekv_model::eval::Evaluator::unit). Three kinds of
-//! [`Holder`] keep units to themselves: a long command while another thread evaluates it, a write that travels in parts
+//! [`Holder`] keep units to themselves: a slow command while another thread evaluates it, a write that travels in chunks
 //! until it is written, and a transaction across ranges. Whatever meets them waits in the same queues.
 //!
 //! Invariants:
@@ -9,7 +9,7 @@
 //!   between (no-overtaking).
 //! - A request that waits holds nothing here. So no two requests of a range wait for each other (ordered-waiting).
 //! - When a unit becomes free, only the first request in its queue is looked at, however many wait.
-//! - Where a transaction has walked through a span, nobody else writes before it is over, even to units that do not
+//! - Where a transaction has scanned a span, nobody else writes before it is over, even to units that do not
 //!   exist (gaps-held).
 
 use crate::locks::Attempt;
@@ -24,7 +24,7 @@ pub const NEW: u64 = u64::MAX;
 pub enum Holder {
     /// A command that another thread evaluates, by its number.
     Evaluation(u64),
-    /// A write that travels in parts, by its number.
+    /// A write that travels in chunks, by its number.
     Chunks(u64),
     /// A transaction across ranges.
     Attempt(Attempt),
@@ -64,7 +64,7 @@ pub enum Who {
 pub struct Touched {
     /// Single units.
     pub units: BTreeMap<Bytes, Access>,
-    /// Spans `[start, end)` over many units that were walked through (an empty end = the end of the keyspace). A walk
+    /// Spans `[start, end)` over many units that were scanned (an empty end = the end of the keyspace). A keyspace scan
     /// waits only for the locks that were there when it came.
     pub spans: Vec<(Bytes, Bytes)>,
 }
@@ -112,7 +112,7 @@ impl Held {
                 }
     }
 
-    /// Whether this is a transaction's lock on new values, which a walk may not pass by.
+    /// Whether this is a transaction's lock on new values, which a keyspace scan may not pass by.
     fn is_lock(&self) -> bool {
         matches!(self.by, Holder::Attempt(_)) && self.how == Hold::Exclusive
     }
@@ -123,7 +123,7 @@ struct Unit {
     holders: Vec<Held>,
     /// Places of the requests that touch this unit and wait, for it or for others.
     queue: BTreeSet<u64>,
-    /// Places of walks that wait for the present locks.
+    /// Places of keyspace scans that wait for the present locks.
     scans_keyspace: Vec<u64>,
 }
 
@@ -138,13 +138,13 @@ struct Waiting<W> {
     /// `None` while the request has its turn.
     request: Option<W>,
     who: Who,
-    /// It will take long, and write.
+    /// It will be slow, and write.
     is_long: bool,
     touched: Touched,
     since_ns: u64,
 }
 
-/// A span that a transaction has walked through.
+/// A span that a transaction has scanned.
 #[derive(Debug)]
 struct Closed {
     start: Bytes,
@@ -304,7 +304,7 @@ impl<W> LockTable<W> {
     }
 
     /// Lets a request wait until nothing that it touches is held, and all earlier requests for the same units have had
-    /// their turns. A request that has its turn keeps its place. `is_long`: it will take long, and write.
+    /// their turns. A request that has its turn keeps its place. `is_long`: it will be slow, and write.
     pub fn wait(
         &mut self,
         request: W,
@@ -378,7 +378,7 @@ impl<W> LockTable<W> {
         ready.find(fits).copied()
     }
 
-    /// Whether a request may go on. `may_be_slow`: also one that will take long, and write.
+    /// Whether a request may go on. `may_be_slow`: also one that will be slow, and write.
     pub fn has_turns(&self, may_be_slow: bool) -> bool {
         self.first_ready(may_be_slow).is_some()
     }
@@ -443,9 +443,9 @@ impl<W> LockTable<W> {
         }
     }
 
-    /// `by` has walked through `[start, end)`: others may read there, and write when [`open`](Self::open) says so.
+    /// `by` has scanned `[start, end)`: others may read there, and write when [`open`](Self::open) says so.
     pub fn close(&mut self, (start, end): (Bytes, Bytes), by: Attempt) {
-        // The pages of a walk follow each other.
+        // The pages of a keyspace scan follow each other.
         let meets = |closed: &&mut Closed| {
             closed.by == by
                 && closed.start <= start
@@ -508,7 +508,7 @@ impl<W> LockTable<W> {
         waiting.filter_map(|waiting| waiting.request).collect()
     }
 
-    /// All locks of transactions on new values, with the numbers by which walks compare them.
+    /// All locks of transactions on new values, with the numbers by which keyspace scans compare them.
     pub fn locks(&self) -> Vec<(Bytes, u64)> {
         let lock = |(unit, state): (&Bytes, &Unit)| {
             let held = state.holders.iter().find(|held| held.is_lock())?;
@@ -548,7 +548,7 @@ impl<W> LockTable<W> {
     }
 
     /// The requests whose doors should wait for the answer, however late it comes: all commands, and the transactions that
-    /// wait for long work. A door that gave up on a command could not say that it had no effect.
+    /// wait for slow work. A door that gave up on a command could not say that it had no effect.
     pub fn worth_waiting_for(&self) -> impl Iterator<Item = &W> {
         let waiting = self.waiting.iter().filter(|(place, waiting)| {
             waiting.who == Who::Command || self.waits_for_transaction(**place).is_none()
@@ -560,7 +560,7 @@ impl<W> LockTable<W> {
     /// their arrival, each with a unit that it has waited for.
     pub fn take_impatient(&mut self, before_ns: u64) -> Vec<(W, Bytes)> {
         let old = self.waiting.iter();
-        // They are not in the order of their times: a long command that waits again has an old place and a new time.
+        // They are not in the order of their times: a slow command that waits again has an old place and a new time.
         let old = old.filter(|(_, waiting)| waiting.since_ns <= before_ns);
         let old = old.filter_map(|(place, _)| {
             let unit = self.waits_for_transaction(*place)?;

@@ -123,7 +123,7 @@ fn a_request_that_needs_more_on_its_turn_keeps_its_place() {
 }
 
 #[test]
-fn walks_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
+fn keyspace_scans_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
     let mut table = Table(LockTable::default());
     table.lock("b", 1, Hold::Exclusive);
     table.lock("c", 2, Hold::Reserved);
@@ -140,7 +140,7 @@ fn walks_wait_for_the_locks_that_they_find_and_hold_nobody_up() {
 }
 
 #[test]
-fn nobody_writes_where_a_transaction_has_walked() {
+fn nobody_writes_where_a_transaction_has_scanned() {
     let mut table = Table(LockTable::default());
     let (scanner, other) = (attempt(1), Who::Attempt(attempt(2)));
     // Its pages follow each other.
@@ -172,7 +172,7 @@ fn nobody_writes_where_a_transaction_has_walked() {
 }
 
 #[test]
-fn a_walking_transaction_meets_who_may_write() {
+fn a_scanning_transaction_meets_who_may_write() {
     let mut table = Table(LockTable::default());
     let keyspace_scan = Touched {
         spans: vec![(unit("a"), unit("m"))],

@@ -1,7 +1,7 @@
 //! One replica of one range: a raft group member, and, while it leads, the evaluator's overlay.
 //!
 //! The replica decides. The worker that owns it ([`crate::worker`]) moves its messages, log writes and state writes.
-//! Files: [`evaluate`] (requests), [`slow`] (requests that take long), [`txn`] (transactions across ranges),
+//! Files: [`evaluate`] (requests), [`slow`] (slow requests), [`txn`] (transactions across ranges),
 //! `lock_table` (who waits for whom), `outcomes` (what became of earlier writes), [`reads`] (ReadIndex and lease),
 //! [`apply`] (committed entries), [`ready`] (raft's Ready, step by step), [`quiesce`] (groups without work), `election`
 //! (which replica campaigns next), [`catch_up`] (what others missed).
@@ -170,11 +170,11 @@ pub struct Lead {
     pub(crate) merge: Option<Drive>,
     /// Remembers writes to watched keys.
     memory: Memory,
-    /// Evaluations that take long.
+    /// Slow evaluations.
     slow: SlowWork,
     /// Which units are held, and who waits for them.
     table: LockTable<Waiter>,
-    /// Transactions that have a part in this range.
+    /// Transactions that have a participant in this range.
     txns: Transactions,
     /// Requests that wait until a unit is written.
     parked: Parked,
@@ -274,9 +274,9 @@ pub struct Replica {
     /// Committed entries that wait, because the first of them is the commit of a merge whose other
     /// range must catch up, or because a large write is being written.
     unapplied: VecDeque<Entry>,
-    /// Parts of a large write.
+    /// Chunks of a large write.
     collected: Collected,
-    /// This range's part in merges.
+    /// This range's role in merges.
     pub(crate) merges: Merges,
     outcomes: Outcomes,
     /// Role, term and leader, as last seen by [`after_step`](Self::after_step).

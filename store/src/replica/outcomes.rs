@@ -4,7 +4,7 @@
 //! carries the id and the reply, behind its records. Each replica remembers them as it applies the entry.
 //!
 //! Invariants:
-//! - outcome-in-entry: the id and reply of a named write are in the same entry as its records, or in its last part. So
+//! - outcome-in-entry: the id and reply of a named write are in the same entry as its records, or in its last chunk. So
 //!   a replica that has the write also has its outcome, and nobody else does.
 //! - absent-is-final: a replica says that a write is absent only if no replica will ever apply it. Either this replica has
 //!   applied an entry of a later term than the write was sent in. Or it leads in that term, has applied all that it

@@ -101,7 +101,7 @@ pub struct Round<'a> {
     pub must_sync: bool,
     /// Ranges split off in this round. Their replicas start when the round is over.
     pub born: Vec<RangeDescriptor>,
-    /// Ranges whose part in a merge has changed, or whose next entry is the commit of one.
+    /// Ranges whose role in a merge has changed, or whose next entry is the commit of one.
     pub noted: Vec<RangeId>,
     /// Destroyed replicas of this store.
     pub tombstones: &'a BTreeMap<RangeId, Tombstone>,

@@ -1,4 +1,4 @@
-//! Runs long evaluations on other threads.
+//! Runs slow evaluations on other threads.
 //!
 //! A worker that computes is silent, and other stores would elect other leaders. So the worker gives an evaluation up
 //! after [`evaluation_steps_max`](crate::config::Config::evaluation_steps_max) steps. That is possible at any time,
@@ -13,19 +13,19 @@
 //! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
 //!
 //! Invariants:
-//! - The writes of a long evaluation take effect only if no unit that it touched, whether named or found on the way, was
+//! - The writes of a slow evaluation take effect only if no unit that it touched, whether named or found on the way, was
 //!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
-//!   well. A write that travels in parts counts twice: when it was evaluated, and when it is written.
-//! - A long command begins again if a unit that it touched or walked past was locked by a transaction when it began.
-//! - Older work keeps no record alive that a long read has found expired. Beside such work, the read waits for
+//!   well. A write that travels in chunks counts twice: when it was evaluated, and when it is written.
+//! - A slow command begins again if a unit that it touched or scanned past was locked by a transaction when it began.
+//! - Older work keeps no record alive that a slow read has found expired. Beside such work, the read waits for
 //!   reservations of the units that it names, and then holds them against writers. It begins again if it can't remove an
 //!   expired record of another unit.
-//! - A long command may [clear](super::clear) spans, since a slow disk makes each look at them long. The spans count only if
+//! - A slow command may [clear](super::clear) spans, since a slow disk makes each look at them slow. The spans count only if
 //!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
-//! - Long commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
+//! - Slow commands that write can't keep a range from changing for ever. A request to change its bounds waits for those
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
-//!   has its turn between two writes that travel in parts.
+//!   has its turn between two writes that travel in chunks.
 
 use super::evaluate::{is_read_only, Evaluation};
 use super::large::{LargeWrite, Written};
@@ -51,7 +51,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Seeds reserved for a long evaluation. A transaction may take one per command.
+/// Seeds reserved for a slow evaluation. A transaction may take one per command.
 const SEEDS: u64 = 1 << 17;
 
 /// Ticks for which [`Replica::hold_back_slow_writes`] has an effect. Its callers repeat it every tick.
@@ -105,7 +105,7 @@ pub struct Evaluated {
 enum Done {
     Command(Box<CommandDone>),
     Participant(Box<Task>, Box<Outcome>),
-    /// The process has no memory for the result. A part of a transaction names its attempt.
+    /// The process has no memory for the result. A participant of a transaction names its attempt.
     NoMemory(Option<Attempt>),
 }
 
@@ -299,13 +299,13 @@ impl View for Touching<'_> {
     }
 }
 
-/// A leader's long evaluations and large writes.
+/// A leader's slow evaluations and large writes.
 #[derive(Default)]
 pub(super) struct SlowWork {
     running: Vec<Running>,
     /// Results that arrived while nothing could be proposed.
     ended: Vec<Evaluated>,
-    /// Evaluated writes that travel in parts, oldest first. Each holds its units until it is written.
+    /// Evaluated writes that travel in chunks, oldest first. Each holds its units until it is written.
     pub large: VecDeque<LargeWrite>,
     /// While an evaluation runs: the number of the last write to each unit, by its hash.
     written: BTreeMap<u64, u64>,
@@ -313,9 +313,9 @@ pub(super) struct SlowWork {
     /// The number of the last write that may have been to any unit.
     all_written: u64,
     began: u64,
-    /// Requests to change the range that wait for long commands.
+    /// Requests to change the range that wait for slow commands.
     changes: Vec<Change>,
-    /// Until this time, monotonic ns, no further long command begins to write.
+    /// Until this time, monotonic ns, no further slow command begins to write.
     held_back_until_ns: u64,
 }
 
@@ -343,12 +343,12 @@ struct Running {
 }
 
 impl SlowWork {
-    /// Whether no evaluation runs, no request waits, and no write travels in parts.
+    /// Whether no evaluation runs, no request waits, and no write travels in chunks.
     pub fn is_idle(&self) -> bool {
         self.running.is_empty() && self.changes.is_empty() && self.large.is_empty()
     }
 
-    /// Whether a command that writes is evaluated, or travels in parts.
+    /// Whether a command that writes is evaluated, or travels in chunks.
     fn has_writes(&self) -> bool {
         self.running.iter().any(|running| !running.reads) || !self.large.is_empty()
     }
@@ -358,7 +358,7 @@ impl SlowWork {
         !self.changes.is_empty()
     }
 
-    /// Memory of the writes that travel in parts, bytes, approximately.
+    /// Memory of the writes that travel in chunks, bytes, approximately.
     pub fn large_bytes(&self) -> usize {
         self.large.iter().map(LargeWrite::bytes).sum()
     }
@@ -395,7 +395,7 @@ impl SlowWork {
         running.chain(self.large.iter().map(|large| &large.waiter))
     }
 
-    /// Whether a named write is evaluated, or travels in parts.
+    /// Whether a named write is evaluated, or travels in chunks.
     pub fn is_at_work_on(&self, id: WriteId) -> bool {
         self.at_work().any(|waiter| waiter.write_id() == Some(id))
     }
@@ -409,7 +409,7 @@ impl SlowWork {
 }
 
 impl Lead {
-    /// Whether something may still write that goes by an earlier time: a transaction that has begun here, or a long
+    /// Whether something may still write that goes by an earlier time: a transaction that has begun here, or a slow
     /// command. It may find a record alive that has expired by now.
     fn has_older_work(&self) -> bool {
         self.txns.has_steps() || self.slow.has_writes()
@@ -442,7 +442,7 @@ impl Replica {
         }
     }
 
-    /// Reserves the units that a part of a transaction names. Returns its request if the evaluation may start, and no
+    /// Reserves the units that a participant of a transaction names. Returns its request if the evaluation may start, and no
     /// units: the transaction holds them, not the evaluation.
     fn hold_for_participant(
         &mut self,
@@ -574,7 +574,7 @@ impl Replica {
         });
     }
 
-    /// Lets a command wait until it has what it touches to itself, and it is its turn. `is_long`: it will take long, and
+    /// Lets a command wait until it has what it touches to itself, and it is its turn. `is_long`: it will be slow, and
     /// write.
     pub(super) fn wait_behind(
         &mut self,
@@ -595,7 +595,7 @@ impl Replica {
         table.wait(waiter, Who::Command, place, touched, is_long, now_ns);
     }
 
-    /// Takes in the result of a long evaluation.
+    /// Takes in the result of a slow evaluation.
     pub fn evaluated(&mut self, ctx: &mut Ctx<'_>, evaluated: Evaluated) {
         let blocked = self.blocked();
         let is_current = |lead: &&mut Lead| lead.term == evaluated.term;
@@ -741,7 +741,7 @@ impl Replica {
         let (waiter, touched) = (running.waiter, done.touched);
         let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
         let units = touched.units.keys();
-        // A walk does not see the keys that a transaction is about to create, and that may have been committed before.
+        // A keyspace scan does not see the keys that a transaction is about to create, and that may have been committed before.
         let has_missed = touched.meets(&running.locks, waiter.place);
         let is_stale = has_missed || lead.slow.written_since(units, running.since).is_some();
         if obstacle.is_some() || is_stale || !may_take {
@@ -765,7 +765,7 @@ impl Replica {
         self.conclude(ctx, waiter, &*model, evaluation, false);
     }
 
-    /// Refuses a part of a transaction that would take long while the range is about to change. Its door tries again.
+    /// Refuses a participant of a transaction that would be slow while the range is about to change. Its door tries again.
     pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
         self.drop_steps(attempt);
         let error = RequestError::Busy {
@@ -775,7 +775,7 @@ impl Replica {
         self.refuse(waiter, Refusal::Blocked, error);
     }
 
-    /// Whether commands that take long will write here, or a transaction has walked through the range. The bounds then stay as
+    /// Whether slow commands will write here, or a transaction has scanned the range. The bounds then stay as
     /// they are. If such a command were
     /// refused at its end because the bounds had changed, later requests of its connection, sent to the new bounds,
     /// would overtake it. A frozen range continues when its merge is over.
@@ -784,7 +784,7 @@ impl Replica {
         self.lead.as_ref().is_some_and(writes) && !self.is_frozen()
     }
 
-    /// Whether no further long command may begin to write here: a request to change the bounds waits for its turn, or
+    /// Whether no further slow command may begin to write here: a request to change the bounds waits for its turn, or
     /// the range is to absorb its neighbour, which serves nothing meanwhile (changes-have-their-turn).
     pub(super) fn yields(&self, now: Now) -> bool {
         let Some(Lead { slow, .. }) = &self.lead else {
@@ -798,7 +798,7 @@ impl Replica {
         absorbs || is_asked || now.mono_ns < slow.held_back_until_ns
     }
 
-    /// Lets no further long command begin to write for a few ticks, because something other than a request to this
+    /// Lets no further slow command begin to write for a few ticks, because something other than a request to this
     /// range waits for those that have begun.
     pub(crate) fn hold_back_slow_writes(&mut self, now: Now, config: &Config) {
         if let Some(lead) = &mut self.lead {
@@ -807,8 +807,8 @@ impl Replica {
         }
     }
 
-    /// Lets a request to change the range wait for long commands that write here. `bounds`: it waits for all of them, as
-    /// bounds can't change before. Otherwise it waits only for the parts that are under way.
+    /// Lets a request to change the range wait for slow commands that write here. `bounds`: it waits for all of them, as
+    /// bounds can't change before. Otherwise it waits only for the chunks that are under way.
     pub(crate) fn change_after_slow_writes(&mut self, ctx: &Ctx<'_>, waiter: Waiter, bounds: bool) {
         let lead = self.lead.as_mut().expect("only a leader changes its range");
         if lead.slow.changes.len() >= ctx.config.waiting_max {
@@ -832,14 +832,14 @@ impl Replica {
         self.lead.as_ref().is_some_and(due) && !self.blocked()
     }
 
-    /// Whether requests that have waited for others may go on now. Those that will take long are looked at again at
+    /// Whether requests that have waited for others may go on now. Those that will be slow are looked at again at
     /// each tick.
     pub(super) fn has_turns(&self) -> bool {
         let ready = |lead: &Lead| lead.table.has_turns(false);
         self.lead.as_ref().is_some_and(ready) && !self.blocked()
     }
 
-    /// Admits the requests that have waited for long commands, and then those that have waited for units.
+    /// Admits the requests that have waited for slow commands, and then those that have waited for units.
     pub(crate) fn take_turns(&mut self, ctx: &mut Ctx<'_>) {
         if self.may_change() {
             let lead = self.lead.as_mut().expect("it has requests to change it");
@@ -880,7 +880,7 @@ impl Replica {
         self.cell.transactions.waited(waited_ns);
     }
 
-    /// Tells the clients of long requests, and of those that wait for units, that their requests are being worked on.
+    /// Tells the clients of slow requests, and of those that wait for units, that their requests are being worked on.
     pub fn tell_at_work(&self) {
         if let Some(lead) = &self.lead {
             let behind = lead.table.worth_waiting_for();

@@ -1,10 +1,10 @@
-//! Parts of a large write that the state engine does not show yet, see [`super::large`].
+//! Chunks of a large write that the state engine does not show yet, see [`super::large`].
 //!
-//! Once the last part is applied, the whole write has taken effect. But its parts reach the engine in several rounds.
-//! Evaluations on the leader read through the parts that are still missing there, so they see all of the write at
+//! Once the last chunk is applied, the whole write has taken effect. But its chunks reach the engine in several rounds.
+//! Evaluations on the leader read through the chunks that are still missing there, so they see all of the write at
 //! every moment (all-parts-or-none).
 //!
-//! Invariant: keys ascend within each part, and from part to part.
+//! Invariant: keys ascend within each chunk, and from chunk to chunk.
 
 use bytes::Bytes;
 use rangekv_model::eval::{merge_records, View, Visitor};
@@ -19,27 +19,27 @@ pub(super) type Record = (Bytes, Option<Bytes>);
 pub(super) struct Unwritten(VecDeque<Arc<Vec<Record>>>);
 
 impl Unwritten {
-    /// Number of parts.
+    /// Number of chunks.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are no parts.
+    /// Whether there are no chunks.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds a part at the end.
+    /// Adds a chunk at the end.
     pub fn push(&mut self, participant: Vec<Record>) {
         self.0.push_back(Arc::new(participant));
     }
 
-    /// Removes the first part.
+    /// Removes the first chunk.
     pub fn pop(&mut self) -> Option<Vec<Record>> {
         self.0.pop_front().map(Arc::unwrap_or_clone)
     }
 
-    /// A view that reads through the parts, then `below`.
+    /// A view that reads through the chunks, then `below`.
     pub fn over<'a>(&'a self, below: &'a dyn View) -> UnwrittenView<'a> {
         UnwrittenView {
             participants: self,
@@ -179,7 +179,7 @@ mod tests {
                     }
                 }
             }
-            // A part that is written below changes nothing.
+            // A chunk that is written below changes nothing.
             for (key, value) in unwritten.pop().expect("not empty") {
                 match value {
                     Some(value) => below.insert(key, value),

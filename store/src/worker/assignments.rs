@@ -1,18 +1,19 @@
-//! Lends replicas to helpers, so that a store can use several cores.
+//! Assigns replicas to helpers, so that a store can use several cores.
 //!
 //! The worker stays the owner of all replicas, and takes in all events. A [`Helper`] is a worker on another thread that
-//! has borrowed some replicas. It does only *plain* work: it evaluates requests, appends and acknowledges entries that
+//! has been assigned some replicas. It does only *plain* work: it evaluates requests, appends and acknowledges entries that
 //! write data, and applies them. All workers share the log and the state engine.
 //!
-//! For everything else the worker takes all loans back: for a tick, an election, a snapshot, a split, a merge or a change
-//! of members. It lends them again after that round. So the code for those cases always sees the whole store.
+//! For everything else the worker takes all assigned replicas back: for a tick, an election, a snapshot, a split, a
+//! merge or a change of members. It assigns them again after that round. So the code for those cases always sees the
+//! whole store.
 //!
 //! Invariants:
 //! - one-holder: a replica is with one worker at a time, and changes hands only between that worker's rounds.
 //! - loans-keep-order: events for a range are handled in the order in which they came. Those that a helper has not
 //!   handled come back with the replica, before all later ones.
-//! - loans-are-plain: a lent replica has no admin entry to apply, and nothing that it gets changes its term, its members
-//!   or its bounds. Nothing is lent while a merge or a snapshot is under way.
+//! - loans-are-plain: an assigned replica has no admin entry to apply, and nothing that it gets changes its term, its members
+//!   or its bounds. Nothing is assigned while a merge or a snapshot is under way.
 //! - loans-go-forward: a replica never sees an earlier time than before, nor a number for seeds and read contexts twice.
 //! - loans-end: a helper stops when the time by a majority's clocks is stale. The worker ticks only with all replicas, so
 //!   a helper that hangs silences the store.
@@ -48,7 +49,7 @@ struct Mail {
     events: Vec<Event>,
     /// Of the commands among them.
     bytes: usize,
-    /// No round begins from then on, monotonic ns; 0 = nothing is lent.
+    /// No round begins from then on, monotonic ns; 0 = nothing is assigned.
     until_ns: u64,
 }
 
@@ -71,7 +72,7 @@ impl Mail {
     }
 }
 
-/// One round of a helper. The owner can't take its loans back until this is dropped.
+/// One round of a helper. The owner can't take the helper's replicas back until this is dropped.
 pub struct Turn<'a> {
     /// To be driven like any worker: it handles the events, and then runs a round.
     pub worker: MutexGuard<'a, Worker>,
@@ -107,7 +108,7 @@ impl Helper {
     }
 }
 
-/// A lent replica.
+/// An assigned replica.
 struct Assignment {
     helper: usize,
     replica: ReplicaId,
@@ -118,10 +119,10 @@ struct Assignment {
 #[derive(Default)]
 pub(super) struct Assignments {
     helpers: Vec<Arc<Helper>>,
-    /// So many of the first helpers get loans.
+    /// So many of the first helpers get assignments.
     wanted: usize,
     assigned: BTreeMap<RangeId, Assignment>,
-    /// Helpers that have loans.
+    /// Helpers that have assignments.
     holders: BTreeSet<usize>,
     /// When they stop, monotonic ns (loans-end).
     until_ns: u64,
@@ -192,7 +193,7 @@ impl Worker {
     }
 
     /// Shares the work with the first `count` helpers, beginning within two ticks. With 0, the next
-    /// [`sort`](Self::sort) takes all loans back.
+    /// [`sort`](Self::sort) takes all assigned replicas back.
     pub fn use_helpers(&mut self, count: usize) {
         assert!(count <= self.assignments.helpers.len(), "{count} helpers");
         self.assignments.wanted = count;
@@ -228,9 +229,9 @@ impl Worker {
             .extend(assignments.holders.iter().filter(has_work));
     }
 
-    /// Passes events for lent replicas on, and leaves the others in `events`. If one of them needs the whole store, all
-    /// loans come back instead, and their events are added. Waits for the helpers' rounds then. Returns the time for the next
-    /// round: `now`, or later if a helper has had a round since.
+    /// Passes events for assigned replicas on, and leaves the others in `events`. If one of them needs the whole store, all
+    /// assigned replicas come back instead, and their events are added. Waits for the helpers' rounds then. Returns the
+    /// time for the next round: `now`, or later if a helper has had a round since.
     #[must_use]
     pub fn sort(&mut self, now: Now, events: &mut Vec<Event>) -> Now {
         if self.assignments.wanted == 0 && self.assignments.is_empty() {
@@ -372,7 +373,7 @@ impl Worker {
         }
     }
 
-    /// Takes all loans back. Returns the events that the helpers have not handled.
+    /// Takes all assigned replicas back. Returns the events that the helpers have not handled.
     fn take_back(&mut self) -> Vec<Event> {
         let holders = std::mem::take(&mut self.assignments.holders).into_iter();
         let holders: Vec<_> = holders
@@ -399,7 +400,7 @@ impl Worker {
         events
     }
 
-    /// Lends replicas out, if none is lent. To be called when the messages of a round have been sent.
+    /// Assigns replicas to helpers, if none is assigned. To be called when the messages of a round have been sent.
     pub fn lend(&mut self) {
         if self.assignments.wanted == 0 || !self.assignments.is_empty() {
             return;

@@ -91,7 +91,7 @@ impl Worker {
         let t = t.expect("it was asked, and is another range than the source");
         if t.is_leader() {
             let waits = t.propose_begin(&mut ctx!(self, now), waiter, &merge, &s);
-            // The source is to freeze soon. Commands that take long would delay that.
+            // The source is to freeze soon. Slow commands would delay that.
             s.hold_back_slow_writes(now, &self.config);
             match waits {
                 Some(waiter) => t.ask_merge(waiter, merge),

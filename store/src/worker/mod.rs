@@ -107,20 +107,20 @@ pub struct GroupView {
     pub leader: Option<LeaderHint>,
     /// Whether this replica has a valid lease now.
     pub leased: bool,
-    /// The range's part in a merge, if it has one.
+    /// The range's role in a merge, if it has one.
     pub merging: Option<Merging>,
     /// Whether bounds and members must stay as they are, for a merge or a large write.
     pub pinned: bool,
     /// Whether it sends no heartbeats and counts no ticks, since there is nothing to do.
     pub quiesced: bool,
-    /// Leader only: parts of transactions across ranges, reservations, and requests that wait for units.
+    /// Leader only: participants of transactions across ranges, reservations, and requests that wait for units.
     pub transactions: usize,
 }
 
 /// Ticks between two publications of how far the replicas of leaders are.
 const PROGRESS_TICKS: u64 = 5;
 
-/// Ticks between two signs to clients whose requests take long. Several fit into the time after which a router gives a
+/// Ticks between two signs to clients whose requests are slow. Several fit into the time after which a router gives a
 /// request up.
 const AT_WORK_TICKS: u64 = 10;
 
@@ -155,7 +155,7 @@ pub struct Worker {
     outbox: Vec<(StoreId, Envelope)>,
     /// Ranges born in this round.
     born: Vec<RangeDescriptor>,
-    /// Ranges whose part in a merge has changed in this round.
+    /// Ranges whose role in a merge has changed in this round.
     noted: Vec<RangeId>,
     /// Ranges that take part in a merge, or may soon. Each round checks them.
     attending: BTreeSet<RangeId>,
@@ -714,7 +714,7 @@ impl Worker {
         &self.shared
     }
 
-    /// All replicas, lent ones included, by range id.
+    /// All replicas, those assigned to helpers included, by range id.
     pub fn groups(&self, now: Now) -> Vec<GroupView> {
         let mut all = self.own_groups(now);
         all.extend(self.assignments.workers().flat_map(|w| w.own_groups(now)));

@@ -1,14 +1,14 @@
 //! Transactions across ranges in scripts. A script is the door: it sends each message itself.
 //!
 //! ```text
-//! txn T1 a x                 fixes the leaders of the parts whose first units are a and x
-//! ahead T1 a term            addresses the part to the next term; also version
+//! txn T1 a x                 fixes the leaders of the participants whose first units are a and x
+//! ahead T1 a term            addresses the participant to the next term; also version
 //! prepare T1 a: set a 1, get b
-//! step T1 a: get a           the next step of the part
+//! step T1 a: get a           the next step of the participant
 //! reserve T1 a: a! b         a step without commands; `!` = to write
 //! queue T1 a: a!             the same, and waits
 //! commit T1 a                also abort, probe, forget, release; to the present leader
-//! commit T1 a: b             for a unit that lies apart from its anchor
+//! commit T1 a: b             for a unit that lies in another range than its anchor
 //! ```
 
 use super::Cluster;
@@ -27,7 +27,7 @@ const DOOR: u64 = 9;
 /// A transaction of a script.
 #[derive(Clone, Default)]
 pub struct Txn {
-    /// The parts by their anchors: addresses, stores, and steps so far.
+    /// The participants by their anchors: addresses, stores, and steps so far.
     participants: BTreeMap<String, (ParticipantAddress, StoreId, u32)>,
 }
 

@@ -252,7 +252,7 @@ fn a_batch_is_seen_as_a_whole() {
 }
 
 #[test]
-fn a_write_in_parts_is_seen_as_a_whole() {
+fn a_write_in_chunks_is_seen_as_a_whole() {
     beside_reads(|store| {
         let hold = store.hold();
         store.engine.show([1, 0, 0, 0]);

@@ -1,4 +1,4 @@
-//! Scans that skip stretches without records, while the worker moves a record about.
+//! Scans that skip tombstone spans, while the worker moves a record about.
 
 #[path = "../../src/engine/tombstone_spans.rs"]
 mod tombstone_spans;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tombstone_spans::{OnRecord, Records, TombstoneSpans};
 
-/// Enough tombstones for a stretch to be remembered.
+/// Enough tombstones for a span to be remembered.
 const TOMBSTONES: u64 = 1_000;
 const BOUNDS: (&[u8], &[u8]) = (&[1], &[9]);
 

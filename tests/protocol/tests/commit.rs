@@ -1,9 +1,9 @@
-//! Transactions across ranges: a transaction happens in all of its parts or in none, whoever fails
+//! Transactions across ranges: a transaction happens in all of its participants or in none, whoever fails
 //! (`docs/design/transactions.md`).
 //!
-//! The model has one transaction in two or three parts, and its second attempt. Leaders change, and their last entry survives or
-//! not; ranges split and merge; the door dies at any time; others recover the transaction at any time. `Commit` and `Abort`
-//! arrive late and repeatedly. A message that is lost is one that is never delivered.
+//! The model has one transaction in two or three participants, and its second attempt. Leaders change, and their last
+//! entry survives or not; ranges split and merge; the door dies at any time; others recover the transaction at any time.
+//! `Commit` and `Abort` arrive late and repeatedly. A message that is lost is one that is never delivered.
 
 use rangekv_protocol::{assert_broken, assert_safe, Model};
 
@@ -23,14 +23,14 @@ enum Without {
     AppliedState,
     /// mark-until-resolved: `Commit` leaves no mark.
     Mark,
-    /// mark-until-resolved: marks go although a part is still locked.
+    /// mark-until-resolved: marks go although a participant is still locked.
     ForgetLast,
     /// mark-until-resolved: units that a split took from their anchor are not waited for.
     SplitOff,
 }
 
 const PARTICIPANTS_MAX: usize = 3;
-/// The last unit belongs to the first part, and may be split off.
+/// The last unit belongs to the first participant, and may be split off.
 const UNITS: usize = PARTICIPANTS_MAX + 1;
 const EXTRA: usize = PARTICIPANTS_MAX;
 const ATTEMPTS: usize = 2;
@@ -38,7 +38,7 @@ const RECOVERERS_MAX: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct State {
-    /// The range of each unit. Range n began with the anchor of part n.
+    /// The range of each unit. Range n began with the anchor of participant n.
     home: [u8; UNITS],
     ranges: [Range; UNITS],
     units: [Unit; UNITS],
@@ -54,7 +54,7 @@ struct Range {
     term: u8,
     /// A bit for each id that this leader refuses.
     fences: u8,
-    /// A proposed entry that is not applied: attempt and part.
+    /// A proposed entry that is not applied: attempt and participant.
     proposed: Option<(u8, u8)>,
 }
 
@@ -71,9 +71,9 @@ struct Unit {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Attempt {
     begun: bool,
-    /// Range, version and term of each part.
+    /// Range, version and term of each participant.
     sent: [(u8, u8, u8); PARTICIPANTS_MAX],
-    /// Bits of parts whose `Prepare` has arrived; has said yes; has refused.
+    /// Bits of participants whose `Prepare` has arrived; has said yes; has refused.
     arrived: u8,
     yes: u8,
     no: u8,
@@ -90,7 +90,7 @@ struct Attempt {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Recoverer {
-    /// Bits of parts that were found prepared.
+    /// Bits of participants that were found prepared.
     prepared: u8,
 }
 
@@ -114,7 +114,7 @@ impl Commit {
         }
     }
 
-    /// The units of a part, its anchor first.
+    /// The units of a participant, its anchor first.
     fn units(&self, participant: usize) -> Vec<usize> {
         match participant {
             0 if self.reshapes > 0 => vec![0, EXTRA],
@@ -256,7 +256,7 @@ impl Commit {
                     next(format!("{n}: Forget at {participant}"), done);
                 }
             }
-            // A unit that lies apart from its anchor is named by the answer to the anchor's Commit.
+            // A unit that lies in another range than its anchor is named by the answer to the anchor's Commit.
             let apart = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
             if a.commit && apart && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
                 let mut done = state.clone();
@@ -280,7 +280,7 @@ impl Commit {
         }
     }
 
-    /// Somebody else asks the parts of the first attempt, one after the other.
+    /// Somebody else asks the participants of the first attempt, one after the other.
     fn recover(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         let (id, a) = (self.id(0), &state.attempts[0]);
         for (n, recoverer) in state.recoverers.iter().enumerate().take(self.recoverers) {
@@ -446,7 +446,7 @@ fn model(without: Without) -> Commit {
 }
 
 #[test]
-fn all_parts_happen_or_none() {
+fn all_participants_happen_or_none() {
     let states = assert_safe(&model(Without::Nothing), STATES_MAX);
     println!("{states} states");
 }
@@ -454,7 +454,7 @@ fn all_parts_happen_or_none() {
 /// Takes minutes and gigabytes.
 #[test]
 #[ignore = "long tier"]
-fn all_parts_happen_or_none_in_larger_worlds() {
+fn all_participants_happen_or_none_in_larger_worlds() {
     for (participants, recoverers, leaders, reshapes) in [(3, 1, 2, 0), (2, 2, 2, 2), (3, 1, 1, 1)]
     {
         let model = Commit {

@@ -20,7 +20,7 @@ enum Without {
     ConfirmHeedsLocks,
     /// only-the-holder-writes.
     WriteHeedsLocks,
-    /// gaps-held: a walk locks only the keys that it has found.
+    /// gaps-held: a keyspace scan locks only the keys that it has found.
     GapsHeld,
     /// reservations-decide-nothing: a new leader takes a `Prepare` whose steps another one has answered.
     StepsCounted,
@@ -88,7 +88,7 @@ struct Isolation {
     without: Without,
 }
 
-/// Stages of a part of a transaction.
+/// Stages of a participant of a transaction.
 const RESERVED: u8 = 1;
 const LOCKED: u8 = 2;
 const YES: u8 = 3;
@@ -100,7 +100,7 @@ impl Isolation {
         mine(key.lock) && mine(key.reserved)
     }
 
-    /// The parts of a transaction that writes `values`, after `stage` 0 or after its steps.
+    /// The participants of a transaction that writes `values`, after `stage` 0 or after its steps.
     fn write_both(
         &self,
         state: &State,

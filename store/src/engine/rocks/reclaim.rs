@@ -7,7 +7,7 @@
 //! and takes the records from snapshots that are still read.
 //!
 //! On a full disk this needs care.
-//! A compaction writes new files before it removes the old ones. If it finds no room for them, RocksDB refuses all
+//! A compaction writes new files before it removes the old ones. If it finds no disk space for them, RocksDB refuses all
 //! further compactions until much more is free, and deletions free nothing. So only what fits is compacted here.
 
 use super::{view, RocksEngine};

@@ -1,11 +1,12 @@
 //! Copies in memory of short spans whose records change all the time.
 //!
 //! The members of a set lie in the order of their hashes. So the tombstones of those that have left lie between all
-//! others, and no [stretch](crate::engine::tombstone_spans) is long enough to be skipped. A scan of a whole span that has stepped
-//! over many tombstones therefore leaves a copy, a *mirror*. Writes keep it up to date, and later scans read it.
+//! others, and no [tombstone span](crate::engine::tombstone_spans) is long enough to be skipped. A scan of a whole span
+//! that has stepped over many tombstones therefore leaves a copy, a *cached span*. Writes keep it up to date, and later
+//! scans read it.
 //!
-//! Invariant: a mirror that a scan can find shows the newest state. A write takes its mirrors out before the engine shows
-//! any of it. It puts them back afterwards, and a scan adds one, only if no other write has run meanwhile.
+//! Invariant: a cached span that a scan can find shows the newest state. A write takes its cached spans out before the
+//! engine shows any of it. It puts them back afterwards, and a scan adds one, only if no other write has run meanwhile.
 
 use crate::engine::WriteBatch;
 use bytes::Bytes;
@@ -17,12 +18,12 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
-/// Memory of one mirror, and of all, bytes.
+/// Memory of one cached span, and of all, bytes.
 const SPAN_BYTES_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 8 << 20;
 /// Memory of a record besides its key and value.
 const RECORD_BYTES: usize = 128;
-/// When there is no room, only one in so many scans makes some. Otherwise each would walk its span twice.
+/// When the cache is full, only one in so many scans evicts others. Otherwise each would read its span twice.
 const REPLACE_EVERY: u64 = 16;
 
 type Records = BTreeMap<Bytes, Bytes>;
@@ -44,22 +45,22 @@ struct Known {
     refused: u64,
 }
 
-/// The mirrors of one engine; see the module's documentation.
+/// The cached spans of one engine; see the module's documentation.
 #[derive(Default)]
 pub(super) struct SpanCache {
     // Never held while the engine works.
     known: Mutex<Known>,
-    /// Until there has been a mirror, scans take no lock.
+    /// Until there has been a cached span, scans take no lock.
     is_used: AtomicBool,
 }
 
-/// The memory that a record takes in a mirror.
+/// The memory that a record takes in a cached span.
 pub(super) fn bytes_of(key: &[u8], value: &[u8]) -> usize {
     RECORD_BYTES + key.len() + value.len()
 }
 
 impl SpanCache {
-    /// The records of a span that contains `[start, end)`, if it has a mirror. `end` is not empty.
+    /// The records of a span that contains `[start, end)`, if it is cached. `end` is not empty.
     pub fn find(&self, start: &[u8], end: &[u8]) -> Option<Arc<Records>> {
         if !self.is_used.load(Ordering::Relaxed) {
             return None;
@@ -102,7 +103,7 @@ impl SpanCache {
         }
     }
 
-    /// Makes a mirror of `[start, end)`, which has about so many bytes, if there is room. `scan` reads the span.
+    /// Caches `[start, end)`, which has about so many bytes, if the memory budget allows it. `scan` reads the span.
     pub fn learn(
         &self,
         (start, end): (&[u8], &[u8]),
@@ -169,7 +170,7 @@ impl Known {
         }
     }
 
-    /// Whether there is room for so many bytes. Now and then the neighbours of `key` give way.
+    /// Whether the memory budget allows so many bytes. Now and then the neighbours of `key` give way.
     fn make_room(&mut self, bytes: usize, key: &[u8]) -> bool {
         let is_full = |known: &Known| known.bytes + bytes > BYTES_MAX;
         self.refused += u64::from(is_full(self));
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_is_the_newest_state_or_is_not_found() {
+    fn a_cached_span_is_the_newest_state_or_is_not_found() {
         let (span_cache, records) = (
             SpanCache::default(),
             Records::from([("b".into(), "value".into())]),

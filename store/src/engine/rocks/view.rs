@@ -153,7 +153,7 @@ pub(super) struct RocksSnapshot {
     snapshot: rocksdb::Snapshot<'static>,
     db: Arc<DB>,
     tombstone_spans: Arc<TombstoneSpans>,
-    /// Tells which stretches apply to this state.
+    /// Tells which tombstone spans apply to this state.
     moment: u64,
     old_versions: Arc<AtomicU64>,
     /// Of the records that were read with the block cache.

@@ -38,7 +38,7 @@ pub struct FileDisk {
     open: HashMap<u64, File>,
     /// Segments that are no longer listed, but can be read.
     retired: HashSet<u64>,
-    /// Files that can become segments, filled and synced, each with the number of the chore that gives it its name.
+    /// Files that can become segments, filled and synced, each with the number of the background job that gives it its name.
     spares: Vec<(u64, PathBuf)>,
     janitor: Janitor,
     /// Segments up to this one are retired or removed, though the janitor may not have come to their files yet.
@@ -145,7 +145,7 @@ impl FileDisk {
             }
             fs::remove_file(&path)?;
         }
-        // A full disk may need the room of what is being removed.
+        // A full disk may need the space of what is being removed.
         self.janitor.wait()?;
         let path = self.spare_path();
         fill(path, capacity, Waiting::Yes)

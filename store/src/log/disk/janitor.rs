@@ -21,10 +21,10 @@ pub(super) enum BackgroundJob {
     Remove(PathBuf),
 }
 
-/// Does chores in their order. Dropping it waits for them.
+/// Does background jobs in their order. Dropping it waits for them.
 pub(super) struct Janitor {
     background_jobs: Option<Sender<BackgroundJob>>,
-    /// A message for each chore that is durable. The thread ends at its first error.
+    /// A message for each background job that is durable. The thread ends at its first error.
     done: Receiver<()>,
     thread: Option<JoinHandle<io::Result<()>>>,
     given: u64,
@@ -57,7 +57,7 @@ impl Janitor {
         })
     }
 
-    /// Hands a chore over, and returns its number. The error is that of an earlier chore.
+    /// Hands a background job over, and returns its number. The error is that of an earlier background job.
     pub fn give(&mut self, background_job: BackgroundJob) -> io::Result<u64> {
         self.ended += self.done.try_iter().count() as u64;
         self.given += 1;
@@ -71,7 +71,7 @@ impl Janitor {
         }
     }
 
-    /// Waits until the chore of this number is durable.
+    /// Waits until the background job of this number is durable.
     pub fn wait_for(&mut self, number: u64) -> io::Result<()> {
         while self.ended < number {
             self.done.recv().map_err(|_| self.failure())?;
@@ -80,7 +80,7 @@ impl Janitor {
         Ok(())
     }
 
-    /// Waits until all chores are durable.
+    /// Waits until all background jobs are durable.
     pub fn wait(&mut self) -> io::Result<()> {
         self.wait_for(self.given)
     }

@@ -14,7 +14,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 /// Bytes of one group's entries that share a place. A reader skips half of this on average.
 const PLACE_BYTES: u64 = 256 << 10;
 
-/// A stretch of entries that were written one after another.
+/// An extent of entries that were written one after another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     first_index: u64,

@@ -1,10 +1,10 @@
-//! Transactions across ranges, at the leader of a range that has a part in them. `docs/design/transactions.md` has the
-//! protocol and its invariants.
+//! Transactions across ranges, at the leader of a range that is a participant in them: its side of a two-phase commit.
+//! `docs/design/transactions.md` has the protocol and its invariants.
 //!
 //! Files: [`vote`] (`Step` and `Prepare`), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
 //! that nobody ends).
 //!
-//! A part of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
+//! A participant of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
 //! serves, and again whenever the bounds have changed ([`Replica::begin_to_serve`]), and keeps what it has read up to
 //! date (table-equals-span). Steps, reservations and fences exist only in its memory, for one term and one version of
 //! the bounds. No outcome depends on them (reservations-decide-nothing).
@@ -40,10 +40,10 @@ pub(super) use resolve::Resolving;
 /// Refused attempts that a leader remembers one by one. Beyond this, it refuses all older ones of a process.
 const FENCES_MAX: usize = 1 << 16;
 
-/// A part that has held units for so long, ns, counts as old.
+/// A participant that has held units for so long, ns, counts as old.
 const OLD_NS: u64 = 10_000_000_000;
 
-/// A part of a transaction: the attempt, and the part's anchor.
+/// A participant of a transaction: the attempt, and the participant's anchor.
 pub(super) type ParticipantId = (Attempt, Bytes);
 
 /// What a leader knows of transactions.
@@ -57,24 +57,24 @@ pub(super) struct Transactions {
     /// Keys of marks that are to be removed, and since when, monotonic ns.
     forgotten: Vec<Bytes>,
     forgotten_ns: u64,
-    /// How many parts have held units for [`OLD_NS`] at the last tick.
+    /// How many participants have held units for [`OLD_NS`] at the last tick.
     old: usize,
     /// Readers on other threads are kept away until these entries are visible.
     ending: VecDeque<(u64, moment::Hold)>,
 }
 
-/// The records of one part that lie in this range.
+/// The records of one participant that lie in this range.
 struct Participant {
     locked: BTreeMap<Bytes, Locked>,
-    /// What it has walked through.
+    /// What it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     /// `None`: a split has taken the anchor elsewhere.
     anchor: Option<Anchor>,
-    /// The replies to the part's commands, if this leader has evaluated them.
+    /// The replies to the participant's commands, if this leader has evaluated them.
     replies: Option<Vec<Bytes>>,
     /// Bytes of the locks, without further records.
     bytes: usize,
-    /// The part is being written in several entries.
+    /// The participant is being written in several entries.
     is_busy: bool,
     /// Keeps readers on other threads away from the written units (held-before-yes).
     hold: Option<moment::Hold>,
@@ -84,7 +84,7 @@ struct Participant {
     ask_ns: u64,
     /// They were told that the door is gone.
     told_gone: bool,
-    /// What the part's commands have noted for others, if this leader has evaluated them.
+    /// What the participant's commands have noted for others, if this leader has evaluated them.
     notes: Vec<u8>,
     /// Who must not hear of the written units, if this leader has evaluated them; 0 = nobody.
     author: u64,
@@ -99,7 +99,7 @@ pub(super) struct Locked {
     more: u32,
 }
 
-/// The state of a part whose anchor lies here.
+/// The state of a participant whose anchor lies here.
 struct Anchor {
     is_committed: bool,
     /// Units that lie in other ranges.
@@ -177,7 +177,7 @@ impl Transactions {
         !self.workspaces.is_empty()
     }
 
-    /// The records of a part are as this leader knows them: all entries of a write are there, or none will come.
+    /// The records of a participant are as this leader knows them: all entries of a write are there, or none will come.
     pub fn is_written(&mut self, id: &ParticipantId) {
         if let Some(participant) = self.participants.get_mut(id) {
             participant.is_busy = false;
@@ -202,7 +202,7 @@ impl Transactions {
         self.step_bytes
     }
 
-    /// How many parts, reservations and marks there are.
+    /// How many participants, reservations and marks there are.
     pub fn len(&self) -> usize {
         self.participants.len() + self.workspaces.len() + self.forgotten.len()
     }
@@ -261,8 +261,8 @@ impl Replica {
         self.reply_without_writes(ctx, waiter, encode(answer), is_leased);
     }
 
-    /// Whether this leader is behind, at or past the leader to which a part was sent. Versions grow along each key, so
-    /// a leader that is past it can say that the part will never be prepared.
+    /// Whether this leader is behind, at or past the leader to which a participant was sent. Versions grow along each key, so
+    /// a leader that is past it can say that the participant will never be prepared.
     fn compare(&self, address: &ParticipantAddress) -> Ordering {
         let version = self.epoch().version;
         let term = self.lead.as_ref().map_or(0, |lead| lead.term);
@@ -310,7 +310,7 @@ impl Replica {
         }
     }
 
-    /// Learns all parts of transactions from their records. Reservations are gone. Fences stay for the whole term:
+    /// Learns all participants of transactions from their records. Reservations are gone. Fences stay for the whole term:
     /// what this leader has refused, it refuses for good. The requests that waited are admitted again.
     fn read_locks(&mut self, ctx: &Ctx<'_>) {
         let Some(d) = &self.descriptor else { return };
@@ -321,7 +321,7 @@ impl Replica {
             self.waiting.push_front(Waiter { place, ..waiter });
         }
         let old = std::mem::take(&mut lead.txns);
-        // Some records of busy parts may be there, and others not yet. What this leader knows of them is still true. The
+        // Some records of busy participants may be there, and others not yet. What this leader knows of them is still true. The
         // others keep readers away until they are replaced.
         let old_participants = old.participants.into_iter();
         let (mut participants, mut replaced): (

@@ -1,6 +1,6 @@
 //! Finds transactions that nobody seems to end, and requests that have waited too long for one.
 //!
-//! A leader ends no transaction by itself: that takes the answers of all its parts. It names the transaction to its
+//! A leader ends no transaction by itself: that takes the answers of all its participants. It names the transaction to its
 //! process ([`Orphan`]), which asks them. Ages are monotonic times since this leader learned of a lock.
 
 use super::super::{Ctx, Replica};
@@ -46,7 +46,7 @@ impl Replica {
         })
     }
 
-    /// How many parts of transactions, reservations and waiting requests a leader has.
+    /// How many participants of transactions, reservations and waiting requests a leader has.
     pub fn transactions(&self) -> usize {
         let lead = self.lead.as_ref();
         lead.map_or(0, |lead| lead.txns.len() + lead.table.waiting())
@@ -68,7 +68,7 @@ impl Replica {
         })
     }
 
-    /// How many parts have held units for long.
+    /// How many participants have held units for long.
     pub fn old_transactions(&self) -> usize {
         self.lead.as_ref().map_or(0, |lead| lead.txns.old)
     }

@@ -1,12 +1,12 @@
 //! `Commit`, `Abort`, `Probe` and `Forget`. They find their range by a key, may come late or twice, and wait for no lock.
 //!
 //! Invariants:
-//! - `Commit` is taken at its word: its sender has seen that all parts are prepared (committed-means-all).
+//! - `Commit` is taken at its word: its sender has seen that all participants are prepared (committed-means-all).
 //! - `Commit` writes the new values, unlocks their units, and leaves a mark at the anchor, in one entry or one write in
-//!   parts (mark-until-resolved).
+//!   participants (mark-until-resolved).
 //! - `Abort` removes locks, and nothing else (abort-after-refusal).
 //! - A `Probe` that finds nothing makes sure that there never will be anything (refusal-is-final).
-//! - Answers show applied state, and come from a proven leader. While a part is written in several entries, the answer
+//! - Answers show applied state, and come from a proven leader. While a participant is written in several entries, the answer
 //!   is to ask again.
 
 use super::super::large::{Chunks, Purpose};
@@ -26,18 +26,18 @@ use rangekv_proto::internal::{LockRecord, ParticipantAddress};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// How the locks of a part end.
+/// How the locks of a participant end.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Resolving {
     id: ParticipantId,
     /// The units that are unlocked.
     locked: BTreeMap<Bytes, Locked>,
-    /// The anchor's record changes as well, not only locks apart from it.
+    /// The anchor's record changes as well, not only locks in other ranges.
     with_anchor: bool,
     commits: bool,
 }
 
-/// What has become of a part, and nothing else.
+/// What has become of a participant, and nothing else.
 fn known(kind: Known) -> Answer {
     Answer::State(State {
         kind: kind.into(),
@@ -46,7 +46,8 @@ fn known(kind: Known) -> Answer {
 }
 
 impl Replica {
-    /// Ends the locks of a part: all of them, or, if `units` are named, those units, which lie apart from their anchor.
+    /// Ends the locks of a participant: all of them, or, if `units` are named, those units, which lie in another range
+    /// than their anchor.
     /// Answers which units lie in other ranges.
     pub(super) fn resolve(
         &mut self,
@@ -257,7 +258,7 @@ impl Replica {
         }
     }
 
-    /// Nothing is known of a part. Makes sure that it stays so. Returns false if the leader that it was sent to may be
+    /// Nothing is known of a participant. Makes sure that it stays so. Returns false if the leader that it was sent to may be
     /// a later one than this.
     fn refuse_for_good(&mut self, attempt: Attempt, address: &ParticipantAddress) -> bool {
         let order = self.compare(address);
@@ -359,7 +360,7 @@ impl Replica {
 const MARKS_WAIT_NS: u64 = 1_000_000_000;
 
 impl Resolving {
-    /// Which part of which transaction is to be resolved.
+    /// Which participant of which transaction is to be resolved.
     pub(in crate::replica) fn id(&self) -> &ParticipantId {
         &self.id
     }

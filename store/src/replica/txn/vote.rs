@@ -5,14 +5,14 @@
 //! ends the attempt here.
 //!
 //! Invariants:
-//! - A part is prepared by one entry, or one write in parts, and says yes when that is applied in the same term
+//! - A participant is prepared by one entry, or one write in chunks, and says yes when that is applied in the same term
 //!   (yes-when-applied).
 //! - Only the first step of an attempt in this range may wait. Then the attempt holds nothing here. It may hold units of
 //!   ranges with lower keys, since doors reserve range after range in key order. So no cycle can form
 //!   (ordered-waiting).
 //! - All others are refused at once if they touch a unit that somebody holds or waits for.
 //! - Time stands still for an attempt from its first command in this range. So no key expires between two commands.
-//! - The worker never walks through many writes of earlier steps. Another thread does.
+//! - The worker never iterates over many writes of earlier steps. Another thread does.
 
 use super::super::evaluate::context;
 use super::super::large::{Purpose, Written};
@@ -52,7 +52,7 @@ pub(in crate::replica) struct Steps {
     count: u32,
     /// The units that it has reserved.
     units: Arc<BTreeMap<Bytes, Access>>,
-    /// The spans that it has walked through.
+    /// The spans that it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     writes: Arc<Writes>,
     /// [`Context::now_ms`] of its first command.
@@ -99,7 +99,7 @@ pub(in crate::replica) struct Task {
     before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
-    /// Whether the disk has room, see [`Txn::with_disk_space`].
+    /// Whether the disk has space, see [`Txn::with_disk_space`].
     has_disk_space: bool,
     /// See [`Txn::with_subscriptions`].
     subscriptions: u32,
@@ -136,7 +136,7 @@ enum Change {
     Prepare(Box<Locks>),
 }
 
-/// The locks of a part, before they are logged.
+/// The locks of a participant, before they are logged.
 struct Locks {
     units: BTreeMap<Bytes, Locked>,
     closed: Vec<(Bytes, Bytes)>,
@@ -534,7 +534,7 @@ impl Replica {
         }
     }
 
-    /// Logs the locks of a part.
+    /// Logs the locks of a participant.
     fn prepare(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -636,7 +636,7 @@ impl Replica {
 }
 
 impl Lead {
-    /// A part will not be logged.
+    /// A participant will not be logged.
     pub(in crate::replica) fn drop_participant(&mut self, id: &ParticipantId) {
         if let Some(participant) = self.txns.participants.remove(id) {
             let holder = Holder::Attempt(id.0);
@@ -645,7 +645,7 @@ impl Lead {
         }
     }
 
-    /// Nobody else writes where an attempt has walked, before it is over (gaps-held).
+    /// Nobody else writes where an attempt has scanned, before it is over (gaps-held).
     pub(super) fn close(&mut self, attempt: Attempt, spans: &[(Bytes, Bytes)]) {
         if !bugs::active(Bug::GapsOpen) {
             for span in spans {
@@ -654,8 +654,9 @@ impl Lead {
         }
     }
 
-    /// Keeps the units that the commands of `task` name for its attempt, while another thread evaluates them. If they walk,
-    /// the whole range is closed, whose `bounds` these are. Returns a unit that is not free, if there is one.
+    /// Keeps the units that the commands of `task` name for its attempt, while another thread evaluates them. If they
+    /// scan the keyspace, the whole range is closed, whose `bounds` these are. Returns a unit that is not free, if there
+    /// is one.
     pub(in crate::replica) fn reserve_named(
         &mut self,
         now_ns: u64,

@@ -377,7 +377,7 @@ impl<'a> Txn<'a> {
         next.is_some_and(|(key, _)| key.starts_with(prefix))
     }
 
-    /// Says whether the disk has room. If not, a command that calls others may only call those that
+    /// Says whether the disk has free space. If not, a command that calls others may only call those that
     /// [may not grow](Evaluator::may_grow).
     pub fn with_disk_space(self, has_disk_space: bool) -> Self {
         Txn {
@@ -386,7 +386,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Whether the disk has room.
+    /// Whether the disk has free space.
     pub fn has_disk_space(&self) -> bool {
         self.has_disk_space
     }
@@ -781,7 +781,7 @@ pub trait Evaluator: Send + Sync {
     }
 
     /// Whether a command may make the data larger. All other commands run even if the disk is almost full, because
-    /// they make room. Commands that call others, such as scripts, ask [`Txn::has_disk_space`] instead.
+    /// they free disk space. Commands that call others, such as scripts, ask [`Txn::has_disk_space`] instead.
     fn may_grow(&self, command: &Bytes) -> bool {
         let _ = command;
         true

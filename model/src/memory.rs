@@ -1,4 +1,4 @@
-//! Counts the memory that an evaluation takes, and gives the evaluation up before the process runs out of it.
+//! Memory accounting: counts what an evaluation takes, and gives the evaluation up before the process runs out of memory.
 //!
 //! One command can take more memory than the process may use: by what it reads, as `HGETALL` does, or by what it makes,
 //! as `LCS` does. The kernel would end the process, and the next leader would end at the same command.
@@ -43,7 +43,7 @@ pub fn set_safety(is_safe: impl Fn(usize) -> bool + Send + Sync + 'static) {
 }
 
 /// Whether the process can take so many more bytes, and still be some way from its limit. This is the last line of
-/// defence, for memory that nobody claims. Requests are refused earlier.
+/// defence, for memory that nobody reserves. Requests are refused earlier.
 pub fn is_safe(bytes: usize) -> bool {
     IS_SAFE.get().is_none_or(|is_safe| is_safe(bytes))
 }
@@ -81,7 +81,7 @@ impl Drop for Outer {
     }
 }
 
-/// Runs an evaluation on a thread that others wait for. `None` if it makes much, [takes long](time_budget), or is
+/// Runs an evaluation on a thread that others wait for. `None` if it makes much, [is slow](time_budget), or is
 /// [given up](give_up) otherwise.
 #[inline]
 pub fn briefly<T>(evaluation: impl FnOnce() -> T) -> Option<T> {
@@ -138,7 +138,7 @@ fn ask(next_bytes: usize) {
     }
 }
 
-/// A view whose records count towards the intake of a [`guarded`] evaluation.
+/// A view whose records count towards the memory usage of a [`guarded`] evaluation.
 pub struct Counted<'a>(pub &'a dyn View);
 
 fn count(key: &[u8], value: &[u8], is_scanned: bool) {

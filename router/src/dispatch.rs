@@ -116,7 +116,7 @@ impl Dispatcher {
         Some(self.traced.swap_remove(at))
     }
 
-    /// Switches to the current routes. Must not be called between the parts of a command, nor
+    /// Switches to the current routes. Must not be called between the sub-commands of a command, nor
     /// between calls that start over together: keys that lie in one range under the old routes may
     /// lie in several under the new ones.
     pub fn refresh(&mut self) {

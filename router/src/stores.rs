@@ -58,7 +58,7 @@ pub trait Stores: Send + Sync {
         }
     }
 
-    /// Does what takes long on another thread. An implementation that has no other threads does it at once.
+    /// Does slow work on another thread. An implementation that has no other threads does it at once.
     fn offload(&self, job: Box<dyn FnOnce() + Send>) {
         job();
     }

@@ -58,7 +58,7 @@ pub enum Verb {
     Update,
     /// Removes it.
     Delete,
-    /// Checks its condition only (a part of a transaction).
+    /// Checks its condition only (an operation of a transaction).
     Check,
     /// Removes it because its time to live is over.
     Expire,
@@ -85,20 +85,20 @@ pub struct Operation {
     pub want_failed: bool,
 }
 
-/// A walk over items in key order.
+/// A scan over items in key order.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Page {
     /// The table that the items belong to.
     pub table: Table,
-    /// First key of the walk.
+    /// First key of the scan.
     pub start: Bytes,
-    /// End of the walk, exclusive.
+    /// End of the scan, exclusive.
     pub end: Bytes,
-    /// Whether to walk from the end to the start.
+    /// Whether to scan from the end to the start.
     pub reverse: bool,
     /// The most items to look at; at least 1.
     pub items_max: u32,
-    /// The walk stops after the item with which so many bytes were looked at.
+    /// The scan stops after the item with which so many bytes were looked at.
     pub bytes_max: u32,
     /// The condition is the filter.
     pub expressions: Expressions,
@@ -119,13 +119,13 @@ pub enum Command {
     /// item.
     Once(Vec<Operation>, Token),
     /// As [`Command::All`], unless the token was claimed before. The token's record lies at a place of its own. Without
-    /// operations this is the token's part in a transaction across ranges.
+    /// operations this is the token's participant in a cross-range transaction.
     Claim(Vec<Operation>, Token),
     /// Reads for a transaction that reads in several ranges.
     Look(Vec<Operation>),
     /// Whether items, given by their keys, are unchanged since these stamps of [`Reply::Looked`].
     AreUnchanged(Vec<(Bytes, Bytes)>),
-    /// A walk.
+    /// Reads one page of items.
     Page(Page),
     /// Removes at most `max` records of a deleted table.
     Drop {
@@ -200,7 +200,7 @@ pub struct Done {
     pub entries: Vec<(u32, u32)>,
 }
 
-/// The result of a walk.
+/// The result of a scan.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct PageFound {
     /// The items that passed the filter, projected.
@@ -211,9 +211,9 @@ pub struct PageFound {
     pub scanned: u32,
     /// Bytes looked at.
     pub bytes: u32,
-    /// The last item's key if the walk stopped at a limit.
+    /// The last item's key if the scan stopped at a limit.
     pub stopped_at: Option<Bytes>,
-    /// The end of the keys that this range covered. The walk continues here, unless it stopped or this is its end.
+    /// The end of the keys that this range covered. The scan continues here, unless it stopped or this is its end.
     pub covered_to: Bytes,
 }
 
@@ -234,7 +234,7 @@ pub enum Reply {
     Looked(Bytes, Vec<Ended>),
     /// To [`Command::AreUnchanged`].
     Unchanged(bool),
-    /// To a walk.
+    /// To [`Command::Page`].
     Page(PageFound),
     /// To [`Command::Drop`] and [`Command::Sweep`]: the number of records removed, and where
     /// to continue. This is a key within the range, or the end of the range or the table, whichever comes first.

@@ -525,7 +525,7 @@ pub(super) fn clip<'a>(
 }
 
 fn walk(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop> {
-    // A walk that began in another range would leave out the items in between.
+    // A scan that began in another range would leave out the items in between.
     let begins_here = if page.reverse {
         context.end.is_empty() || (&page.end[..] <= context.end && !page.end.is_empty())
     } else {

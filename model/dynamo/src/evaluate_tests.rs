@@ -395,7 +395,7 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
     assert_eq!(counters(&mut records), counted);
 }
 
-/// In a transaction across ranges, the range of the token's record has this part.
+/// In a transaction across ranges, the range of the token's record is this participant.
 #[test]
 fn a_token_is_claimed_without_items() {
     let mut records = Records::new();
@@ -470,7 +470,7 @@ fn a_repeated_transaction_is_known_wherever_its_range_was_cut() {
 }
 
 #[test]
-fn walks_pass_by_what_is_remembered() {
+fn scans_skip_the_records_of_tokens() {
     let mut records = Records::new();
     for i in 0..100 {
         run(&mut records, &count_once(&[1, 2], &format!("t{i}")));
@@ -578,7 +578,7 @@ fn an_update_can_not_nest_deeper_than_a_put() {
 
 /// On a full disk, only commands that make room are carried out.
 #[test]
-fn what_makes_room_is_told_from_what_may_grow() {
+fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
     let one = |verb| operation(verb, item("a", 1, &[]));
     let update = |text: &str| {
         let mut update = one(Verb::Update);

@@ -6,7 +6,7 @@
 //! - `command.rs`: commands and replies
 //! - `plain.rs`: the most common commands, whose items are never decoded
 //! - `token.rs`: recognises repeated transactions
-//! - `apart.rs`: transactions over several ranges
+//! - `cross_range.rs`: transactions over several ranges
 //! - `plan.rs`, `effects.rs`: what is written together with an item
 //! - `index.rs`: entries of secondary indexes
 //! - `stream.rs`: shards of streams

@@ -1,10 +1,10 @@
-//! Plain operations: a whole item is read, replaced or removed, without expressions.
+//! The fast path for plain operations: a whole item is read, replaced or removed, without expressions.
 //!
 //! Most requests are plain. Their items stay [encoded](super::codec) from the door to the record and back, which saves an
 //! allocation for each name and value at each step.
 //!
-//! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general way. Whatever
-//! is unusual or invalid is left to that way.
+//! Invariant (plain-is-the-same): commands, writes and replies are byte for byte those of the general path. Whatever
+//! is unusual or invalid is left to that path.
 
 use super::codec::{map_of, put_length, put_map, record_of, Head, Input};
 use super::command::{begin, flag, small, Table, Verb, DONE, EACH, ENDED, FORMAT, ONE};
@@ -196,7 +196,7 @@ fn operations(command: &[u8]) -> Option<(u32, Vec<Operation<'_>>)> {
     input.0.is_empty().then_some((table.id, all))
 }
 
-/// Evaluates a command of plain operations. `None` if the general way must do it; nothing is written then.
+/// Evaluates a command of plain operations. `None` if the general path must do it; nothing is written then.
 pub(super) fn evaluate(
     context: &Context<'_>,
     command: &[u8],

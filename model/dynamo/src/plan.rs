@@ -9,7 +9,7 @@
 //! - plan-never-goes-back: the version of the plan that governs a key only grows. A plan is published from the table's
 //!   first range to its last, and a merged range uses the record of its left half.
 //!
-//! A record is the format byte 0x03, then the plan. It is not an item, and walks skip it.
+//! A record is the format byte 0x03, then the plan. It is not an item, and scans skip it.
 
 use super::codec::{put_length, Input};
 use super::command::{flag, list, many, maybe, optional, small, text, truth, Reply};

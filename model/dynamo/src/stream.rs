@@ -289,7 +289,7 @@ pub(super) fn read(
     }
     let (start, end) = clip(context, &span.start, &span.end);
     let (mut found, mut bytes) = (Vec::new(), 0);
-    // The walk begins with a whole unit, so that it meets the unit's lock.
+    // The scan begins with a whole unit, so that it meets the unit's lock.
     txn.scan(unit(start), end, &mut |key, record| {
         if key >= start {
             bytes += record.len();
@@ -304,7 +304,7 @@ pub(super) fn read(
     Ok(Reply::Changes(found, Bytes::copy_from_slice(end)))
 }
 
-/// Refuses a split that would part a seal from positions that may still be given (tail-with-the-seal).
+/// Refuses a split that would separate a seal from positions that may still be given (tail-with-the-seal).
 pub(super) fn before_split(
     context: &Context<'_>,
     cut: &[u8],

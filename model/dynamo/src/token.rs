@@ -3,13 +3,13 @@
 //!
 //! The place of a token's record follows from the token alone ([`keys::token`]). So it is found
 //! whatever items a repetition names. If some of the items lie in another range, the record is one
-//! more part of the transaction across ranges (`Command::Claim`). It counts for [`WINDOW_MS`];
+//! more participant of the cross-range transaction (`Command::Claim`). It counts for [`WINDOW_MS`];
 //! `Command::Sweep` removes it later.
 //!
 //! Clusters below version 4 wrote the record beside the transaction's first item (`Command::Once`).
 //! Such records are still heeded and swept.
 //!
-//! A record is the format byte 0x02, then time, token and digest. It is not an item, and walks skip
+//! A record is the format byte 0x02, then time, token and digest. It is not an item, and scans skip
 //! it.
 
 use super::codec::{put_bytes, put_length, Input};

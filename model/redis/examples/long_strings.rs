@@ -1,4 +1,4 @@
-//! Measures commands on long strings: the median time of an evaluation, and
+//! Measures commands on large strings: the median time of an evaluation, and
 //! the bytes that it adds to the log. It runs over a map in memory, without sockets, threads, Raft and disk.
 //!
 //! ```text

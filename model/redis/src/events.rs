@@ -26,8 +26,8 @@ use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
 
-/// The [wish](Txn::with_subscriptions) to know which commands scripts call, for `MONITOR`. It is no event: the commands travel with
-/// the script's reply (`script/messages.rs`).
+/// The bit of the [subscription mask](Txn::with_subscriptions) that asks which commands scripts call, for `MONITOR`. It is no
+/// event: the commands travel with the script's reply (`script/messages.rs`).
 pub const CALLS: u32 = 1 << 30;
 
 /// A set of classes of events, and whether they are published by key and by event: `notify-keyspace-events`.

@@ -9,7 +9,7 @@
 //! Each command is encoded as if it were sent alone ([`codec`]), with its own database and
 //! protocol. The reply has a null in the place of each command that the router answers itself.
 //!
-//! If the keys lie in several ranges, each gets its part of the commands, and the router puts the replies together. Two
+//! If the keys lie in several ranges, each gets its share of the commands, and the router puts the replies together. Two
 //! more commands serve that:
 //!
 //! ```text
@@ -39,7 +39,7 @@
 //!   3. `WATCH` removes an expired record as part of its own evaluation. So an expired record that
 //!      `EXEC` meets has expired after the `WATCH`. No write reports this; it is a conflict.
 //! - False conflicts are possible: after a change of leader, a split or a merge, when a leader has
-//!   too many keys to remember, when garbage below the key was swept, or while a long value arrives
+//!   too many keys to remember, when garbage below the key was swept, or while a large value arrives
 //!   for the key. A real conflict is never missed.
 //!
 //! [`Watches`]: rangekv_model::eval::Watches
@@ -116,8 +116,8 @@ pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes>
     args
 }
 
-/// The arguments that carry a part of a transaction that only reads. `units` are record keys. Those with an empty stamp
-/// are watched from now on.
+/// The arguments that carry one range's share of a transaction that only reads. `units` are record keys. Those with an empty
+/// stamp are watched from now on.
 pub fn look_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = arguments(units, commands);
     args[0] = Internal::Look.arg();
@@ -277,7 +277,7 @@ fn execute(call: &mut Call<'_, '_>) -> Outcome {
     let mut replies = Reply::new(call.protocol);
     replies.array(commands.len());
     let mut bytes = 0;
-    // Decoded one by one: a worker that gives up a long transaction has not looked at all of it.
+    // Decoded one by one: a worker that gives up a large transaction has not looked at all of it.
     for command in commands {
         let Ok(command) = codec::decode_command(command) else {
             call.txn.clear();
@@ -428,7 +428,7 @@ mod tests {
         }
     }
 
-    /// The store leaves long evaluations to other threads. It knows them by their steps.
+    /// The store leaves slow evaluations to other threads. It knows them by their steps.
     #[test]
     fn work_without_reads_is_bounded_too_also_in_transactions() {
         let mut keyspace = Keyspace::new();

@@ -50,7 +50,7 @@ impl<'p> Pattern<'p> {
         Pattern(Cow::Owned(pattern))
     }
 
-    /// Whether the whole of `text` matches. A long search reports its [steps](rangekv_model::eval::Txn::spend) to `spend`.
+    /// Whether the whole of `text` matches. A slow search reports its [steps](rangekv_model::eval::Txn::spend) to `spend`.
     pub fn matches(&self, text: &[u8], spend: &dyn Fn(u64)) -> bool {
         is_match(&self.0, text, spend)
     }

@@ -21,7 +21,7 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
-    /// Whether the disk has room.
+    /// Whether the disk has free space.
     pub has_disk_space: bool,
     /// Steps after which a command is given up.
     pub steps: u64,

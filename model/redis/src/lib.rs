@@ -8,7 +8,7 @@
 //! - A key is absent from the millisecond of its expiry on ([`value`](layout::value)). A command on a key removes the key's
 //!   expired record, even if the command only reads.
 //! - `GET` of a short value reads one record; `SET` of a short value, without options, reads none.
-//! - Changing or reading a part of a long string costs as much as the part ([`text`](layout::text)).
+//! - Changing or reading a part of a large string costs as much as the part ([`text`](layout::text)).
 //! - A command that replies with an error has written nothing, except that it may have removed expired
 //!   records.
 //! - All records of one user key are neighbours ([`keys`]), and a split never separates them.
@@ -16,7 +16,7 @@
 //!   per element beside its [metadata](layout::meta), so using one element costs the same whatever their number
 //!   ([`collection`](layout::collection)).
 //! - A [transaction](exec) is one evaluation: all of it takes effect, or nothing.
-//! - Deleting or replacing a collection or long string is one write. [`sweep`](internal::sweep) removes its other records
+//! - Deleting or replacing a collection or large string is one write. [`sweep`](internal::sweep) removes its other records
 //!   later.
 //!
 //! Left out on purpose: memory limits and eviction, and recording when a key was last used.
@@ -144,8 +144,8 @@ fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
 }
 
 /// Follows the rule by which Redis refuses commands when its memory is used up, with some differences. `RENAME`
-/// and `MOVE` may grow, because they write everything that they move. Parts of long values grow, and so do the commands that set
-/// them. Paged commands never grow: those that write only remove. Nor does a script by itself: each command that it
+/// and `MOVE` may grow, because they write everything that they move. Chunks of large values grow, and so do the commands
+/// that set them. Paged commands never grow: those that write only remove. Nor does a script by itself: each command that it
 /// calls is looked at.
 fn may_grow(args: &[Bytes]) -> bool {
     let Some(name) = args.first() else {
@@ -165,7 +165,7 @@ fn may_grow(args: &[Bytes]) -> bool {
     })
 }
 
-/// Whether a command, or one of those in a transaction, is a page of a walk through all keys.
+/// Whether a command, or one of those in a transaction, is a page of a keyspace scan.
 fn scans_keyspace(args: &[Bytes]) -> bool {
     match args.first().and_then(|name| Internal::parse(name)) {
         Some(Internal::Exec | Internal::Look) => {
@@ -334,7 +334,7 @@ mod tests {
 
     /// On a full disk, only commands that make room are carried out.
     #[test]
-    fn what_makes_room_is_told_from_what_may_grow() {
+    fn commands_that_free_disk_space_are_told_from_those_that_may_grow() {
         let encode = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|w| w.to_owned().into()).collect();
             codec::encode_command(codec::Protocol::Resp2, 0, &args)
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_never_part_the_records_of_a_key() {
+    fn splits_never_separate_the_records_of_a_key() {
         let foo = keys::slot(b"foo");
         let (start, end) = (keys::slot_start(foo), keys::slot_start(foo + 1));
         let record = keys::record_key(0, b"foo");

@@ -1,9 +1,9 @@
-//! The shortest way for the most common command: `GET` of a plain string under a short key.
+//! The fast path for the most common command: `GET` of a plain string under a short key.
 //!
 //! The door sends an ordinary [`\0GET`](crate::internal::download). Here it is written and read in place, since allocations were a
-//! fifth of its cost. Whatever is unusual takes the general way: a long key, an expired record, another type.
+//! fifth of its cost. Whatever is unusual takes the general path: a long key, an expired record, another type.
 //!
-//! Invariant: the bytes of the request, the reply, the steps and the lookups are those of the general way.
+//! Invariant: the bytes of the request, the reply, the steps and the lookups are those of the general path.
 
 use super::codec::Protocol;
 use super::reply;
@@ -70,7 +70,7 @@ fn with_record_key<T>(db: u8, key: &[u8], then: impl FnOnce(&[u8]) -> T) -> Opti
     keys::plain_record_key(db, key, &mut buffer).map(then)
 }
 
-/// The reply to an encoded command; `None` if it has to take the general way.
+/// The reply to an encoded command; `None` if it has to take the general path.
 pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> Option<Bytes> {
     let ([version, db], rest) = encoded.split_first_chunk()?;
     let (length, rest) = rest.strip_prefix(&NAME)?.split_first()?;
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn both_ways_agree() {
-        // A record, and whether it takes the short way.
+        // A record, and whether it takes the fast path.
         let records: [(Option<&[u8]>, bool); 7] = [
             (None, true),
             (Some(b"\x01\0"), true),

@@ -418,7 +418,7 @@ fn streams_cost_what_is_touched() {
 }
 
 #[test]
-fn a_long_string_costs_what_is_touched() {
+fn a_large_string_costs_what_is_touched() {
     const MEGABYTE: usize = 1_000_000;
     let mut keyspace = Keyspace::default();
     let value = |length: usize| Bytes::from(vec![b'x'; length]);

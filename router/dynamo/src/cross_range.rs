@@ -1,7 +1,7 @@
 //! Transactions over items in several ranges, as the work of a [`Run`](rangekv_router::txn::Run).
 //!
-//! A try that *spreads* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
-//! effects in other ranges. The commit brings the effects there. A try that does not spread is only a commit, which
+//! A try with *remote effects* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
+//! effects in other ranges. The commit brings the effects there. A try without remote effects is only a commit, which
 //! leaders refuse if it has such effects. Each kind of try is followed by the other when it turns out to be the wrong one.
 
 use super::backend::Backend;
@@ -90,7 +90,7 @@ impl Items {
         }
     }
 
-    /// Says whether the first try spreads.
+    /// Says whether the first try has remote effects.
     pub(super) fn with_remote_effects(self, has_remote_effects: bool) -> Self {
         Items {
             has_remote_effects,
@@ -189,7 +189,7 @@ impl Items {
         Next::Commit(groups.into_values().map(ask).collect())
     }
 
-    /// What follows when a try that spreads is refused.
+    /// What follows when a try with remote effects is refused.
     fn not_spread(&mut self, votes: Vec<Vote>) -> Next {
         // A step ends at its first refusal. A commit collects the reasons of all ranges.
         self.has_remote_effects = self.ended.is_some();
@@ -391,7 +391,7 @@ mod tests {
             }
             let votes = vec![Vote::Yes(unclaimed.clone()), Vote::No(repeated.clone())];
             assert_eq!(items.refused(votes), Next::Reply(repeated.clone()));
-            // The other part has refused.
+            // The other participant has refused.
             let votes = vec![Vote::Yes(unclaimed.clone()), Vote::Missing];
             let is_again = items.refused(votes) == Next::Again;
             assert_eq!(is_again, beside);

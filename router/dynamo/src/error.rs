@@ -38,7 +38,7 @@ pub enum Exception {
     TrimmedDataAccess,
     /// The item does not fulfil the condition.
     ConditionalCheckFailed,
-    /// A part of a transaction failed.
+    /// An operation of a transaction failed.
     TransactionCanceled,
     /// A transaction holds the item; nothing was done.
     TransactionConflict,
@@ -183,7 +183,7 @@ impl DynamoError {
         Self::new(Exception::Serialization, message)
     }
 
-    /// A transaction had no effect. `reasons` has a `Code` for each of its parts.
+    /// A transaction had no effect. `reasons` has a `Code` for each of its operations.
     pub fn cancelled(reasons: Vec<Json>) -> Self {
         let codes = reasons.iter().filter_map(|reason| reason["Code"].as_str());
         let mut error = DynamoError::new(

@@ -21,7 +21,7 @@ pub struct Bounds {
     pub keys: Range<Bytes>,
 }
 
-/// The parts of a key condition, by their attributes. Each has its attribute on the left.
+/// The clauses of a key condition, by their attributes. Each has its attribute on the left.
 type Clauses<'a> = BTreeMap<&'a str, Condition>;
 
 /// The keys under the id `table` that fulfil `condition`. `partition` and `sort` are the attributes of these keys.
@@ -119,7 +119,7 @@ fn check_equalities(
     Err(DynamoError::validation(why))
 }
 
-/// The bytes of the largest value in a part.
+/// The bytes of the largest value in a clause.
 fn value_bytes(part: &Condition) -> usize {
     let bytes = |operand: &Operand| match operand {
         Operand::Value(value) => value.size(),
@@ -167,7 +167,7 @@ fn operator(name: &str) -> DynamoError {
     ))
 }
 
-/// The attribute that a part is about.
+/// The attribute that a clause is about.
 fn attribute_of(part: &Condition) -> Result<&str> {
     let (first, second) = match part {
         Condition::Compare(_, a, b) | Condition::BeginsWith(a, b) => (a, Some(b)),

@@ -4,7 +4,7 @@
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
 //! `transact`, `tables` and `tags` are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
-//! `plain` is a short way for the most common requests.
+//! `plain` is a fast path for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
 //!
 //! Checks come in DynamoDB's order: the request can be read, the values are within bounds, the

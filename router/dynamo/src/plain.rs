@@ -1,9 +1,9 @@
-//! The short way for [plain](rangekv_model_dynamo::plain) requests: `GetItem`, `PutItem`, `DeleteItem` and
+//! The fast path for [plain](rangekv_model_dynamo::plain) requests: `GetItem`, `PutItem`, `DeleteItem` and
 //! `BatchWriteItem` without expressions. Their JSON is read by serde, and their items stay encoded.
 //!
 //! Invariants:
-//! - A request gets the same answer on either way (plain-is-the-same).
-//! - A request leaves the short way only while nothing is written.
+//! - A request gets the same answer on either path (plain-is-the-same).
+//! - A request leaves the fast path only while nothing is written.
 
 use super::backend::{not_understood, Backend, Destination};
 use super::capacity::{self, Units, Wanted};
@@ -70,7 +70,7 @@ fn wanted<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Wanted, D:
     Wanted::named(Deserialize::deserialize(input)?).ok_or_else(|| Error::custom("no such choice"))
 }
 
-/// Answers a request if it is plain and valid. `None` = it must go the general way.
+/// Answers a request if it is plain and valid. `None` = it must take the general path.
 pub async fn answer<B: Backend>(
     backend: &B,
     caller: &Caller,

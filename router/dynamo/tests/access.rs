@@ -60,7 +60,7 @@ fn every_operation_needs_a_grant_for_its_own_table() {
 }
 
 #[test]
-fn one_denied_part_stops_a_batch_or_transaction() {
+fn one_denied_operation_stops_a_batch_or_transaction() {
     let c = Cluster::with_table();
     c.ok("CreateTable", create("top", "pk", Some("sk")));
     let item = json!({ "pk": { "S": "a" }, "sk": { "N": "1" } });

@@ -494,7 +494,7 @@ fn with_item() -> Cluster {
     c
 }
 
-/// Requests that take the short way.
+/// Requests that take the fast path.
 fn plain_requests() -> Vec<(&'static str, Json)> {
     let item = requests().remove(0).1["Item"].take();
     let key = json!({ "pk": { "S": "a" }, "sk": { "N": "1" } });
@@ -572,7 +572,7 @@ proptest! {
         changes.into_iter().for_each(|(at, what)| change(&mut request, at, what));
         let text = request.to_string();
         let members = text.strip_prefix('{').unwrap_or("}");
-        // A blank before the body is enough to leave the short way. Errors name columns, so both bodies have one.
+        // A blank before the body is enough to leave the fast path. Errors name columns, so both bodies have one.
         let [short, general] = ["{ ", " {"].map(|start| {
             let c = with_item();
             let answer = c.answer_text(operation, &format!("{start}{members}"));

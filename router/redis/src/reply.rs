@@ -1,4 +1,4 @@
-//! Parses RESP replies to the parts of a fanned-out command, so that they can be merged.
+//! Parses RESP replies to the sub-commands of a fanned-out command, so that they can be merged.
 //!
 //! The replies come from our own model, but nothing here trusts them: a reply of another shape
 //! gives `None`, which the caller turns into an error of its own.

@@ -54,7 +54,7 @@ pub enum Parsed {
     Nothing,
     /// A command is complete.
     Command,
-    /// A long argument begins: call [`Parser::take_whole`] or [`Parser::take_in_chunks`].
+    /// A large argument begins: call [`Parser::take_whole`] or [`Parser::take_in_chunks`].
     Large,
     /// The next bytes of an argument that is taken in chunks; never empty.
     Chunk(Bytes),

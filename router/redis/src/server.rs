@@ -115,7 +115,7 @@ pub fn admit(mut stream: Stream, visitor: &Visitor) -> Option<Stream> {
         return Some(stream);
     };
     visitor.audit(None, "connect", "", Outcome::Refused(&why));
-    // The limits of a stranger end this task. Nobody needs to know whether the client has listened.
+    // The limits of an unauthenticated connection end this task. Nobody needs to know whether the client has listened.
     tokio::spawn(async move {
         stream
             .write_all(format!("-DENIED {why}\r\n").as_bytes())

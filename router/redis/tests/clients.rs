@@ -299,7 +299,7 @@ fn info_has_what_monitoring_tools_read() {
     }
 }
 
-/// A node whose errands do not end.
+/// A node that never finishes a node request.
 #[derive(Default)]
 struct Patient(Mutex<Option<u64>>, Mutex<std::sync::Weak<()>>);
 

@@ -53,7 +53,7 @@ fn ask(line: &str) -> Bytes {
 }
 
 #[test]
-fn long_scripts_are_killed_and_short_ones_beside_them_are_not() {
+fn slow_scripts_are_killed_and_fast_ones_beside_them_are_not() {
     in_own_process(|| {
         let idle = "-NOTBUSY No scripts in execution right now.\r\n";
         for kill in ["SCRIPT KILL", "FUNCTION KILL"] {

@@ -1,4 +1,4 @@
-//! Long values, which are uploaded ahead of their command and fetched in parts. The cluster's ranges split, merge, move
+//! Large values, which are uploaded ahead of their command and fetched in chunks. The cluster's ranges split, merge, move
 //! and change leaders; its stores are busy, lose answers or never give them.
 
 use crate::common;
@@ -11,7 +11,7 @@ use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::session::Config;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Values longer than `large_bytes_min` are handled as long values.
+/// Values longer than `large_bytes_min` are handled as large values.
 fn config(large_bytes_min: usize, upload_chunk_bytes: usize) -> Config {
     let limits = Limits {
         large_bytes_min,
@@ -202,14 +202,14 @@ fn histories(seed: u64, faults: Faults) -> (u64, u64) {
 }
 
 #[test]
-fn long_values_are_as_they_were_written() {
+fn large_values_are_as_they_were_written() {
     for seed in 0..30 {
         histories(seed, Faults::default());
     }
 }
 
 #[test]
-fn long_values_are_whole_whatever_happens_on_their_way() {
+fn large_values_are_whole_whatever_happens_on_their_way() {
     let faults = Faults {
         busy: 10,
         lost: 10,
@@ -281,7 +281,7 @@ fn what_is_too_long_is_refused_by_a_reply() {
 }
 
 #[test]
-fn a_long_string_that_is_written_all_the_time_is_read_as_it_was_at_a_moment() {
+fn a_large_string_that_is_written_all_the_time_is_read_as_it_was_at_a_moment() {
     let mut client = Client::new(3, Faults::default(), config(1_000, PIECE_BYTES));
     // Every write sets two numbers that are far apart.
     let length = 3 << 20;
@@ -327,7 +327,7 @@ fn a_long_string_that_is_written_all_the_time_is_read_as_it_was_at_a_moment() {
 
 /// Each command arrives by itself, as from a client that sends each command of a pipeline at once.
 #[test]
-fn a_pipeline_of_long_strings_may_be_written_before_it_is_read() {
+fn a_pipeline_of_large_strings_may_be_written_before_it_is_read() {
     const PAIRS: usize = 8;
     let mut client = Client::new(7, Faults::default(), config(1_000, PIECE_BYTES));
     let value = filling(600_000, 1);

@@ -345,7 +345,7 @@ fn a_write_while_a_script_runs_is_not_missed() {
 }
 
 #[test]
-fn no_message_lands_inside_a_long_string() {
+fn no_message_lands_inside_a_large_string() {
     let mut nodes = Nodes::new();
     let set = ["SETRANGE", "long", "999999", "x"];
     nodes.ways[0].ranges.write(&set.map(Bytes::from));

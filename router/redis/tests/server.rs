@@ -442,7 +442,7 @@ async fn shutdown_answers_what_was_read() {
 }
 
 #[tokio::test]
-async fn a_long_value_goes_in_and_out_by_one_connection() {
+async fn a_large_value_goes_in_and_out_by_one_connection() {
     let server = start(Config::default()).await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     // More bytes than a command may have otherwise.
@@ -486,7 +486,7 @@ async fn ends(stream: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn strangers_get_few_bytes_and_make_room() {
+async fn unauthenticated_connections_get_few_bytes_and_make_room() {
     let server = with_password(Config {
         login_ms: 3_600_000,
         clients_max: 8,
@@ -512,7 +512,7 @@ async fn strangers_get_few_bytes_and_make_room() {
             ends(&mut stream).await;
         }
     }
-    // A long command may follow the password at once.
+    // A large command may follow the password at once.
     let mut user = connect().await;
     let request = format!(
         "AUTH secret\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$99999\r\n{}\r\n",

@@ -45,8 +45,8 @@ fn traced(faults: Faults) -> (World, Arc<Told>) {
 #[test]
 fn each_command_is_told_once_in_order_with_what_it_asked() {
     let (mut world, told) = traced(Faults::default());
-    // The commands run one after the other: the walk waits for the write, and all later commands
-    // wait for the walk.
+    // The commands run one after the other: the scan waits for the write, and all later commands
+    // wait for the scan.
     for command in [
         "SET a 1",
         "MGET a b c",

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
 use std::sync::Arc;
 
-/// The caller's name for a call: a command, and one of its parts. Ids have the order of the
+/// The caller's name for a call: a command, and one of its sub-commands or chunks. Ids have the order of the
 /// commands.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct CallId {
     /// Number of the command; greater than those of all earlier ones.
     pub command: u64,
-    /// The part of the command.
+    /// Number of the sub-command or chunk.
     pub part: u32,
 }
 

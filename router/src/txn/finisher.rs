@@ -13,7 +13,7 @@
 //! answered, which changes nothing the second time.
 //!
 //! Invariants:
-//! - `Commit` is sent only if all parts are prepared, or one is committed. `Abort` is sent only if one has refused.
+//! - `Commit` is sent only if all participants are prepared, or one is committed. `Abort` is sent only if one has refused.
 //! - The marks of an attempt go when all its units are free, and only through its own door, unless that process has
 //!   ended. Otherwise a door that asks what has become of its attempt could find nothing, conclude that it was refused,
 //!   and do everything again.
@@ -50,7 +50,7 @@ pub fn is_finishers(token: u64) -> bool {
 /// What has become of an attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AttemptOutcome {
-    /// It has taken effect. For some anchors, the replies to the part's commands.
+    /// It has taken effect. For some anchors, the replies to the participant's commands.
     Committed(Vec<(Bytes, Vec<Bytes>)>),
     /// It never will.
     Aborted,
@@ -91,7 +91,7 @@ enum Stage {
 struct Ending {
     stage: Stage,
     participants: Vec<EndingParticipant>,
-    /// Whether `participants` are all parts of the attempt.
+    /// Whether `participants` is the complete list for the attempt.
     is_complete: bool,
     /// Whether its marks may be removed.
     forgets: bool,
@@ -154,7 +154,7 @@ impl Finisher {
         }
     }
 
-    /// All parts are prepared.
+    /// All participants are prepared.
     pub fn commit(
         &self,
         id: AttemptId,
@@ -170,7 +170,7 @@ impl Finisher {
         });
     }
 
-    /// A part has refused. `participants` are all others.
+    /// A participant has refused. `participants` are all others.
     pub fn abort(
         &self,
         id: AttemptId,
@@ -185,7 +185,7 @@ impl Finisher {
         });
     }
 
-    /// Not all parts have answered. [`take_outcome`](Self::take_outcome) says what has become of them.
+    /// Not all participants have answered. [`take_outcome`](Self::take_outcome) says what has become of them.
     pub fn settle(
         &self,
         id: AttemptId,
@@ -226,7 +226,7 @@ impl Finisher {
         }
     }
 
-    /// The connection of an attempt has ended before all parts had answered. The next [`on_timer`](Self::on_timer)
+    /// The connection of an attempt has ended before all participants had answered. The next [`on_timer`](Self::on_timer)
     /// begins to find out what has become of it.
     pub fn adopt(&self, id: AttemptId, participants: Vec<ParticipantAddress>, is_refused: bool) {
         let stage = if is_refused {
@@ -254,7 +254,7 @@ impl Finisher {
         self.change(|inner| inner.release(id, places));
     }
 
-    /// Ends an attempt for a leader. If that is under way already, the part joins the others whose answers count.
+    /// Ends an attempt for a leader. If that is under way already, the participant joins the others whose answers count.
     pub fn recover(&self, orphan: Orphan, now_ms: u64, stores: &dyn Stores) {
         let Orphan {
             id,
@@ -263,7 +263,7 @@ impl Finisher {
             is_door_gone,
         } = orphan;
         self.with(now_ms, stores, |to| {
-            // The address of a part is known to the head. The anchor's range has it, or the part was ended there.
+            // The address of a participant is known to the head. The anchor's range has it, or the participant was ended there.
             let address = ParticipantAddress {
                 anchor,
                 ..ParticipantAddress::default()
@@ -452,7 +452,7 @@ impl Inner {
         }
     }
 
-    /// Begins a stage with a letter to each part, which are due at once.
+    /// Begins a stage with a letter to each participant, which are due at once.
     fn enter(&mut self, id: AttemptId, stage: Stage) {
         let Some(ending) = self.endings.get_mut(&id) else {
             return;
@@ -684,7 +684,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Takes in what a range knows of a part.
+    /// Takes in what a range knows of a participant.
     fn told(&mut self, id: AttemptId, participant: usize, state: State) {
         let ending = self.inner.endings.get_mut(&id).expect("just seen");
         let kind = state.kind();

@@ -1,4 +1,4 @@
-//! Transactions across ranges: the door's part of `docs/design/transactions.md`.
+//! Transactions across ranges: the coordinator of a two-phase commit, as `docs/design/transactions.md` describes it.
 //!
 //! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`finisher`] makes its
 //! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
@@ -8,7 +8,7 @@
 //! - No attempt's id is used twice: it names the process, and counts.
 //! - A `Prepare` is sent once, to a leader and term that were fixed before anything left (address-fixed-first). So it does
 //!   not go through the [`Dispatcher`](crate::dispatch::Dispatcher), which sends requests again.
-//! - All parts have agreed, or one of them has refused for good, before anybody is told about the outcome
+//! - All participants have agreed, or one of them has refused for good, before anybody is told about the outcome
 //!   (committed-means-all, abort-after-refusal).
 //!
 //! Sans-IO like everything here: time is an argument in milliseconds, and effects go through `&dyn Stores`.

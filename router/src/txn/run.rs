@@ -148,14 +148,14 @@ enum ParticipantState {
 }
 
 impl ParticipantState {
-    /// Whether the part will never be prepared, so that the attempt can't commit.
+    /// Whether the participant will never be prepared, so that the attempt can't commit.
     fn has_failed(self) -> bool {
         matches!(self, ParticipantState::No | ParticipantState::Undelivered)
     }
 }
 
 struct Call {
-    /// Index of the part; none of a question about a leader.
+    /// Index of the participant; none of a question about a leader.
     participant: usize,
     asked: SentTo,
     /// Indexes of the commands.
@@ -177,7 +177,7 @@ enum Stage {
     Looking,
     Stepping,
     Voting,
-    /// The finisher asks what has become of the parts.
+    /// The finisher asks what has become of the participants.
     Settling,
     /// Another thread has the work.
     Computing(Computed),
@@ -186,7 +186,7 @@ enum Stage {
     Ended,
 }
 
-/// A part, and the indexes of its commands.
+/// A participant, and the indexes of its commands.
 type Share = (usize, Vec<usize>);
 /// The same, with its message.
 type Letter = (usize, Vec<usize>, Body);
@@ -798,7 +798,7 @@ impl Run {
         self.timer_ms = u64::MAX;
     }
 
-    /// Ends an attempt that will not commit, since nothing is prepared, or a part has refused for good.
+    /// Ends an attempt that will not commit, since nothing is prepared, or a participant has refused for good.
     fn let_go(&mut self, io: Io<'_>) {
         self.forget_calls(io);
         let Some(id) = self.id.take() else {

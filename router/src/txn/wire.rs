@@ -61,7 +61,7 @@ impl Place {
         stores.send(self.store, request, sink, token);
     }
 
-    /// The address of the part that lies here.
+    /// The address of the participant that lies here.
     pub fn address(self, anchor: Bytes) -> ParticipantAddress {
         ParticipantAddress {
             anchor,

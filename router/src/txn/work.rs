@@ -31,7 +31,7 @@ pub enum Next {
     GiveUp(Bytes),
     /// Begin anew: what was read is not of one moment, or the ranges have changed.
     Again,
-    /// The next step takes long. Another thread asks for it, without replies.
+    /// The next step is slow. Another thread asks for it, without replies.
     Offload,
     /// Put this question to all other nodes. The replies are the answers that come in time.
     /// Without a question, only let the thread's other connections have a turn.

@@ -1,10 +1,10 @@
-//! Long strings on their way to a client: read in parts that together show the string at one moment.
+//! Large strings on their way to a client: read in chunks that together show the string at one moment.
 //!
 //! ```text
 //! \0GET key whole_max      as GET; for a string of more bytes than whole_max, its length and a stamp
 //! \0PAGE key number        pieces from that number on, and the number to continue with
 //! \0SEAL key stamp         whether the key was not written since the stamp
-//! \0MEND key whole_max known      as \0GET; for a long string, its length and the pieces that are not as known
+//! \0MEND key whole_max known      as \0GET; for a large string, its length and the pieces that are not as known
 //! ```
 //!
 //! Pages are read at different moments, as fast as any other reads. When the router has all pages, it asks for the
@@ -49,7 +49,7 @@ pub type Pieces = Vec<(u32, Bytes)>;
 /// An answer for the router.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fetched {
-    /// The string is to be fetched in parts.
+    /// The string is to be fetched in chunks.
     Large {
         /// Length of the string in bytes.
         length: u64,
@@ -166,7 +166,7 @@ fn push_piece(answer: &mut Vec<u8>, number: u32, piece: &[u8]) {
     answer.extend_from_slice(piece);
 }
 
-/// The string at `key`, or the reply if it is not long.
+/// The string at `key`, or the reply if it is not large.
 fn large_string<'k>(
     call: &mut Call<'_, '_>,
     key: &'k Bytes,
@@ -296,7 +296,7 @@ mod tests {
         }
     }
 
-    /// The reply of `GET`, assembled from parts that were read before.
+    /// The reply of `GET`, assembled from chunks that were read before.
     fn mended(keyspace: &mut Keyspace, mut pieces: BTreeMap<u32, Bytes>) -> (Bytes, usize) {
         let reply = run(
             keyspace,
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_take_no_room() {
+    fn zeros_take_no_space() {
         let mut keyspace = Keyspace::new();
         keyspace.run("SETBIT k 4294967295 1");
         assert_eq!(fetch(&mut keyspace).len(), 1);

@@ -1,7 +1,7 @@
 //! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`.
 //!
 //! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) spans: the rest of the range for `FLUSHALL`, and
-//! for `FLUSHDB` the stretches without keys of other databases, or the database's part of each slot. Otherwise it removes key by
+//! for `FLUSHDB` the spans without keys of other databases, or the database's part of each slot. Otherwise it removes key by
 //! key, as `DEL` does. It also does so in scripts and transactions, and where others hold keys: it then waits for them.
 //!
 //! Invariants:

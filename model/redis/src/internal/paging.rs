@@ -1,4 +1,4 @@
-//! The commands by which the router walks a keyspace, range by range and page by page.
+//! The commands by which the router scans a keyspace, range by range and page by page.
 //!
 //! Each command works on its own database inside the range that evaluates it:
 //!
@@ -16,7 +16,7 @@
 //! so a page takes bounded time whatever it finds. Replies are RESP2 whatever the client speaks,
 //! because the router reads them.
 //!
-//! Expired keys are skipped. Only `\0FLUSH` and `\0SWEEP` remove them; all other walks stay
+//! Expired keys are skipped. Only `\0FLUSH` and `\0SWEEP` remove them; all other keyspace scans stay
 //! read-only.
 
 use crate::call::{Call, Outcome};
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn walks_stay_within_their_range() {
+    fn scans_stay_within_their_range() {
         let mut keyspace = filled();
         let whole = all_keys(&mut keyspace, "1000", "", "").len();
         let (first, end) = (keyspace.start.clone(), keyspace.end.clone());

@@ -13,7 +13,7 @@
 //! that the type is wrong. A small collection has its elements in the same record; of a small hash, only the fields
 //! that a `SORT` names are sent.
 //!
-//! Each range answers its part in one evaluation, without expired keys. The parts are steps of one transaction
+//! Each range answers its sub-command in one evaluation, without expired keys. The sub-commands are steps of one transaction
 //! across ranges.
 
 use crate::call::{Call, Outcome};

@@ -1,7 +1,7 @@
 //! Whole values on their way from one range to another.
 //!
 //! `RENAME`, `COPY`, and the commands that store a result, may have keys in different ranges. One range then answers
-//! the value as a *parcel*, and the other one stores it:
+//! the value in serialized form, and the other one stores it:
 //!
 //! ```text
 //! \0TAKE key                  the key's value, or a null
@@ -15,7 +15,7 @@
 //! `\0TAKE` and `\0MAKE` write nothing. `\0MAKE` saves the way of large sources: only the result travels.
 //!
 //! ```text
-//! length | the key's own record | (length | end of the key | length | record) × any number        a parcel
+//! length | the key's own record | (length | end of the key | length | record) × any number        a serialized value
 //! ```
 //!
 //! The other records are the elements of a collection, or the pieces of a string. Their keys are what follows the
@@ -41,7 +41,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Txn, View};
 use std::collections::BTreeMap;
 
-/// The most bytes of a parcel: it travels in one message between stores.
+/// The most bytes of a serialized value: it travels in one message between stores.
 const BYTES_MAX: usize = crate::reply::BYTES_MAX;
 
 const TOO_LARGE: CommandError = CommandError::Of(
@@ -139,7 +139,7 @@ pub(crate) fn take(call: &mut Call<'_, '_>) -> Outcome {
     }
 }
 
-/// `\0PUT key parcel`.
+/// `\0PUT key value`.
 pub(crate) fn put(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     if !call.contains(&key) {

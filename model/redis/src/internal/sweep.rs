@@ -1,14 +1,14 @@
 //! Garbage collection: expired keys, elements of deleted, replaced or trimmed collections, pieces of deleted
 //! or replaced strings, and [uploads](super::upload) that no command has adopted.
 //!
-//! `\0SWEEP start limit` walks a range's records of all databases from a record key on (empty = the start of
+//! `\0SWEEP start limit` scans a range's records of all databases from a record key on (empty = the start of
 //! the range). It looks at no more than `limit` records, and removes those that no command can see any more.
 //! It answers `[next, records removed, earliest expiry]`: where to continue (empty = the range is finished),
 //! and when the first of the keys it met expires (ms since the epoch, 0 = none does). This tells the caller
 //! how long a range without writes can be left alone.
 //!
 //! The sweep needs only the records themselves. A deletion leaves no note for it, and a `SET` over a huge
-//! collection stays a blind write of one record. The price is that garbage stays until the walk reaches it.
+//! collection stays a blind write of one record. The price is that garbage stays until the scan reaches it.
 //! The bounded size of a range bounds this time.
 //!
 //! Invariant: a sweep removes only records that no command would have seen. It skips records of unknown types

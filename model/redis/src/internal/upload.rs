@@ -1,29 +1,29 @@
-//! Long values that arrive ahead of the command that sets them.
+//! Large values that arrive ahead of the command that sets them.
 //!
 //! `SET` of 500 MB in one request would take one huge allocation at each hop, and one huge write. So the router sends
-//! such a value in parts while it arrives, and then the command, with a reference in the place of the value:
+//! such a value in chunks while it arrives, and then the command, with a reference in the place of the value:
 //!
 //! ```text
-//! \0UPLOAD key | version, empty for the first part | offset | bytes         answers the reference so far
+//! \0UPLOAD key | version, empty for the first chunk | offset | bytes         answers the reference so far
 //! \0WITH positions name | arguments, at these positions references         answers what the command does
 //!
 //! version, 8 bytes big-endian | length, 8 bytes big-endian                 a reference
 //! version, 8 bytes | 4f                                                    sub-key of an upload's mark
-//! length so far, 8 bytes | time of its last part, 8 bytes, ms since epoch   the mark
+//! length so far, 8 bytes | time of its last chunk, 8 bytes, ms since epoch   the mark
 //! ```
 //!
-//! The parts become [pieces](crate::layout::text) beside the key, under a fresh version that no key has. The command then
+//! The chunks become [pieces](crate::layout::text) beside the key, under a fresh version that no key has. The command then
 //! *adopts* them: it writes the key's own record with that version, and removes the mark.
 //!
 //! Invariants:
 //! - An upload is the pieces under a version that has a mark. It is not a value yet: no command sees it.
-//! - A mark of length n says that exactly the first n bytes are stored. So a part that arrives twice changes nothing,
-//!   and a part that arrives too early is ignored: the answer says where to continue.
+//! - A mark of length n says that exactly the first n bytes are stored. So a chunk that arrives twice changes nothing,
+//!   and a chunk that arrives too early is ignored: the answer says where to continue.
 //! - A version is adopted once, and only at the length of its mark: never with a hole, never after it was swept.
 //! - The mark precedes its pieces in key order, so a sweep meets the mark first and skips the whole upload. The sweep
-//!   removes an upload that got no new part for [`KEEP_MS`], and removes the mark no later than the pieces.
+//!   removes an upload that got no new chunk for [`KEEP_MS`], and removes the mark no later than the pieces.
 //! - A `FLUSHDB` either skips an upload, or [clears](super::flush) its mark and all its pieces at once. The command then
-//!   fails: the router no longer has the parts, and to look for marks would take as long as to remove key by key.
+//!   fails: the router no longer has the chunks, and to look for marks would take as long as to remove key by key.
 
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
@@ -36,7 +36,7 @@ use crate::types::string::STRING_BYTES_MAX;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
-/// How long an upload without new parts is kept, ms.
+/// How long an upload without new chunks is kept, ms.
 pub const KEEP_MS: u64 = 10 * 60 * 1000;
 
 /// The longest key, in bytes, whose value can be uploaded: every piece repeats the key.
@@ -70,7 +70,7 @@ impl Reference {
     }
 }
 
-/// The arguments of a part; `upload` is `None` for the first one.
+/// The arguments of a chunk; `upload` is `None` for the first one.
 pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Bytes; 5] {
     let version = upload.map_or(Bytes::new(), |version| {
         version.to_be_bytes().to_vec().into()
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_may_come_twice_but_never_leave_a_hole() {
+    fn chunks_may_come_twice_but_never_leave_a_hole() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * PART, 1);
         let chunks: Vec<Bytes> = value
@@ -407,7 +407,7 @@ mod tests {
             let reply = run(&mut keyspace, &[b"SET", b"k", b""], 2, wrong);
             assert!(reply.starts_with("-TRYAGAIN "), "{length}: {reply}");
         }
-        // If a part overlaps the stored bytes, only the bytes after them count.
+        // If a chunk overlaps the stored bytes, only the bytes after them count.
         let third = send(&mut keyspace, version, PART, &value.slice(PART..));
         run(&mut keyspace, &[b"SET", b"k", b""], 2, third);
         assert_eq!(get(&mut keyspace), value);

@@ -15,7 +15,7 @@
 //!   The elements or pieces of a larger value follow under non-empty sub-keys. All records of one
 //!   user key are therefore neighbours: they lie in `[prefix, after_user_key(prefix))`.
 //!
-//! Sub-keys of collections and long strings:
+//! Sub-keys of collections and large strings:
 //!
 //! ```text
 //! version, 8 bytes big-endian | 10 | hash, 6 bytes | member or field
@@ -39,7 +39,7 @@
 //!   ([`score_bytes`]), then the member.
 //! - `41` and above: numbers of members from one place to another; see [`rank`](super::rank).
 //! - `4f`: the mark of a value that is still arriving; see [`upload`](crate::internal::upload).
-//! - `50`: pieces of a long string; see [`text`](super::text).
+//! - `50`: pieces of a large string; see [`text`](super::text).
 //! - `60` to `62`: entries and groups of streams; see [`stream`](crate::types::stream).
 //! - `70`, `71`: when fields of hashes expire; see [`hash_expiry`](crate::types::hash::hash_expiry).
 //! - The order of sub-keys never changes, so a range could be split inside a collection if that
@@ -55,7 +55,7 @@ use std::borrow::Cow;
 
 pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};
 
-/// The key of the record with all libraries of [functions](crate::functions). No walk through the keyspace meets it.
+/// The key of the record with all libraries of [functions](crate::functions). No keyspace scan meets it.
 pub const FUNCTIONS: &[u8] = b"\x20\xFFfunctions";
 /// Databases that `SELECT` offers: 0 to 15.
 pub const DATABASES: u8 = 16;

@@ -257,7 +257,7 @@ mod tests {
             )
     }
 
-    /// Sets that were written before counts could stand where stretches end have no first bit in the height.
+    /// Sets that were written before counts could stand where intervals end have no first bit in the height.
     #[test]
     fn layout_is_as_documented() {
         let mut meta = Meta::new(Kind::SortedSet, 0x0102);

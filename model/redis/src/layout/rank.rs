@@ -4,20 +4,20 @@
 //! Records in score order answer ranges by score, but counting them takes a step per member.
 //! Therefore a skip list lies above them, whose widths are records. A hash chooses one of `SPACING`
 //! members for level 1, one of `SPACING` of these for level 2, and so on. The members on a level cut
-//! the set into *stretches*: each stretch begins with such a member, the first one with the beginning of
-//! the set. A record holds the number of members in each stretch. To find a rank, walk the top level,
-//! then the level below from where that walk ended, and so on down to the members themselves.
+//! the set into *intervals*: each interval begins with such a member, the first one with the beginning of
+//! the set. A record holds the number of members in each interval. To find a rank, scan the top level,
+//! then the level below from where that scan ended, and so on down to the members themselves.
 //!
-//! A stretch's record stands at the place where the stretch ends; the last one's stands behind all
-//! members. So one step forward from any place finds the stretch around it. Sets that began to count
-//! below cluster version 3 keep the record where the stretch begins. There it takes a
+//! An interval's record stands at the place where the interval ends; the last one's stands behind all
+//! members. So one step forward from any place finds the interval around it. Sets that began to count
+//! below cluster version 3 keep the record where the interval begins. There it takes a
 //! step backwards, which costs RocksDB several times as much, and more after every change of the record.
 //!
 //! Why a skip list, and not blocks of a fixed size or a tree: an insertion never moves or splits
 //! anything. It adds 1 to one record per level in use (none below some 64 members, two or three at
 //! a million). The keys of these records follow from the member alone. Removing members, in any
 //! order, leaves the records that there would be if they had never been added, except that a level
-//! stays in use. The number of levels grows with the logarithm of the size, and a walk on one level takes `SPACING` steps on
+//! stays in use. The number of levels grows with the logarithm of the size, and a scan on one level takes `SPACING` steps on
 //! average. A greater spacing would save writes, which every `ZADD` pays, but add steps, which only
 //! ranks pay.
 //!
@@ -25,7 +25,7 @@
 //! all on one level.
 //!
 //! Invariants: on each level up to `height`, the counts add up to the size; a member on a level is
-//! also on all levels below; each level in use has at least one stretch.
+//! also on all levels below; each level in use has at least one interval.
 //!
 //! Small sorted sets are [`packed`](super::packed): there the members themselves are counted.
 
@@ -69,7 +69,7 @@ fn put_count(txn: &mut Txn<'_>, key: Vec<u8>, count: u64) {
     txn.put(key, Bytes::copy_from_slice(&count.to_be_bytes()));
 }
 
-/// The record of the stretch on `level` that a place lies in, where no stretch begins: its key and count.
+/// The record of the interval on `level` that a place lies in, where no interval begins: its key and count.
 fn interval_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (Vec<u8>, u64) {
     let at = set.sub_key(COUNTS + level, &[place]);
     let mut found = None;
@@ -85,7 +85,7 @@ fn interval_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (V
     found.expect("a level in use covers all places")
 }
 
-/// Visits the stretches of a level from the one on that begins at `from`: the place where each begins, which is
+/// Visits the intervals of a level from the one on that begins at `from`: the place where each begins, which is
 /// empty for the first of the set, and its count.
 fn intervals(
     set: &Collection,
@@ -102,7 +102,7 @@ fn intervals(
         });
         return;
     }
-    // The record at `from` itself is that of the stretch before.
+    // The record at `from` itself is that of the interval before.
     let past: &[u8] = if from.is_empty() { &[] } else { &[0] };
     let start = set.sub_key(COUNTS + level, &[from, past]);
     let mut begin = from.to_vec();
@@ -133,7 +133,7 @@ pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], memb
             put_count(txn, key, count + 1);
             continue;
         }
-        // The member cuts the stretch in two. The part on the side of the old record is counted on the
+        // The member cuts the interval in two. The part on the side of the old record is counted on the
         // level below, where the member is counted already.
         let record = set.tail(&key);
         let part = match (set.meta.closing, level) {
@@ -174,7 +174,7 @@ fn count_between(set: &Collection, view: &dyn View, from: &[u8], to: &[u8]) -> u
     count
 }
 
-/// How many members are in the stretches on `level` that begin in `[from, to)`; one begins at `from`.
+/// How many members are in the intervals on `level` that begin in `[from, to)`; one begins at `from`.
 fn sum_between(set: &Collection, view: &dyn View, level: u8, from: &[u8], to: &[u8]) -> u64 {
     let mut sum = 0;
     intervals(set, view, level, from, &mut |begin, count| {
@@ -196,7 +196,7 @@ pub(crate) fn rank_of(set: &Collection, view: &dyn View, place: &[u8]) -> u64 {
     let mut rank = 0;
     let mut from = Vec::new();
     for level in (1..=set.meta.height).rev() {
-        // Of the last stretch that begins before the place: its members are counted on the level below.
+        // Of the last interval that begins before the place: its members are counted on the level below.
         let mut last = 0;
         intervals(set, view, level, &from.clone(), &mut |begin, count| {
             if begin >= place {
@@ -261,7 +261,7 @@ pub(crate) fn boundary(
     let mut from = Vec::new();
     for level in (1..=set.meta.height).rev() {
         intervals(set, view, level, &from.clone(), &mut |begin, _| {
-            // The first stretch begins before all members.
+            // The first interval begins before all members.
             if !begin.get(8..).is_none_or(passed) {
                 return ControlFlow::Break(());
             }
@@ -322,7 +322,7 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
     }
 }
 
-/// Makes an empty set keep its counts where stretches begin.
+/// Makes an empty set keep its counts where intervals begin.
 #[cfg(test)]
 pub(crate) fn use_opening_counts(set: &mut Collection, txn: &mut Txn<'_>) {
     (set.meta.height, set.meta.closing) = (1, false);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_stored_where_stretches_end_or_in_old_sets_where_they_begin() {
+    fn counts_are_stored_where_intervals_end_or_in_old_sets_where_they_begin() {
         let members = members();
         let (plain, high) = (&members[..3], &members[8]);
         let place = |score, member: &str| place(score, member.as_bytes());

@@ -1,6 +1,6 @@
 //! Strings, in one record or in pieces.
 //!
-//! A long string is stored in pieces of [`PIECE_BYTES`], so changing or reading a part costs as much as
+//! A large string is stored in pieces of [`PIECE_BYTES`], so changing or reading a part costs as much as
 //! the part. Its own record holds version and length:
 //!
 //! ```text
@@ -478,7 +478,7 @@ impl Edit {
     /// Begins a string that was not in pieces, or is new.
     ///
     /// If it replaces another string in pieces, it removes as many old pieces as it writes new ones. So a
-    /// long value that is set again and again leaves nothing to the sweep.
+    /// large value that is set again and again leaves nothing to the sweep.
     fn begin(&self, call: &mut Call<'_, '_>) -> Large {
         let (version, length) = (call.fresh_version(), self.length);
         let record = call.contains(&self.key).then(|| call.txn.get(&self.key));
@@ -735,7 +735,7 @@ mod tests {
             let garbage = if replies { count } else { 0 };
             assert_eq!(sweep(&mut keyspace), garbage, "{replace}");
         }
-        // Replacing a long string by another one leaves at most the pieces by which the new one is shorter.
+        // Replacing a large string by another one leaves at most the pieces by which the new one is shorter.
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
         sweep(&mut keyspace);
         keyspace.run_args(&command(&[b"SET", b"k", &value]));
@@ -759,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_string_in_one_record_is_read_and_cut_by_its_first_edit() {
+    fn a_large_string_in_one_record_is_read_and_cut_by_its_first_edit() {
         let mut keyspace = Keyspace::new();
         let value = filling(3 * WHOLE_BYTES_MAX, 2);
         let mut value = value.to_vec();
@@ -792,7 +792,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_never_parts_them() {
+    fn a_split_never_separates_them() {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
         let slot = keys::slot(b"k");

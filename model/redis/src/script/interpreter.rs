@@ -67,7 +67,7 @@ const LIBRARY: &str = "@user_function";
 
 /// Steps that a library may take while it is loaded: half a second.
 const LOADING_STEPS: u64 = 1_000_000;
-/// The time that it may take, ns. Steps miss the cost of an instruction that goes through a long string.
+/// The time that it may take, ns. Steps miss the cost of an instruction that goes through a large string.
 const LOADING_NS: u64 = 5_000_000_000;
 
 const LATE: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";

@@ -1,6 +1,6 @@
 //! `SCRIPT KILL`.
 //!
-//! Invariant: it ends the scripts of this process that run for long at that moment, and no others. A script runs for long
+//! Invariant: it ends the scripts of this process that are slow at that moment, and no others. A script is slow
 //! if it has a thread that nobody waits for, or has called many commands over several ranges.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ static KILLS: AtomicU64 = AtomicU64::new(0);
 /// How many [`Slow`] exist.
 static SLOW: AtomicUsize = AtomicUsize::new(0);
 
-/// Ends the scripts of this process that run for long, and returns how many there were. They have no effect.
+/// Ends the slow scripts of this process, and returns how many there were. They have no effect.
 pub fn kill() -> usize {
     let slow = SLOW.load(Ordering::Acquire);
     if slow > 0 {
@@ -19,11 +19,11 @@ pub fn kill() -> usize {
     slow
 }
 
-/// Counts a script that runs for long, until it is dropped.
+/// Counts a slow script, until it is dropped.
 #[derive(Debug)]
 pub(super) struct Slow(pub Since);
 
-/// The moment since which a script runs for long.
+/// The moment since which a script is slow.
 #[derive(Clone, Copy, Debug)]
 pub struct Since(u64);
 

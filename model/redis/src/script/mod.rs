@@ -14,7 +14,7 @@
 //! function's name ([`called`]). The library is loaded for each call.
 //!
 //! Files: [`interpreter`] runs scripts, [`convert`] turns replies into values and back, `prelude.lua` has what scripts see.
-//! [`allowlist`] has the functions that scripts can reach, and [`metered`] enforces their bounds. [`mod@kill`] ends long scripts.
+//! [`allowlist`] has the functions that scripts can reach, and [`metered`] enforces their bounds. [`mod@kill`] ends slow scripts.
 //! The libraries are [`bits`], [`json`], [`msgpack`] and [`packing`].
 //!
 //! Invariants:
@@ -510,7 +510,7 @@ struct InRange<'e, 'v> {
     commands: u64,
     /// The script has asked for a key of another range, or about nodes.
     is_outside: bool,
-    /// The script has called a command that the disk has no room for.
+    /// The script has called a command that the disk has no space for.
     is_refused: bool,
 }
 

@@ -26,7 +26,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// Suspends a script at a command. The script gets the reply, or `None` if it must end.
 pub(super) type Pause = Yielder<Option<Bytes>, Progress>;
 
-/// The claim of one try of a script to its place. Dropping it ends the suspended script.
+/// Reserves a place for one try of a script. Dropping it ends the suspended script.
 #[derive(Debug, Default)]
 pub(super) struct Ticket(Arc<()>);
 

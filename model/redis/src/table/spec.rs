@@ -18,11 +18,11 @@ use bytes::Bytes;
 pub enum Scope {
     /// The router itself, at once: the command concerns the connection or the front door, not the data.
     Connection,
-    /// The router itself, in its turn: the answer may need other stores, or a walk through keys.
+    /// The router itself, in its turn: the answer may need other stores, or a keyspace scan.
     Node,
     /// The leader of the range in which the keys lie, in one evaluation. For keys in several ranges, see [`Spec::plan`].
     Data,
-    /// The router walks all ranges with the paged commands of [`paging`](crate::internal::paging).
+    /// The router scans all ranges with the paged commands of [`paging`](crate::internal::paging).
     Keyspace,
 }
 

@@ -1,4 +1,4 @@
-//! Random commands on long strings. Lengths and offsets lie around the places where strings are cut into pieces.
+//! Random commands on large strings. Lengths and offsets lie around the places where strings are cut into pieces.
 
 use super::grammar::Rng;
 use bytes::Bytes;

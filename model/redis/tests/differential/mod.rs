@@ -327,7 +327,7 @@ fn the_model_answers_as_redis_does() {
 }
 
 #[test]
-fn long_strings_answer_as_in_redis() {
+fn large_strings_answer_as_in_redis() {
     run_all(LONG_SEQUENCES, run_long);
 }
 
@@ -414,7 +414,7 @@ fn sequence(seed: u64) -> Vec<Command> {
     (0..COMMANDS_PER_SEQUENCE).map(command).collect()
 }
 
-/// As [`run`], with long strings.
+/// As [`run`], with large strings.
 fn run_long(server: &mut Server, seed: u64) -> Option<String> {
     let mut rng = Rng::new(seed);
     let mut commands = long::first();

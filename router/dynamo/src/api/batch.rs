@@ -291,8 +291,8 @@ async fn send<B: Backend>(
     }
 }
 
-/// Carries out `parts`, in all their ranges at once. Returns the parts that were carried out, with their
-/// results, and those that are left. Deletions are sent apart from other writes, because a range whose
+/// Carries out `parts`, in all their ranges at once. Returns the items that were carried out, with their
+/// results, and those that are left. Deletions are sent separately from other writes, because a range whose
 /// disk is full carries out nothing else.
 async fn run<'p, B: Backend>(
     backend: &B,

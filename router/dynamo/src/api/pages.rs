@@ -1,4 +1,4 @@
-//! Query and Scan: walks over the ranges of a table or an index, in pages.
+//! Query and Scan: both read the ranges of a table or an index, in pages.
 
 use super::items::usable;
 use super::items_text;
@@ -34,7 +34,7 @@ const SEGMENTS_MAX: i64 = 1_000_000;
 
 const INVALID_START: &str = "The provided starting key is invalid";
 
-/// How often a walk may reach a range that is not the expected one.
+/// How often a scan may reach a range that is not the expected one.
 const ASTRAY_MAX: u32 = 16;
 
 /// `Query`: a page of the items with one partition key.
@@ -407,7 +407,7 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
     after(bounds.clone(), Some(key.clone()), reverse).is_empty()
 }
 
-/// Walks over as many ranges as one page takes.
+/// Scans as many ranges as one page takes.
 pub async fn walk<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
     let mut left = page;
     let mut all = PageFound::default();

@@ -30,7 +30,7 @@ pub struct Single {
     pub verb: Verb,
     pub table: String,
     pub key: Item,
-    /// As GetItem, PutItem and so on take it, and as a part of a transaction.
+    /// As GetItem, PutItem and so on take it, and as an operation of a transaction.
     pub request: Json,
     /// Which parts of the item are answered.
     pub columns: Columns,

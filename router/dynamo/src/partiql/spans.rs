@@ -1,4 +1,4 @@
-//! Finds the stretches of partitions that a `SELECT` must read.
+//! Finds the spans of partitions that a `SELECT` must read.
 //!
 //! Invariants: every item that fulfils the `WHERE` lies in a span, and no item lies in two. A span may hold other items
 //! as well, so the `WHERE` is still evaluated for each.

@@ -9,12 +9,12 @@
 //! | `MSETNX` | does any key exist? then `MSET` |
 //! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
 //! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
-//! | `RENAME RENAMENX COPY` | the value, as a [parcel]; then it is put there |
+//! | `RENAME RENAMENX COPY` | the value, [serialized]; then it is put there |
 //! | `…STORE BITOP PFMERGE` | the result, made where all sources are, or here over their records; then it is put there |
 //! | `LMOVE RPOPLPUSH SMOVE LMPOP ZMPOP BLPOP …` | what would move, and the types; then it is removed here and added there |
 //! | `XREAD` | the same command for the keys of each range |
 //! | `XREADGROUP` | do all groups exist? then as `XREAD` |
-//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [walk](KeyspaceScan) through all ranges |
+//! | `KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL` | the pages of a [keyspace scan](KeyspaceScan) through all ranges |
 //! | `EVAL` | the pieces of each command that the [script](Rerun) calls |
 //!
 //! Invariant: a command that answers an error has written nothing. So everything that may fail is asked before the last
@@ -61,7 +61,7 @@ pub enum Round {
     GiveUp(Bytes),
     /// A script was killed. Its writes must be undone, and this is its reply.
     Killed(Bytes),
-    /// It takes long to go on. It is to be asked again on another thread, without replies.
+    /// Its next step is slow. It is to be asked again on another thread, without replies.
     Offload,
     /// A script has called this command, which [asks about nodes](script::asks_nodes). It goes on with the reply.
     Inquire(Protocol, Vec<Bytes>),
@@ -105,7 +105,7 @@ struct Script {
     current: Option<Execution>,
     /// It waits for what nodes answer.
     inquires: bool,
-    /// It computes for long.
+    /// Its computation is slow.
     is_slow: bool,
     /// It is on a thread where it may do so.
     is_offloaded: bool,
@@ -166,7 +166,7 @@ impl Execution {
         }
     }
 
-    /// Whether it is on a [walk](KeyspaceScan). What it finds must be locked, gaps included.
+    /// Whether it is in a [keyspace scan](KeyspaceScan). What it finds must be locked, gaps included.
     pub fn scans_keyspace(&self) -> bool {
         let script = self.script.as_ref();
         let current = script.and_then(|script| script.current.as_ref());

@@ -391,7 +391,7 @@ impl Commands {
         Ok(())
     }
 
-    /// What the client gets if a range has refused its part with this reply.
+    /// What the client gets if a range has refused its pieces with this reply.
     fn refusal(&self, reply: Bytes) -> Next {
         Next::Reply(match parse::bulk(&reply) {
             // A watched key has changed.

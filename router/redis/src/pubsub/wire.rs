@@ -49,7 +49,7 @@ pub enum Ask {
     LoadScript(Bytes),
     /// Makes the node forget all scripts. Answered with 1.
     FlushScripts,
-    /// Ends the scripts that run for long, and asks how many there were.
+    /// Ends the slow scripts, and asks how many there were.
     KillScripts,
     /// Makes the node read the functions again before it uses one. Answered with 1.
     ForgetFunctions,

@@ -1,4 +1,4 @@
-//! Clients that send commands and do not read the replies.
+//! Backpressure on clients that send commands and do not read the replies.
 //!
 //! A client may write a whole pipeline before it reads. So the door goes on reading while replies wait, up to
 //! [`Config::replies_bytes`](crate::session::Config::replies_bytes). Above that it reads nothing until some replies are
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_begins_anew_with_each_byte_that_is_taken() {
+    fn the_timeout_begins_anew_with_each_byte_that_is_taken() {
         let mut backlog = Backlog::default();
         let mut ends = |is_stuck, took_some, now_ms| {
             backlog.note(is_stuck, took_some, now_ms);

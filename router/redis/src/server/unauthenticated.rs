@@ -1,4 +1,4 @@
-//! Limits for a client that has not logged in.
+//! Pre-authentication limits: admission control for a client that has not logged in.
 //!
 //! It has [`Config::login_ms`](crate::session::Config::login_ms), and [`BYTES_MAX`] of requests and replies together.
 //! Only the first [`OWN_BYTES`] are its own; the rest comes out of [`SHARED_BYTES`] for all such clients. If the door is

@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// Limits and timeouts of a Redis door.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// How long a command may go without an answer, in milliseconds. A walk has this time for each
+    /// How long a command may go without an answer, in milliseconds. A keyspace scan has this time for each
     /// page.
     pub deadline_ms: u64,
     /// Most unanswered commands of one connection. With so many, the door reads no more from it.
@@ -43,13 +43,13 @@ pub struct Config {
     pub replies_bytes: usize,
     /// Most bytes of one reply of `KEYS`.
     pub keys_reply_bytes_max: usize,
-    /// Bytes of a long value in one request to its range: a few [pieces](rangekv_model_redis::layout::text::PIECE_BYTES),
+    /// Bytes of a large value in one request to its range: a few [pieces](rangekv_model_redis::layout::text::PIECE_BYTES),
     /// which fit into one entry of the log.
     pub upload_chunk_bytes: usize,
     /// The longest string that is fetched in one answer if commands follow its `GET`, in bytes. If none follow, the
     /// bound is [`Limits::large_bytes_min`].
     pub whole_reply_bytes_max: usize,
-    /// Most bytes of all strings that are fetched in parts or wait for slow clients. A single string may be longer.
+    /// Most bytes of all strings that are fetched in chunks or wait for slow clients. A single string may be longer.
     pub downloads_bytes_max: usize,
     /// Most connections at a time.
     pub clients_max: usize,
@@ -89,7 +89,7 @@ pub enum ClusterMode {
 
 impl Config {
     /// Most bytes in the buffers of all clients together. Above that, the connections with the largest buffers are
-    /// closed. Strings that are fetched in parts don't count: see [`downloads_bytes_max`](Self::downloads_bytes_max).
+    /// closed. Strings that are fetched in chunks don't count: see [`downloads_bytes_max`](Self::downloads_bytes_max).
     pub fn clients_bytes_max(&self) -> usize {
         self.replies_bytes.saturating_mul(2)
     }

@@ -153,7 +153,7 @@ pub(crate) enum Stage {
     Running(Box<dyn Job>),
     /// Ranges have answered a `WATCH` or an `EXEC` with this. The reply is made when the command is the first.
     Answered(Bytes),
-    /// The reply is a long string, whose rest waits for the client.
+    /// The reply is a large string, whose rest waits for the client.
     Streaming(Box<Streamed>),
     /// The reply waits for the replies before it.
     Done(Bytes),
@@ -229,7 +229,7 @@ impl Entry {
         Some((self.command.as_mut()?, job))
     }
 
-    /// The rest of the reply, if that is a long string.
+    /// The rest of the reply, if that is a large string.
     pub fn streamed(&mut self) -> Option<&mut Streamed> {
         match &mut self.stage {
             Stage::Streaming(streamed) => Some(streamed),
@@ -622,7 +622,7 @@ impl Pipeline {
         matches!(stage, Some(Stage::Running(_)))
     }
 
-    /// What the commands behind this one may have done to a record key. Long strings that are still to be fetched have not
+    /// What the commands behind this one may have done to a record key. Large strings that are still to be fetched have not
     /// read it yet.
     pub fn access_behind(&self, number: u64, key: &Bytes) -> Access {
         let behind = self.entries.iter().skip((number + 1 - self.first) as usize);

@@ -196,7 +196,7 @@ impl Session {
             },
             Some(Stage::Running(_)) => self.calls.lookup(&call.key),
             None if self.is_arriving(number) => self.calls.lookup(&call.key),
-            // It is a part of an upload that was given up.
+            // It is a chunk of an upload that was given up.
             _ => return None,
         };
         self.calls.start_for_outcome(call, route, now_ms, stores)

@@ -341,7 +341,7 @@ impl Inner {
         })
     }
 
-    /// What this leader knows of a part. If there is nothing, there never will be.
+    /// What this leader knows of a participant. If there is nothing, there never will be.
     fn probe(&mut self, id: Id, range: RangeId, address: &ParticipantAddress) -> Known {
         if let Some(record) = self.locks.anchors.get(&(address.anchor.clone(), id)) {
             return if record.is_committed {

@@ -10,7 +10,7 @@ thread_local! {
     static LIBRARIES: RefCell<Map> = const { RefCell::new(Map::new()) };
 /// The records of users, and whether the door has yet to be told.
 static USERS: RefCell<(Records, bool)> = const { RefCell::new((Records::new(), false)) };
-    /// Errands that are done. `World::step` tells the session.
+    /// Node requests that are done. `World::step` tells the session.
     pub static NODE_REPLIES: RefCell<Vec<(u64, Response)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -31,7 +31,7 @@ pub fn replicate(door: &Door) {
     });
 }
 
-/// Changes the records of users and settings, for the errand with this token.
+/// Changes the records of users and settings, for the node request with this token.
 fn change_records(token: u64, apply: impl FnOnce(&mut Records) -> Result<Bytes, String>) {
     let reply = USERS.with_borrow_mut(|(records, are_new)| {
         *are_new = true;

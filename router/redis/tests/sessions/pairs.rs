@@ -119,7 +119,7 @@ fn every_pair_of_jobs_keeps_its_order_across_a_split() {
                 let mut found = replies(&mut world, Some(split_ms));
                 split(&world);
                 found.extend(one_by_one(&mut world, PROBES));
-                // These were sent before the string was known to be long. The script might have written it. The second
+                // These were sent before the string was known to be large. The script might have written it. The second
                 // `GET` has read it, so the first can't take a later moment after the split.
                 if *first == "download"
                     && matches!(*second, "one range, a script" | "download")

@@ -52,7 +52,7 @@ fn a_script_keeps_its_place_in_a_pipeline_when_its_range_is_split() {
 }
 
 #[test]
-fn what_walks_the_keyspace_keeps_its_place_in_a_pipeline() {
+fn a_keyspace_scan_keeps_its_place_in_a_pipeline() {
     let script = |text| vec![vec!["EVAL", text, "0"]];
     let multi = |command| vec![vec!["MULTI"], vec![command], vec!["EXEC"]];
     let removals = [
@@ -136,7 +136,7 @@ fn keys_that_follow_their_number_route_a_command() {
 }
 
 #[test]
-fn sets_in_several_ranges_are_read_together() {
+fn sets_are_read_across_ranges() {
     let mut apart = World::new(12, 3, Faults::default());
     let mut together = World::new(12, 3, Faults::default());
     let all = [

@@ -78,7 +78,7 @@ fn readers_wait_for_what_comes_after_their_command() {
 }
 
 #[test]
-fn streams_of_several_ranges_are_read_together() {
+fn streams_are_read_across_ranges() {
     let mut world = World::new(52, 3, Faults::default());
     split(&world);
     let found = "*2 *2 $1 a *1 *2 $3 1-0 *2 $1 f $1 v *2 $1 c *1 *2 $3 2-0 *2 $1 f $1 w ";

@@ -157,7 +157,7 @@ fn connections_end_with_their_channel_or_their_user() {
 }
 
 #[test]
-fn no_part_of_a_forbidden_long_value_is_sent() {
+fn no_chunk_of_a_forbidden_large_value_is_sent() {
     let mut world = world();
     let value = "x".repeat(2 << 20);
     let request = format!(

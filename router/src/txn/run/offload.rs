@@ -1,4 +1,4 @@
-//! Runs a transaction's long computations on another thread, so that the door's other connections go on.
+//! Runs a transaction's slow computations on another thread, so that the door's other connections go on.
 //!
 //! The work is with that thread meanwhile. The run does nothing until it has it back.
 
@@ -10,7 +10,7 @@ use rangekv_model::memory::guarded;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// To go through more bytes of replies than this takes long.
+/// Processing more bytes of replies than this counts as slow.
 const LARGE_BYTES: usize = 1 << 20;
 
 /// The work, unless another thread has it.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Run {
-    /// The commands of each part. Commands that only look are evaluated one by one. `Err`: ranges whose leaders are not
+    /// The commands of each participant. Commands that only look are evaluated one by one. `Err`: ranges whose leaders are not
     /// known.
     pub(super) fn share(&mut self, asks: &[Ask], looks: bool) -> Result<Vec<Share>, Vec<Unknown>> {
         let mut shares: Vec<Share> = Vec::with_capacity(asks.len());
@@ -98,10 +98,10 @@ impl Run {
         }
     }
 
-    /// A `Prepare` for each part, also for those without further commands.
+    /// A `Prepare` for each participant, also for those without further commands.
     pub(super) fn prepares(&mut self, asks: &[Ask], mut shares: Vec<Share>) -> Vec<Letter> {
         let id = self.id();
-        // The head is the part whose anchor is the first of all.
+        // The head is the participant whose anchor is the first of all.
         let mut addresses = self.addresses(|_| true);
         addresses.sort_by(|a, b| a.anchor.cmp(&b.anchor));
         let head = addresses.first().cloned();
@@ -131,7 +131,7 @@ impl Run {
         sends
     }
 
-    /// The part that holds these units. If its leader is unknown, its route as far as it is known.
+    /// The participant that holds these units. If its leader is unknown, its route as far as it is known.
     pub(super) fn participant(
         &mut self,
         units: &[(Bytes, bool)],

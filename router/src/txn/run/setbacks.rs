@@ -67,7 +67,7 @@ impl Run {
         }
     }
 
-    /// A leader has not carried out a step or prepared a part, and never will.
+    /// A leader has not carried out a step or prepared a participant, and never will.
     pub(super) fn not_taken(
         &mut self,
         asked: SentTo,

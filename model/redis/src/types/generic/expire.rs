@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn walks_skip_expired_keys_without_removing_them() {
+    fn keyspace_scans_skip_expired_keys_without_removing_them() {
         let mut keyspace = Keyspace::new();
         keyspace.run("MSET a 1 b 2");
         keyspace.run("PEXPIRE a 5");

@@ -2,7 +2,7 @@
 //! [`bitfield`](super::bitfield).
 //!
 //! Bit 0 is the most significant bit of the first byte. A write extends the string with zeros if
-//! necessary, and keeps the key's expiry. Parts of a long string that were never written are skipped.
+//! necessary, and keeps the key's expiry. Parts of a large string that were never written are skipped.
 
 use super::STRING_BYTES_MAX;
 use crate::call::{Call, Outcome};

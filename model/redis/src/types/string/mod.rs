@@ -25,7 +25,7 @@ pub(super) use string_type::Strings;
 pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// The most bytes of strings in one reply. It does not apply to `GET`, whose reply the router
-/// [fetches](crate::internal::download) in parts.
+/// [fetches](crate::internal::download) in chunks.
 const ANSWERED_BYTES_MAX: u64 = crate::reply::BYTES_MAX as u64;
 
 const ANSWER_TOO_LONG: CommandError = CommandError::Of(
@@ -51,7 +51,7 @@ fn get_record(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     let Some(value) = call.read(key) else {
         return Ok(reply::nil(call.protocol));
     };
-    // Strings in one record are read most often, and take the shortest way.
+    // Strings in one record are read most often, and take the fast path.
     if value.kind == Kind::String {
         return Ok(reply::bulk(value.payload()));
     }

@@ -473,7 +473,7 @@ mod tests {
         grow_and_decay(Keyspace::new(), BTreeMap::new());
     }
 
-    /// Their counts stand where stretches begin, for good.
+    /// Their counts stand where intervals begin, for good.
     #[test]
     fn counts_of_old_sets_hold_as_well() {
         let mut keyspace = Keyspace::new();

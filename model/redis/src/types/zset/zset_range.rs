@@ -56,7 +56,7 @@ enum MemberRange {
 /// From this number on, the members to remove are counted by their ranks.
 const COUNTED_MIN: usize = 1000;
 
-/// A stretch of places, `[from, to)`.
+/// An interval of places, `[from, to)`.
 type Interval = (Vec<u8>, Vec<u8>);
 
 fn parse_score(text: &[u8]) -> Result<(f64, bool), CommandError> {
@@ -492,7 +492,7 @@ pub(crate) fn zremrange(call: &mut Call<'_, '_>, by: By) -> Outcome {
     Ok(reply::int(count as i64))
 }
 
-/// Replaces the whole set by a new one that has the members outside a stretch. The old records become garbage.
+/// Replaces the whole set by a new one that has the members outside an interval. The old records become garbage.
 fn keep_others(call: &mut Call<'_, '_>, set: &Collection, from: &[u8], to: &[u8]) {
     let mut kept = Vec::new();
     for interval in [(&[][..], from), (to, EVERYTHING)] {

@@ -103,7 +103,7 @@ impl Session {
         Ok(reply.finish())
     }
 
-    /// The errand of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
+    /// The node request of `ACL SETUSER` or `ACL DELUSER`. The error is the reply.
     pub(crate) fn change_users(
         &mut self,
         command: &Pending,

@@ -1,6 +1,6 @@
 //! `CONFIG`: the cluster's [settings], and fixed values that clients look up.
 //!
-//! `CONFIG SET` is an errand: it is answered when the change is replicated. `requirepass` changes the user `default`.
+//! `CONFIG SET` is a node request: it is answered when the change is replicated. `requirepass` changes the user `default`.
 //! Errors are those of Redis.
 
 use super::cluster::{NodeRequest, Start};

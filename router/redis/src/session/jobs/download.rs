@@ -1,7 +1,7 @@
-//! Long strings on their way out: fetched in parts that together show the string as it was at one moment, see
+//! Large strings on their way out: fetched in chunks that together show the string as it was at one moment, see
 //! [`download`].
 //!
-//! If a string is long, the range's answer to `GET` says only that. When all earlier replies have gone out, the string
+//! If a string is large, the range's answer to `GET` says only that. When all earlier replies have gone out, the string
 //! is fetched page by page, and then sealed or mended. Only then is its first byte sent, since a reply can't be taken
 //! back. The string stays in its pages, is never copied into one buffer, and is sent as the client reads.
 //!
@@ -37,13 +37,13 @@ const PAGES_PER_TURN: u32 = 4;
 const STREAMED_BYTES: usize = 256 << 10;
 /// How often a fetch may begin. It begins again if the string is replaced meanwhile.
 const BEGINNINGS_MAX: u32 = 4;
-/// Time between two checks for room, in milliseconds.
+/// Time between two tries to reserve memory, in milliseconds.
 const RESERVE_EVERY_MS: u64 = 20;
 
 const OVERTAKEN: &str = "TRYAGAIN the string is long, and was written while commands for its key were sent behind this \
                          GET: send them when GET is answered";
 
-/// The strings that a door fetches in parts.
+/// The strings that a door fetches in chunks.
 pub(crate) struct Downloading {
     /// Bytes of the strings that are under way.
     pool: Arc<FixedPool>,
@@ -60,7 +60,7 @@ impl Downloading {
         }
     }
 
-    /// Reserves room for a string, if there is enough. A single string always gets room.
+    /// Reserves memory for a string, if there is enough. A single string always gets its reservation.
     fn reserve(&self, bytes: usize) -> Option<Reservation> {
         Reservation::of(self.pool.clone(), bytes)
     }
@@ -79,7 +79,7 @@ pub(crate) struct Download {
     reservation: Option<Reservation>,
     /// When the next request is due; `None` while one is unanswered.
     due_ms: Option<u64>,
-    /// The fetch fails if there is no room by this time.
+    /// The fetch fails if there is no memory for it by this time.
     deadline_ms: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ enum Next {
 }
 
 impl Download {
-    /// Takes in a range's answer to `GET`: the string is long. `overtaken`: a command behind the `GET` has read the key.
+    /// Takes in a range's answer to `GET`: the string is large. `overtaken`: a command behind the `GET` has read the key.
     #[cold]
     pub(crate) fn start(answer: Fetched, overtaken: bool) -> Stage {
         let Fetched::Large { length, stamp } = answer else {
@@ -136,7 +136,7 @@ impl Download {
         }
     }
 
-    /// Requests the next part of the string, if there is memory for it.
+    /// Requests the next chunk of the string, if there is memory for it.
     fn ask_for_chunk(&mut self, cx: &mut JobContext<'_>) -> Step {
         let busy = |why: &str| Step::Reply(door_error(&DoorError::Busy(why.into())));
         let (door, now_ms) = (cx.door, cx.now_ms);
@@ -184,7 +184,7 @@ impl Download {
 
     fn answered(&mut self, answer: Answer) -> Step {
         let Answer::Large(answer) = answer else {
-            // The key holds no long string any more.
+            // The key holds no large string any more.
             return Step::Reply(answer.into_reply().1);
         };
         match (self.next, answer) {
@@ -247,7 +247,7 @@ impl Job for Download {
         self.due_ms.filter(|_| is_first)
     }
 
-    /// Requests parts until a request is unanswered, the string is complete, or other connections are due.
+    /// Requests chunks until a request is unanswered, the string is complete, or other connections are due.
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
         for _ in 0..PAGES_PER_TURN {
             if self
@@ -265,13 +265,13 @@ impl Job for Download {
     }
 }
 
-/// The rest of a reply that is a long string.
+/// The rest of a reply that is a large string.
 pub(crate) struct Streamed {
     length: u64,
     /// Bytes of the string that were sent; `None` before its length was sent.
     at: Option<u64>,
     pieces: BTreeMap<u32, Bytes>,
-    /// Keeps the room as long as the pieces exist.
+    /// Keeps the memory reserved as long as the pieces exist.
     _reservation: Option<Reservation>,
 }
 
@@ -322,7 +322,7 @@ impl Session {
         })
     }
 
-    /// Whether the first command's reply is a long string, more of which fits into the buffer.
+    /// Whether the first command's reply is a large string, more of which fits into the buffer.
     #[inline]
     pub(crate) fn can_stream(&self) -> bool {
         let (is_streaming, buffer) = (self.is_streaming(), &self.output.buffer);
@@ -332,7 +332,7 @@ impl Session {
         is_streaming && buffer.is_empty()
     }
 
-    /// Whether the first command's reply is a long string that is being sent.
+    /// Whether the first command's reply is a large string that is being sent.
     #[inline]
     pub(crate) fn is_streaming(&self) -> bool {
         matches!(self.pipeline.first_stage(), Some(Stage::Streaming(_)))
@@ -343,7 +343,7 @@ impl Session {
         self.pipeline.len() > 1 || self.input.uploads.is_some()
     }
 
-    /// Bytes of replies up to which a long string is added to them. A client may send more commands before it reads. If
+    /// Bytes of replies up to which a large string is added to them. A client may send more commands before it reads. If
     /// it does, the string must not hold them up, and counts like any other reply.
     fn streamed_bytes(&self) -> usize {
         if self.is_followed() {
@@ -355,7 +355,7 @@ impl Session {
         }
     }
 
-    /// Adds more of the first command's long string to the buffer. Returns whether the string is complete.
+    /// Adds more of the first command's large string to the buffer. Returns whether the string is complete.
     #[cold]
     pub(crate) fn stream_first(&mut self, now_ms: u64) -> bool {
         let (first, bytes_max) = (self.pipeline.first(), self.streamed_bytes());

@@ -1,9 +1,9 @@
-//! `FLUSHDB` and `FLUSHALL` outside of transactions: a [walk](super::keyspace_scan) for each range, many at a time.
+//! `FLUSHDB` and `FLUSHALL` outside of transactions: a [keyspace scan](super::keyspace_scan) for each range, many at a time.
 //!
-//! The command begins as one walk. Before a walk asks for a page, it hands the keys behind that range to a new walk.
+//! The command begins as one scan. Before a scan asks for a page, it hands the keys behind that range to a new scan.
 //!
 //! Invariants:
-//! - The walks' stretches are disjoint, and each page names the end of its stretch. So no key is removed twice, even if
+//! - The scans' spans are disjoint, and each page names the end of its span. So no key is removed twice, even if
 //!   ranges merge meanwhile.
 //! - The reply waits for all pages that were asked for. So it never precedes a removal, unless it is `UNKNOWN`.
 
@@ -28,9 +28,9 @@ pub(crate) struct Flush {
     name: &'static str,
     /// A page has arrived, so more may be asked for.
     may_ask: bool,
-    /// Walks whose next page is to be asked for.
+    /// Scans whose next page is to be asked for.
     due: VecDeque<KeyspaceScan>,
-    /// Walks that wait for a page, by the part of their call.
+    /// Scans that wait for a page, by the `part` of their call's id.
     asked: BTreeMap<u32, KeyspaceScan>,
     calls: u32,
     may_have_removed: bool,

@@ -1,8 +1,8 @@
-//! Commands that are split into a part per range, and whose reply is merged from the replies of the
-//! parts: `MGET`, sums such as `DEL`, and commands that combine values, such as `LCS` and `SUNION`.
+//! Scatter-gather: commands that are split into a sub-command per range, and whose reply is merged from the replies of the
+//! sub-commands: `MGET`, sums such as `DEL`, and commands that combine values, such as `LCS` and `SUNION`.
 //! The values of the latter are fetched and combined here.
 //!
-//! The parts are steps of a transaction across ranges ([`crate::cross_range`]), which makes the command atomic.
+//! The sub-commands are steps of a transaction across ranges ([`crate::cross_range`]), which makes the command atomic.
 
 use crate::reply as parse;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How the replies to the parts are merged.
+/// How the replies to the sub-commands are merged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Merge {
     /// Elements in the order of the keys.
@@ -30,7 +30,7 @@ pub(crate) enum Merge {
     Records,
 }
 
-/// A command in parts.
+/// A command that is split into sub-commands.
 #[derive(Debug)]
 pub(crate) struct Gather {
     merge: Merge,
@@ -42,7 +42,7 @@ pub(crate) struct Gather {
     positions: Vec<usize>,
     parts: Vec<SubCommand>,
     unanswered: usize,
-    /// An error reply to a part, which becomes the reply to the whole command.
+    /// An error reply to a sub-command, which becomes the reply to the whole command.
     failed: Option<Bytes>,
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn take_records(all: &mut BTreeMap<Bytes, Bytes>, reply: &Bytes) -> O
 }
 
 impl Gather {
-    /// A command without parts yet.
+    /// A command without sub-commands yet.
     pub fn new(merge: Merge, spec: &Spec, db: u8, protocol: Protocol, args: Vec<Bytes>) -> Self {
         let positions = spec::keys(spec, &args).collect();
         Gather {
@@ -122,10 +122,10 @@ impl Gather {
         }
     }
 
-    /// Adds a part over the keys with these indexes. Returns the arguments of its command.
+    /// Adds a sub-command over the keys with these indexes. Returns the arguments of its command.
     pub fn add(&mut self, of: Vec<u32>) -> Vec<Bytes> {
         let args: Vec<Bytes> = match self.merge {
-            // A part of LCS has one key. LCS is not split if one range holds both keys.
+            // A sub-command of LCS has one key. LCS is not split if one range holds both keys.
             Merge::Lcs => {
                 vec![
                     Bytes::from_static(b"GET"),
@@ -148,7 +148,7 @@ impl Gather {
         args
     }
 
-    /// Takes in the reply to a part. Returns the whole reply if it was the last part.
+    /// Takes in the reply to a sub-command. Returns the whole reply if it was the last sub-command.
     pub fn answer(&mut self, part: u32, reply: Bytes) -> Option<Bytes> {
         if parse::is_error(&reply) {
             let reply = match self.merge {

@@ -1,10 +1,10 @@
 //! Commands over a whole keyspace (`KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB`, `FLUSHALL`). They
 //! visit the ranges in key order, page by page. `SCAN` is in [`super::scan`], the last section of
-//! `INFO` in [`super::keyspace`]. [`super::flush`] runs many walks at a time.
+//! `INFO` in [`super::keyspace`]. [`super::flush`] runs many scans at a time.
 //!
-//! A walk consists of its position (a record key) and the results so far. Each page is requested
+//! A keyspace scan consists of its position (a record key) and the results so far. Each page is requested
 //! from the range that holds the position at that moment, and the next page begins where it ended.
-//! A split, merge or move during the walk changes which store is asked, never which keys the walk
+//! A split, merge or move during the scan changes which store is asked, never which keys the scan
 //! has covered.
 //!
 //! In a transaction across ranges and in scripts, the pages are steps of the transaction ([`crate::cross_range`]).
@@ -36,23 +36,23 @@ use rangekv_router::stores::Stores;
 
 /// Most records that one page visits. Bounds how long the page occupies a worker.
 const PAGE_RECORDS: u32 = 2_000;
-/// As [`PAGE_RECORDS`], for walks through one slot. Most slots are small.
+/// As [`PAGE_RECORDS`], for scans through one slot. Most slots are small.
 const SLOT_PAGE_RECORDS: u32 = 500;
 
 /// Most bytes of a reply to `KEYS` in a transaction.
 const KEYS_BYTES_MAX: usize = 64 << 20;
 
-/// Pages of a walk that are evaluated on this thread before other connections get a turn.
+/// Pages of a scan that are evaluated on this thread before other connections get a turn.
 const PAGES_PER_TURN: u32 = 4;
 
-/// A walk in progress.
+/// A keyspace scan in progress.
 #[derive(Debug)]
 pub(crate) struct KeyspaceScan {
     db: u8,
     protocol: Protocol,
     /// Where the next page begins: a record key, or the start of a range.
     at: Bytes,
-    /// Where the walk ends.
+    /// Where the scan ends.
     end: Bytes,
     kind: Kind,
 }
@@ -70,7 +70,7 @@ enum Kind {
     },
     Flush {
         all: bool,
-        /// Whether pages name the walk's end.
+        /// Whether pages name the scan's end.
         names_end: bool,
     },
     Random {
@@ -157,7 +157,7 @@ impl KeyspaceScan {
         })
     }
 
-    /// As [`new`](Self::new), for a part of a transaction across ranges.
+    /// As [`new`](Self::new), for use within a cross-range transaction.
     pub fn in_transaction(
         spec: &Spec,
         args: &[Bytes],
@@ -216,8 +216,8 @@ impl KeyspaceScan {
         &self.at
     }
 
-    /// Lets a walk that removes keys end at `key`, and returns a walk through the rest. `None` if there is no rest.
-    /// `key` lies behind the walk's position, or is empty.
+    /// Lets a scan that removes keys end at `key`, and returns a scan through the rest. `None` if there is no rest.
+    /// `key` lies behind the scan's position, or is empty.
     pub(crate) fn split_off(&mut self, key: &Bytes) -> Option<KeyspaceScan> {
         let Kind::Flush { all, names_end } = &mut self.kind else {
             return None;
@@ -415,7 +415,7 @@ impl KeyspaceScan {
         Some(AfterPage::Again)
     }
 
-    /// The reply at the end of the walk; `None` if the last page gives it.
+    /// The reply at the end of the scan; `None` if the last page gives it.
     fn reply(&self) -> Option<Bytes> {
         Some(match &self.kind {
             Kind::Count { keys } => reply::int(*keys),
@@ -569,7 +569,7 @@ impl Job for Scanning {
     }
 }
 
-/// Where a walk goes on after a page: within the range, at the range's end, or not at all.
+/// Where a scan goes on after a page: within the range, at the range's end, or not at all.
 fn next_start(next: &Bytes, range_end: &Bytes, end: &Bytes) -> Option<Bytes> {
     let at = if next.is_empty() { range_end } else { next };
     (!at.is_empty() && at < end).then(|| at.clone())

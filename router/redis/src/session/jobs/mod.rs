@@ -8,7 +8,7 @@
 //! | | a try of a blocking command | calls that it might overtake | all commands |
 //! | [`cross_range`] | keys in several ranges | calls to these ranges; all calls if it may use more keys | all commands |
 //! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
-//! | [`download`] | a `GET` that has found a long string | all earlier replies | later commands |
+//! | [`download`] | a `GET` that has found a large string | all earlier replies | later commands |
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
 //! | [`node_request`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
 //! | | `PUBLISH` and other questions to all nodes | all calls | nothing; `MONITOR` and `CLIENT TRACKING` all |
@@ -94,7 +94,7 @@ pub(crate) enum Step {
     Reply(Bytes),
     /// The reply, made from the answers of nodes. The slow log and the estimate of reply sizes leave it out.
     NodeReply(Bytes),
-    /// The reply is a long string.
+    /// The reply is a large string.
     Stream(Box<Streamed>),
     /// The command has had no effect. It waits for its turn again, and keeps its deadline.
     StartAgain,

@@ -118,7 +118,7 @@ impl Scan {
         self.kind.clone()
     }
 
-    /// Takes in a page, after which the walk would go on at `next` (`None` = the walk's end).
+    /// Takes in a page, after which the scan would go on at `next` (`None` = the scan's end).
     /// Returns where it goes on; `None` = the reply is ready.
     pub fn on_page(&mut self, user_keys: Vec<Bytes>, next: Option<Bytes>) -> Option<Bytes> {
         self.pages += 1;

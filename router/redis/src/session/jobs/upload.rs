@@ -1,14 +1,14 @@
-//! Long values on their way in: sent to their range while they arrive, see [`upload`].
+//! Large values on their way in: sent to their range while they arrive, see [`upload`].
 //!
-//! The connection keeps only those parts of a value that its range has not confirmed. When the whole command has
-//! arrived, it is executed like any other, with references in place of its long values.
+//! The connection keeps only those chunks of a value that its range has not confirmed. When the whole command has
+//! arrived, it is executed like any other, with references in place of its large values.
 //!
-//! - The parts of a value are sent in order, several at a time. If the range did not take or did not confirm a part, it
-//!   is sent again, with all parts behind it. A part that arrives twice changes nothing.
-//! - A command that is too long, and that can't be sent in parts, is read to its end and refused. If the connection
+//! - The chunks of a value are sent in order, several at a time. If the range did not take or did not confirm a chunk, it
+//!   is sent again, with all chunks behind it. A chunk that arrives twice changes nothing.
+//! - A command that is too long, and that can't be sent in chunks, is read to its end and refused. If the connection
 //!   were closed in the middle, a client that is still writing would not see the error.
 //!
-//! Invariant: while a value arrives, no other command is taken in. So the calls of its parts carry the number that the
+//! Invariant: while a value arrives, no other command is taken in. So the calls of its chunks carry the number that the
 //! command will have, and all of them have ended when the command is executed.
 
 use crate::reply as parse;
@@ -26,21 +26,21 @@ use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use std::collections::VecDeque;
 
-/// Most parts of a value that are kept until they are confirmed.
+/// Most chunks of a value that are kept until they are confirmed.
 const CHUNKS_MAX: usize = 16;
-/// How often in a row sending parts may fail. Each attempt may take as long as a command.
+/// How often in a row sending chunks may fail. Each attempt may take as long as a command.
 const FAILURES_MAX: u32 = 2;
 
 /// What a connection knows of the bytes that it is receiving.
 #[derive(Default)]
 pub(crate) struct Input {
-    /// Long values of the command that is being received.
+    /// Large values of the command that is being received.
     pub uploads: Option<Box<Uploads>>,
     /// No bytes had been received behind the last command when it was taken in.
     pub is_last_received: bool,
 }
 
-/// The long values of a command that is arriving.
+/// The large values of a command that is arriving.
 #[derive(Default)]
 pub(crate) struct Uploads {
     /// References to the complete values, by their positions among the arguments.
@@ -57,16 +57,16 @@ struct Arriving {
     record: Bytes,
     /// Bytes that the client has yet to send.
     missing: usize,
-    /// The last bytes received, fewer than a part.
+    /// The last bytes received, fewer than a chunk.
     gathered: BytesMut,
-    /// Parts that are not confirmed. The first begins at `upload.length`.
+    /// Chunks that are not confirmed. The first begins at `upload.length`.
     chunks: VecDeque<Bytes>,
     /// How many of `chunks` have been sent.
     sent: usize,
     /// Calls that have not ended.
     in_flight: usize,
     calls: u32,
-    /// Reference to the confirmed bytes; `None` before the first part is confirmed.
+    /// Reference to the confirmed bytes; `None` before the first chunk is confirmed.
     upload: Option<Reference>,
     failures: u32,
 }
@@ -106,7 +106,7 @@ impl Arriving {
                     ..upload
                 });
             }
-            // The part may still be written, but that has no effect.
+            // The chunk may still be written, but that has no effect.
             Err(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))
                 if self.failures >= FAILURES_MAX =>
             {
@@ -185,7 +185,7 @@ impl Session {
         false
     }
 
-    /// Decides how a long argument is taken.
+    /// Decides how a large argument is taken.
     #[cold]
     fn begin_large(&mut self, parser: &mut Parser, buffer: &mut BytesMut) {
         let can = self.transaction.queued().is_none();
@@ -252,9 +252,9 @@ impl Session {
         self.send_chunks(now_ms, stores);
     }
 
-    /// Sends the parts that have not been sent, or must be sent again.
+    /// Sends the chunks that have not been sent, or must be sent again.
     pub(crate) fn send_chunks(&mut self, now_ms: u64, stores: &dyn Stores) {
-        // Otherwise the waiting commands would have to wait for the parts, too.
+        // Otherwise the waiting commands would have to wait for the chunks, too.
         let number = self.pipeline.next_number();
         if !self.pipeline.is_next(number) {
             return;
@@ -271,7 +271,7 @@ impl Session {
             return;
         };
         while let Some(part) = arriving.chunks.get(arriving.sent).cloned() {
-            // The answer to the first part gives the version for the parts behind it.
+            // The answer to the first chunk gives the version for the chunks behind it.
             if arriving.upload.is_none() && arriving.in_flight > 0 {
                 return;
             }
@@ -306,7 +306,7 @@ impl Session {
         self.input.uploads.is_some() && number == self.pipeline.next_number()
     }
 
-    /// Takes in the outcome of a part's call.
+    /// Takes in the outcome of a chunk's call.
     pub(crate) fn chunk_ended(&mut self, outcome: Outcome) {
         let Some(uploads) = &mut self.input.uploads else {
             return;
@@ -335,7 +335,7 @@ impl Session {
         uploads.end_complete();
     }
 
-    /// Executes a command that has arrived completely, or answers why it is refused. Its long
+    /// Executes a command that has arrived completely, or answers why it is refused. Its large
     /// values are in their ranges.
     fn execute_uploaded(&mut self, args: &mut Vec<Bytes>, now_ms: u64, stores: &dyn Stores) {
         let Some(uploads) = self.input.uploads.take() else {
@@ -358,7 +358,7 @@ impl Session {
     }
 }
 
-/// The arguments for the slow log. A long value is replaced by its number of bytes.
+/// The arguments for the slow log. A large value is replaced by its number of bytes.
 pub(crate) fn typed(mut args: Vec<Bytes>) -> Vec<Bytes> {
     let with = args.first().and_then(upload::parse_name);
     if let Some((positions, name)) = with {

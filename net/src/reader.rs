@@ -67,8 +67,8 @@ impl Reader {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         if self.buffer.len() < all {
-            let is_long = raft + requests == 0 && responses > FRAME_BYTES;
-            return Ok(is_long.then(|| self.reserve_or_skip(all)).flatten());
+            let is_large = raft + requests == 0 && responses > FRAME_BYTES;
+            return Ok(is_large.then(|| self.reserve_or_skip(all)).flatten());
         }
         let mut bytes = self.buffer.split_to(all).freeze();
         if all > GROW_BYTES {

@@ -276,8 +276,8 @@ fn with_gaps<'a>(view: &'a ClusterView, indexes: &BTreeSet<usize>) -> Vec<&'a Ra
             let size_bytes: u64 = view.ranges[last..=*at].iter().map(|r| r.size_bytes).sum();
             let is_quiet = gap.iter().map(RangeView::qps).sum::<u64>() < BURDEN_QPS_MIN;
             // Such a range belongs to another group.
-            let has_parts = gap.iter().any(|r| r.transactions.parts > 0);
-            if size_bytes < view.config.gathered_merge_bytes && is_quiet && !has_parts {
+            let has_participants = gap.iter().any(|r| r.transactions.parts > 0);
+            if size_bytes < view.config.gathered_merge_bytes && is_quiet && !has_participants {
                 ranges.extend(gap);
             }
         }

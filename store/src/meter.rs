@@ -121,7 +121,7 @@ impl Meter {
         let elapsed_ms = now_ms - began_ms;
         let rate =
             |at: usize| (now[at].saturating_sub(before[at]) * 1_000 + elapsed_ms / 2) / elapsed_ms;
-        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, part_work, cross_range_per_minute, waiting_ms] =
+        let [reads, writes, local_reads, read_work, local_writes, write_work, parts, participant_work, cross_range_per_minute, waiting_ms] =
             std::array::from_fn(rate);
         if local_reads + local_writes > 0 {
             keyspaces.extend(cell.samples.keyspaces());
@@ -131,12 +131,12 @@ impl Meter {
             local_writes,
             parts,
             cross_range_per_minute,
-            write_work: write_work + part_work,
+            write_work: write_work + participant_work,
             waiting_ms,
             keyspaces: keyspaces.iter().map(|keyspace| keyspace.0).collect(),
         };
         (self.reads, self.writes) = (reads, writes);
-        self.work = (read_work + write_work, part_work);
+        self.work = (read_work + write_work, participant_work);
         self.transactions = (load != TransactionLoad::default()).then_some(load);
     }
 

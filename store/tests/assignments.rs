@@ -81,7 +81,7 @@ fn requests_keep_their_order_whoever_handles_them() {
         now = worker.sort(now, &mut events);
         taken_back += events.len().saturating_sub(1);
         round(&mut worker, now, events);
-        worker.lend();
+        worker.assign();
         if let Some(mut turn) = (step % 7 == 0).then(|| helper.turn(|| now)).flatten() {
             helped += turn.events.len();
             round(&mut turn.worker, now, std::mem::take(&mut turn.events));

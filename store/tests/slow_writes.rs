@@ -444,7 +444,7 @@ fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
 }
 
 /// Keeps several slow commands under way until `token` is answered.
-fn reply_among_long_writes(store: &mut Store, ranges: &[(RangeId, &str)], token: u64) -> Response {
+fn reply_among_slow_writes(store: &mut Store, ranges: &[(RangeId, &str)], token: u64) -> Response {
     let mut open: Vec<u64> = Vec::new();
     for n in 0..400 {
         open.retain(|token| store.take_reply(*token).is_none());
@@ -477,7 +477,7 @@ fn a_range_changes_although_there_is_always_a_slow_command() {
         let (left, right) = ((RangeId(2), "bar"), (RangeId(3), "foo"));
         let all = [left, (RangeId(2), "foo")];
         let begin = store.send(RangeId(2), "SET {bar} v");
-        reply_among_long_writes(&mut store, &all, begin).unwrap();
+        reply_among_slow_writes(&mut store, &all, begin).unwrap();
 
         let learner = admin::ChangeReplicas {
             conf_version: 1,
@@ -489,7 +489,7 @@ fn a_range_changes_although_there_is_always_a_slow_command() {
             leave_joint: false,
         };
         let change = store.change(RangeId(2), admin::Kind::ChangeReplicas(learner));
-        reply_among_long_writes(&mut store, &all, change).expect("a learner more");
+        reply_among_slow_writes(&mut store, &all, change).expect("a learner more");
         let no_learner = admin::ChangeReplicas {
             conf_version: 2,
             changes: vec![admin::Change {
@@ -500,7 +500,7 @@ fn a_range_changes_although_there_is_always_a_slow_command() {
             leave_joint: false,
         };
         let change = store.change(RangeId(2), admin::Kind::ChangeReplicas(no_learner));
-        reply_among_long_writes(&mut store, &all, change).expect("a learner less");
+        reply_among_slow_writes(&mut store, &all, change).expect("a learner less");
 
         let split = admin::Split {
             key: slot_start(8_000),
@@ -508,10 +508,10 @@ fn a_range_changes_although_there_is_always_a_slow_command() {
             new_replicas: vec![31],
         };
         let split = store.change(RangeId(2), admin::Kind::Split(split));
-        reply_among_long_writes(&mut store, &all, split).expect("a split");
+        reply_among_slow_writes(&mut store, &all, split).expect("a split");
         let both = [left, right];
         let begin = store.send(RangeId(3), "SET {foo} v");
-        reply_among_long_writes(&mut store, &both, begin).unwrap();
+        reply_among_slow_writes(&mut store, &both, begin).unwrap();
 
         let merge = admin::Merge {
             source: 3,
@@ -519,7 +519,7 @@ fn a_range_changes_although_there_is_always_a_slow_command() {
             source_version: 2,
         };
         let merge = store.change(RangeId(2), admin::Kind::Merge(merge));
-        reply_among_long_writes(&mut store, &both, merge).expect("a merge");
+        reply_among_slow_writes(&mut store, &both, merge).expect("a merge");
         store.settle();
         assert!(store.ask("SET {foo} v").is_ok());
     }

@@ -127,15 +127,15 @@ impl Run {
 
     /// Ends a participant, and its units that lie in another range than their anchor.
     fn end(&mut self, verb: &str, anchor: &str) {
-        let mut apart = vec![String::new()];
-        while let Some(units) = apart.pop() {
+        let mut remote_units = vec![String::new()];
+        while let Some(units) = remote_units.pop() {
             let said = match &units[..] {
                 "" => self.tell(&format!("{verb} T1 {anchor}")),
                 units => self.tell(&format!("{verb} T1 {anchor}: {units}")),
             };
             if let Some(units) = said.strip_prefix("done, apart: [") {
                 let units = units.trim_end_matches(']').split(", ");
-                apart.extend(units.map(str::to_owned));
+                remote_units.extend(units.map(str::to_owned));
             }
         }
     }

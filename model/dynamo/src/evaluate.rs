@@ -208,7 +208,7 @@ fn carry_out(
             let ended = each.iter().map(|one| operate(context, one, effects, txn));
             Ok(Reply::Ended(ended.collect::<Result<_, _>>()?))
         }
-        Command::All(all) => together(context, &all, effects, txn),
+        Command::All(all) => all_or_none(context, &all, effects, txn),
         Command::Once(all, token) => {
             let first = all.first().and_then(|one| key_of(&one.table, &one.item));
             let first = first.ok_or_else(invalid_key)?;
@@ -225,7 +225,7 @@ fn carry_out(
         ),
         Command::Look(all) => cross_range::look(context, &all, txn),
         Command::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
-        Command::Page(page) => walk(context, &page, txn),
+        Command::Page(page) => scan_page(context, &page, txn),
         Command::Drop { table, max } => drop_records(
             context,
             keys::table_start(table)..keys::table_end(table),
@@ -248,7 +248,7 @@ fn carry_out(
     }
 }
 
-pub(super) fn together(
+pub(super) fn all_or_none(
     context: &Context<'_>,
     all: &[Operation],
     effects: &mut Effects,
@@ -293,7 +293,7 @@ fn once(
             });
         }
     }
-    let reply = together(context, all, effects, txn)?;
+    let reply = all_or_none(context, all, effects, txn)?;
     if matches!(reply, Reply::Ended(_)) {
         txn.put(at, token.record(context.now_ms));
     }
@@ -524,7 +524,7 @@ pub(super) fn clip<'a>(
     (start.max(context.start), end)
 }
 
-fn walk(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop> {
+fn scan_page(context: &Context<'_>, page: &Page, txn: &Txn<'_>) -> Result<Reply, Stop> {
     // A scan that began in another range would leave out the items in between.
     let begins_here = if page.reverse {
         context.end.is_empty() || (&page.end[..] <= context.end && !page.end.is_empty())

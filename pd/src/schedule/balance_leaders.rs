@@ -28,7 +28,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mean = leaders.values().sum::<u64>() / leaders.len() as u64;
     let tolerance = view.config.leader_balance_tolerance.max(mean / 20);
 
-    let room = view.transfers_left();
+    let proposals_max = view.transfers_left();
     let mut view = view.clone();
     let mut verdict = Verdict::default();
     let text = loop {
@@ -41,7 +41,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if leaders[&most] - leaders[&least] <= tolerance {
             break format!("leaders are balanced within {tolerance}: {counts}");
         }
-        if verdict.proposals.len() as u64 >= room {
+        if verdict.proposals.len() as u64 >= proposals_max {
             break format!("no more transfers at a time: {counts}");
         }
         let Some((range, from, to)) = best_move(&view, &leaders, tolerance) else {

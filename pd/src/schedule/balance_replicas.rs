@@ -51,7 +51,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let tolerance = (view.config.replica_balance_tolerance * REPLICA).max(mean / 20);
     let moving = |r: &&RangeView| matches!(r.goal, Some(Goal::Place { .. })) && r.goal_can_wait();
     let moving = view.ranges.iter().filter(moving).count() as u64;
-    let room = view.config.replica_moves_max.saturating_sub(moving);
+    let proposals_max = view.config.replica_moves_max.saturating_sub(moving);
 
     let mut view = view.clone();
     let mut verdict = Verdict::default();
@@ -61,7 +61,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         if held[&most] - held[&least] <= tolerance {
             break format!("replicas are balanced: {shown}");
         }
-        if verdict.proposals.len() as u64 >= room {
+        if verdict.proposals.len() as u64 >= proposals_max {
             break format!("no more moves at a time: {shown}");
         }
         let Some(best) = best_move(&view, &held, tolerance) else {

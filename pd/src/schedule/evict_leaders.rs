@@ -18,17 +18,17 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let draining = view.stores.iter().filter(|s| s.draining && s.live);
     let draining = draining.map(|s| (s.id, format!("{} is draining", s.name)));
     let quiet = ["no live store is draining", "draining stores lead nothing"];
-    let room = view.transfers_left();
-    move_off(view, ME, &draining.collect(), room, quiet)
+    let proposals_max = view.transfers_left();
+    move_off(view, ME, &draining.collect(), proposals_max, quiet)
 }
 
-/// Proposes at most `room` transfers of leaders off the stores in `leaving`, for the reasons given there. `quiet` is
+/// Proposes at most `proposals_max` transfers of leaders off the stores in `leaving`, for the reasons given there. `quiet` is
 /// said if there are no such stores, and if they lead nothing.
 pub(super) fn move_off(
     view: &ClusterView,
     scheduler: Scheduler,
     leaving: &BTreeMap<StoreId, String>,
-    room: u64,
+    proposals_max: u64,
     quiet: [&str; 2],
 ) -> Verdict {
     let mut leaders = view.leaders();
@@ -39,7 +39,7 @@ pub(super) fn move_off(
         let Some(reason) = range.expected_leader().and_then(|s| leaving.get(&s)) else {
             continue;
         };
-        if verdict.proposals.len() as u64 >= room {
+        if verdict.proposals.len() as u64 >= proposals_max {
             waiting += 1;
             continue;
         }

@@ -137,9 +137,9 @@ impl Round {
             is_away && is_wanted && r.obstacle(home).is_none() && !(r.held || r.led_by_hand)
         };
         let movable = ranges.iter().copied().filter(may_move);
-        let room = view.transfers_left() as usize;
+        let proposals_max = view.transfers_left() as usize;
         let lead = |range| proposal(group, range, Goal::Lead(home));
-        self.propose(movable.take(room).map(lead).collect());
+        self.propose(movable.take(proposals_max).map(lead).collect());
     }
 
     fn move_replicas(&mut self, group: &AffinityGroup) {

@@ -22,7 +22,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mut verdict = Verdict::default();
     let chooser = Chooser::new(view);
     let under_way = view.ranges.iter().filter(|r| r.goal_of == Some(ME));
-    let room = AT_ONCE_MAX.saturating_sub(under_way.count());
+    let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
     let (mut affected, mut kept) = (0, 0);
     for range in &view.ranges {
         let by_hand = range.range.id == PLACEMENT_RANGE && view.config.placement_replicas.is_none();
@@ -39,7 +39,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         }
         affected += 1;
-        if !is_free(range) || verdict.proposals.len() >= room {
+        if !is_free(range) || verdict.proposals.len() >= proposals_max {
             continue;
         }
         let voters = if shrink {

@@ -104,7 +104,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let mut verdict = Verdict::default();
     let under_way = view.ranges.iter();
     let under_way = under_way.filter(|r| matches!(r.goal, Some(Goal::Split(_))));
-    let room = AT_ONCE_MAX.saturating_sub(under_way.count());
+    let proposals_max = AT_ONCE_MAX.saturating_sub(under_way.count());
     let mut waiting = 0;
     for range in &view.ranges {
         let id = range.range.id;
@@ -117,7 +117,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         }
         let free = range.leader.is_some() && range.goal.is_none() && !range.range.is_joint();
-        if !free || range.backing_off || range.held || verdict.proposals.len() >= room {
+        if !free || range.backing_off || range.held || verdict.proposals.len() >= proposals_max {
             waiting += 1;
             continue;
         }

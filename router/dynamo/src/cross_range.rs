@@ -190,7 +190,7 @@ impl Items {
     }
 
     /// What follows when a try with remote effects is refused.
-    fn not_spread(&mut self, votes: Vec<Vote>) -> Next {
+    fn refused_with_remote_effects(&mut self, votes: Vec<Vote>) -> Next {
         // A step ends at its first refusal. A commit collects the reasons of all ranges.
         self.has_remote_effects = self.ended.is_some();
         let failure = votes.into_iter().find_map(|vote| match vote {
@@ -275,7 +275,7 @@ impl Work for Items {
     /// That the transaction was carried out before outweighs what else is wrong: the first time has changed the items.
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
         if self.has_remote_effects {
-            return self.not_spread(votes);
+            return self.refused_with_remote_effects(votes);
         }
         let mut has_remote_effects = false;
         let mut all = Vec::with_capacity(votes.len());

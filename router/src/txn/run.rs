@@ -48,7 +48,7 @@ const MARKS_KEPT_MS: u64 = 20_000;
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
 /// So many tries may fail without news of ranges or leaders. The progress of further ones buys no time for yet another.
-const PATIENT_TRIES: u32 = 10;
+const TRIES_WITHOUT_NEWS_MAX: u32 = 10;
 /// How often the finisher is asked for an outcome, in milliseconds.
 const POLL_MS: u64 = 5;
 
@@ -81,7 +81,7 @@ pub struct Run {
     work: Held,
     routes: Snapshot,
     deadline_ms: u64,
-    /// No try begins after this time. It follows the deadline for [`PATIENT_TRIES`].
+    /// No try begins after this time. It follows the deadline for [`TRIES_WITHOUT_NEWS_MAX`].
     tries_until_ms: u64,
     mark: Mark,
     asked: trace::Asked,
@@ -336,7 +336,7 @@ impl Run {
             };
             self.let_go(io);
             self.reply_memory = ReplyMemory::default();
-            if self.conflicts + self.fruitless + self.repeats <= PATIENT_TRIES {
+            if self.conflicts + self.fruitless + self.repeats <= TRIES_WITHOUT_NEWS_MAX {
                 self.tries_until_ms = self.deadline_ms;
             }
             if io.now_ms + pause_ms >= self.tries_until_ms {

@@ -99,7 +99,7 @@ pub fn run(
         }
         pool.finish(worker, gait, rest, rounds, pulse);
         if has_round {
-            worker.lend();
+            worker.assign();
         }
     }
 }

@@ -124,12 +124,12 @@ struct Unit {
     /// Places of the requests that touch this unit and wait, for it or for others.
     queue: BTreeSet<u64>,
     /// Places of keyspace scans that wait for the present locks.
-    scans_keyspace: Vec<u64>,
+    scans: Vec<u64>,
 }
 
 impl Unit {
     fn is_idle(&self) -> bool {
-        self.holders.is_empty() && self.queue.is_empty() && self.scans_keyspace.is_empty()
+        self.holders.is_empty() && self.queue.is_empty() && self.scans.is_empty()
     }
 }
 
@@ -139,7 +139,7 @@ struct Waiting<W> {
     request: Option<W>,
     who: Who,
     /// It will be slow, and write.
-    is_long: bool,
+    is_slow: bool,
     touched: Touched,
     since_ns: u64,
 }
@@ -304,14 +304,14 @@ impl<W> LockTable<W> {
     }
 
     /// Lets a request wait until nothing that it touches is held, and all earlier requests for the same units have had
-    /// their turns. A request that has its turn keeps its place. `is_long`: it will be slow, and write.
+    /// their turns. A request that has its turn keeps its place. `is_slow`: it will be slow, and write.
     pub fn wait(
         &mut self,
         request: W,
         who: Who,
         place: u64,
         touched: Touched,
-        is_long: bool,
+        is_slow: bool,
         now_ns: u64,
     ) {
         let place = match place {
@@ -325,12 +325,12 @@ impl<W> LockTable<W> {
         let waiting = self.waiting.entry(place).or_insert_with(|| Waiting {
             request: None,
             who,
-            is_long,
+            is_slow,
             touched: Touched::default(),
             since_ns: now_ns,
         });
         waiting.request = Some(request);
-        waiting.is_long |= is_long;
+        waiting.is_slow |= is_slow;
         for (unit, access) in touched.units {
             waiting.touched.add(unit, access);
         }
@@ -351,7 +351,7 @@ impl<W> LockTable<W> {
             Some(Obstacle::Within(unit)) => {
                 let unit = unit.clone();
                 let state = self.units.get_mut(&unit).expect("just seen");
-                state.scans_keyspace.push(place);
+                state.scans.push(place);
             }
         }
     }
@@ -361,12 +361,12 @@ impl<W> LockTable<W> {
         let Some(state) = self.units.get_mut(unit) else {
             return;
         };
-        let scans_keyspace = std::mem::take(&mut state.scans_keyspace);
+        let scans = std::mem::take(&mut state.scans);
         let first = state.queue.first().copied();
         if state.is_idle() {
             self.units.remove(unit);
         }
-        scans_keyspace
+        scans
             .into_iter()
             .chain(first)
             .for_each(|place| self.look_at(place));
@@ -374,7 +374,7 @@ impl<W> LockTable<W> {
 
     fn first_ready(&self, may_be_slow: bool) -> Option<u64> {
         let mut ready = self.ready.iter();
-        let fits = |place: &&u64| may_be_slow || !self.waiting[*place].is_long;
+        let fits = |place: &&u64| may_be_slow || !self.waiting[*place].is_slow;
         ready.find(fits).copied()
     }
 
@@ -496,7 +496,7 @@ impl<W> LockTable<W> {
     pub fn forget_transactions(&mut self) -> Vec<W> {
         self.units.retain(|_, unit| {
             unit.queue.clear();
-            unit.scans_keyspace.clear();
+            unit.scans.clear();
             unit.holders
                 .retain(|held| !matches!(held.by, Holder::Attempt(_)));
             !unit.holders.is_empty()
@@ -524,7 +524,7 @@ impl<W> LockTable<W> {
             .queue
             .first()
             .into_iter()
-            .chain(state.scans_keyspace.first());
+            .chain(state.scans.first());
         let since = first.filter_map(|place| Some(self.waiting.get(place)?.since_ns));
         since.min()
     }

@@ -237,7 +237,7 @@ impl<'a> Touching<'a> {
     }
 
     /// Scans by `scan`, and notes how far that went.
-    fn keyspace_scan(
+    fn note_scan(
         &self,
         (start, end): (&[u8], &[u8]),
         reverse: bool,
@@ -287,13 +287,13 @@ impl View for Touching<'_> {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.keyspace_scan((start, end), false, visit, |visit| {
+        self.note_scan((start, end), false, visit, |visit| {
             self.view.scan(start, end, visit)
         });
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.keyspace_scan((start, end), true, visit, |visit| {
+        self.note_scan((start, end), true, visit, |visit| {
             self.view.scan_reverse(start, end, visit)
         });
     }
@@ -433,11 +433,11 @@ impl Replica {
             }
             self.propose_batch(ctx);
         }
-        let claimed = match &work {
+        let to_hold = match &work {
             Work::Participant(task) => self.hold_for_participant(ctx, waiter, &*model, task),
             Work::Command(command) => self.hold_named(ctx, waiter, &*model, command, reads),
         };
-        if let Some((waiter, units)) = claimed {
+        if let Some((waiter, units)) = to_hold {
             self.start_offloaded(ctx, waiter, work, model, reads, units);
         }
     }
@@ -574,14 +574,14 @@ impl Replica {
         });
     }
 
-    /// Lets a command wait until it has what it touches to itself, and it is its turn. `is_long`: it will be slow, and
+    /// Lets a command wait until it has what it touches to itself, and it is its turn. `is_slow`: it will be slow, and
     /// write.
     pub(super) fn wait_behind(
         &mut self,
         ctx: &Ctx<'_>,
         waiter: Waiter,
         touched: Touched,
-        is_long: bool,
+        is_slow: bool,
     ) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if waiter.place == NEW {
@@ -592,7 +592,7 @@ impl Replica {
         }
         let (place, now_ns) = (waiter.place, ctx.now.mono_ns);
         let table = &mut lead.table;
-        table.wait(waiter, Who::Command, place, touched, is_long, now_ns);
+        table.wait(waiter, Who::Command, place, touched, is_slow, now_ns);
     }
 
     /// Takes in the result of a slow evaluation.

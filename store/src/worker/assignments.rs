@@ -168,7 +168,7 @@ impl Assignments {
 
 impl Worker {
     /// Adds a helper. Helpers are numbered from 0. A driver that has some passes all events through
-    /// [`sort`](Self::sort), and calls [`lend`](Self::lend) after each round.
+    /// [`sort`](Self::sort), and calls [`assign`](Self::assign) after each round.
     pub fn add_helper(&mut self, prepare: impl FnOnce(&mut Worker)) -> Arc<Helper> {
         let mut worker = Worker {
             is_helper: true,
@@ -401,7 +401,7 @@ impl Worker {
     }
 
     /// Assigns replicas to helpers, if none is assigned. To be called when the messages of a round have been sent.
-    pub fn lend(&mut self) {
+    pub fn assign(&mut self) {
         if self.assignments.wanted == 0 || !self.assignments.is_empty() {
             return;
         }

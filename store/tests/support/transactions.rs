@@ -53,8 +53,8 @@ pub fn show(reply: Bytes) -> String {
         Answer::No(r) => format!("no {}", list(&r.replies)),
         Answer::Locked(unit) => format!("locked: {}", text(&unit)),
         Answer::Gone(why) => format!("gone: {why}"),
-        Answer::Done(apart) if apart.units.is_empty() => "done".into(),
-        Answer::Done(apart) => format!("done, apart: {}", list(&apart.units)),
+        Answer::Done(remote_units) if remote_units.units.is_empty() => "done".into(),
+        Answer::Done(remote_units) => format!("done, apart: {}", list(&remote_units.units)),
         Answer::State(state) => show_state(&state),
     }
 }

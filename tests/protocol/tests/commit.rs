@@ -257,8 +257,8 @@ impl Commit {
                 }
             }
             // A unit that lies in another range than its anchor is named by the answer to the anchor's Commit.
-            let apart = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
-            if a.commit && apart && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
+            let remote_units = state.home[EXTRA] != state.home[0] && self.reshapes > 0;
+            if a.commit && remote_units && a.done & 1 != 0 && a.done & 1 << EXTRA == 0 {
                 let mut done = state.clone();
                 done.attempts[n].done |= 1 << EXTRA;
                 if state.units[EXTRA].lock == Some(id) {

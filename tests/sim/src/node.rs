@@ -542,7 +542,7 @@ impl Process {
         self.syncing = false;
         guarded(|| {
             self.worker.finish_round(now, out);
-            self.worker.lend();
+            self.worker.assign();
             self.worker.check_invariants();
         })
     }

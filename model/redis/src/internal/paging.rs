@@ -61,7 +61,7 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
         pattern => Some(Pattern::new(pattern)),
     };
     let mut found = Vec::new();
-    let next = walk(call, start, limit(call)?, &mut |_, user_key, value| {
+    let next = scan_page(call, start, limit(call)?, &mut |_, user_key, value| {
         let is_match = |p: &Pattern<'_>| p.matches(&user_key, &|steps| call.txn.spend(steps));
         let wanted = (kind.is_empty() || kind.eq_ignore_ascii_case(value.kind.name().as_bytes()))
             && pattern.as_ref().is_none_or(is_match);
@@ -81,7 +81,7 @@ pub(super) fn page_of_keys(call: &mut Call<'_, '_>) -> Outcome {
 
 pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
     let mut keys = 0;
-    let next = walk(call, &call.args[1], limit(call)?, &mut |_, _, _| {
+    let next = scan_page(call, &call.args[1], limit(call)?, &mut |_, _, _| {
         keys += 1;
         ControlFlow::Continue(())
     });
@@ -152,7 +152,7 @@ pub(super) fn random(call: &mut Call<'_, '_>) -> Bytes {
 /// The record key of the first key at or after `from`.
 fn first_key(call: &Call<'_, '_>, from: &[u8]) -> Option<Bytes> {
     let mut found = None;
-    walk(call, from, RANDOM_VISITS_MAX, &mut |_, user_key, _| {
+    scan_page(call, from, RANDOM_VISITS_MAX, &mut |_, user_key, _| {
         found = Some(keys::record_key(call.db, &user_key));
         ControlFlow::Break(())
     });
@@ -193,7 +193,7 @@ type KeyVisitor<'a> = &'a mut dyn FnMut(u8, Cow<'_, [u8]>, &Value<&[u8]>) -> Con
 
 /// Visits the unexpired keys of the command's database from `from` on, as [`visit`] does. Returns
 /// where to continue; empty = finished.
-fn walk(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
+fn scan_page(call: &Call<'_, '_>, from: &[u8], limit: usize, each: KeyVisitor<'_>) -> Bytes {
     visit(call, Some(call.db), from, limit, each).0
 }
 

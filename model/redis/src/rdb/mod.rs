@@ -14,7 +14,7 @@
 //! payloads that Redis 7.2 to 8.8 and Valkey 9 wrote.
 //!
 //! Invariant: a payload that is damaged, or made to do harm, gets an error. It makes this module use no more than
-//! [`ROOM_BYTES`](read::ROOM_BYTES) beyond its own length.
+//! [`BUDGET_BYTES`](read::BUDGET_BYTES) beyond its own length.
 
 mod checksum;
 mod compact;

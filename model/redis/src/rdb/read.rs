@@ -58,7 +58,7 @@ const UNKNOWN: CommandError =
 
 /// The most bytes that a payload may take beyond its own length: decompressed strings, and [`ELEMENT_BYTES`] for each
 /// element.
-pub(crate) const ROOM_BYTES: usize = 72 << 20;
+pub(crate) const BUDGET_BYTES: usize = 72 << 20;
 
 /// What an element takes beside its own bytes.
 const ELEMENT_BYTES: usize = 40;
@@ -69,7 +69,7 @@ pub(crate) type Spend<'a> = &'a dyn Fn(usize);
 /// Elements of a collection, up to a bound.
 pub(super) struct Elements<'a> {
     found: Vec<Bytes>,
-    room: usize,
+    budget_bytes: usize,
     spend: Spend<'a>,
 }
 
@@ -83,7 +83,7 @@ impl Elements<'_> {
     fn count_memory(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
-        self.room = self.room.checked_sub(bytes).ok_or(CommandError::TooMuch)?;
+        self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or(CommandError::TooMuch)?;
         Ok(())
     }
 }
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
     pub fn new(payload: Bytes, spend: Spend<'a>) -> Self {
         let elements = Elements {
             found: Vec::new(),
-            room: ROOM_BYTES,
+            budget_bytes: BUDGET_BYTES,
             spend,
         };
         Reader {

@@ -703,7 +703,7 @@ const STEPS_AT_LEISURE: u64 = 20_000_000;
 /// The router keeps all replies until the script has ended, up to so many bytes.
 const REPLIES_BYTES_MAX: usize = 256 << 20;
 /// `SCRIPT KILL` ends a script over several ranges that has called more commands.
-const COMMANDS_LONG: usize = 256;
+const SLOW_COMMANDS: usize = 256;
 
 impl Rerun {
     /// The script of an `EVAL`, whose arguments these are. `now_us` counts from the Unix epoch.
@@ -727,20 +727,20 @@ impl Rerun {
         }
     }
 
-    /// Runs the script up to the first command that has no reply yet. `at_leisure`: nobody waits for this thread.
-    pub fn go_on(&self, replies: &Replies, at_leisure: bool) -> Progress {
-        let progress = quarantine::evaluating(&self.args[1], || self.advance(replies, at_leisure));
+    /// Runs the script up to the first command that has no reply yet. `is_offloaded`: nobody waits for this thread.
+    pub fn go_on(&self, replies: &Replies, is_offloaded: bool) -> Progress {
+        let progress = quarantine::evaluating(&self.args[1], || self.advance(replies, is_offloaded));
         progress.unwrap_or_else(|| Progress::Exceeded(super::quarantined()))
     }
 
-    fn advance(&self, replies: &Replies, at_leisure: bool) -> Progress {
+    fn advance(&self, replies: &Replies, is_offloaded: bool) -> Progress {
         let Replies {
             all,
             bytes,
             ticket,
             slow,
         } = replies;
-        let is_slow = at_leisure || all.len() > COMMANDS_LONG;
+        let is_slow = is_offloaded || all.len() > SLOW_COMMANDS;
         let slow = is_slow.then(|| slow.get_or_init(Slow::new).0);
         if slow.is_some_and(Since::is_killed) {
             return Progress::Killed(reply::error(KILLED));
@@ -755,18 +755,18 @@ impl Rerun {
         }
         // Many scripts may queue for the keys of their first command. They would take all places.
         if all.is_empty() {
-            return self.run(all, at_leisure, slow, None);
+            return self.run(all, is_offloaded, slow, None);
         }
         let script = || {
             let (script, replies) = (self.clone(), all.clone());
-            move |pause: &Pause| script.run(&replies, at_leisure, slow, Some(pause))
+            move |pause: &Pause| script.run(&replies, is_offloaded, slow, Some(pause))
         };
         match ticket
             .resume(all)
             .or_else(|| ticket.start(all.len(), script))
         {
             Some(progress) => progress,
-            None if at_leisure || all.len() < COMMANDS_FEW => self.run(all, at_leisure, slow, None),
+            None if is_offloaded || all.len() < COMMANDS_FEW => self.run(all, is_offloaded, slow, None),
             None => Progress::IsSlow,
         }
     }
@@ -775,7 +775,7 @@ impl Rerun {
     fn run(
         &self,
         replies: &[Bytes],
-        at_leisure: bool,
+        is_offloaded: bool,
         slow: Option<Since>,
         pause: Option<&Pause>,
     ) -> Progress {
@@ -783,7 +783,7 @@ impl Rerun {
             Ok(asked) => asked,
             Err(refusal) => return Progress::Replies(refusal),
         };
-        let steps = if at_leisure {
+        let steps = if is_offloaded {
             STEPS_AT_LEISURE
         } else {
             STEPS_BESIDE_OTHERS
@@ -824,7 +824,7 @@ impl Rerun {
             (Some(Ended::Abandoned), Some(next)) => next,
             (Some(Ended::Killed), _) => Progress::Killed(reply::error(KILLED)),
             (Some(Ended::Abandoned), None) => unreachable!("it was abandoned at a command"),
-            (None, _) if !at_leisure => Progress::IsSlow,
+            (None, _) if !is_offloaded => Progress::IsSlow,
             (None, _) => Progress::Exceeded(reply::error(
                 "ERR the script computes for too long over keys of several ranges; use a {hash tag}",
             )),

@@ -183,7 +183,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
     let key = metrics.then(|| model.schema.key_in(&operation.item));
     operation.want_old = matches!(returned, Return::AllOld | Return::UpdatedOld);
     operation.want_new = matches!(returned, Return::AllNew | Return::UpdatedNew);
-    let done = if will_spread(backend, &record, &operation)? {
+    let done = if will_have_remote_effects(backend, &record, &operation)? {
         only(Box::pin(cross_range::each(backend, vec![operation])).await?)?
     } else {
         one(backend, operation).await?
@@ -215,7 +215,7 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
 
 /// Whether a write is all but certain to have effects in other ranges. Then it begins as a transaction, which saves a
 /// round. A wrong guess costs time, and nothing else.
-fn will_spread<B: Backend>(backend: &B, record: &TableRecord, one: &Operation) -> Result<bool> {
+fn will_have_remote_effects<B: Backend>(backend: &B, record: &TableRecord, one: &Operation) -> Result<bool> {
     if record.plan_version == 0 || one.expressions.condition.is_some() {
         return Ok(false);
     }

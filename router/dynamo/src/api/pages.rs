@@ -324,7 +324,7 @@ impl PageOptions {
             Some(index) => {
                 indexes::read::fetch(backend, index, page, parsed.projection.as_deref()).await?
             }
-            None => (walk(backend, page).await?, Vec::new()),
+            None => (scan_ranges(backend, page).await?, Vec::new()),
         };
         let read = |bytes: u32| capacity::read(bytes.into(), self.consistent);
         let units = match &source.index {
@@ -408,7 +408,7 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
 }
 
 /// Scans as many ranges as one page takes.
-pub async fn walk<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
+pub async fn scan_ranges<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
     let mut left = page;
     let mut all = PageFound::default();
     let mut astray = 0;

@@ -287,8 +287,8 @@ fn in_one_range<B: Backend>(
     let range = backend.range_of(&key_of(&operations[0]));
     let token = memory.map(|memory| keys::token(&memory.token.text));
     let mut others = operations[1..].iter().map(key_of).chain(token);
-    let together = others.all(|key| backend.range_of(&key) == range);
-    together.then(|| match memory {
+    let is_in_one_range = others.all(|key| backend.range_of(&key) == range);
+    is_in_one_range.then(|| match memory {
         Some(memory) => Command::Claim(operations.to_vec(), memory.token.clone()),
         None => Command::All(operations.to_vec()),
     })

@@ -4,7 +4,7 @@
 //! the items of the entries that pass.
 
 use crate::api::items;
-use crate::api::pages::{after, damaged, walk, PAGE_BYTES_MAX};
+use crate::api::pages::{after, damaged, scan_ranges, PAGE_BYTES_MAX};
 use crate::api::tables::{current, INVALID};
 use crate::backend::{not_understood, Backend};
 use crate::error::{DynamoError, Exception};
@@ -137,7 +137,7 @@ async fn fetch_some<B: Backend>(
 ) -> Result<(PageFound, Vec<Item>)> {
     let (table, schema) = (&page.table, &page.table.schema);
     for _ in 0..FETCH_TRIES_MAX {
-        let found = walk(backend, page.clone()).await?;
+        let found = scan_ranges(backend, page.clone()).await?;
         let (entries, mut agreed) = (found.items.decode().ok_or_else(damaged)?, Vec::new());
         let gets = entries
             .iter()

@@ -103,7 +103,7 @@ pub(super) struct Locked {
 struct Anchor {
     is_committed: bool,
     /// Units that lie in other ranges.
-    apart: Vec<Bytes>,
+    remote_units: Vec<Bytes>,
 }
 
 impl Participant {
@@ -214,8 +214,8 @@ fn encode(answer: Answer) -> Bytes {
     reply.encode_to_vec().into()
 }
 
-fn done(apart: Vec<Bytes>) -> Answer {
-    Answer::Done(Units { units: apart })
+fn done(remote_units: Vec<Bytes>) -> Answer {
+    Answer::Done(Units { units: remote_units })
 }
 
 impl Replica {
@@ -354,10 +354,10 @@ impl Replica {
             if let Some(state) = record.participant {
                 let closed = state.closed.into_iter();
                 participant.closed = closed.map(|span| (span.start, span.end)).collect();
-                let apart = state.units.into_iter().filter(|unit| !d.contains(unit));
+                let remote_units = state.units.into_iter().filter(|unit| !d.contains(unit));
                 participant.anchor = Some(Anchor {
                     is_committed: state.committed,
-                    apart: apart.collect(),
+                    remote_units: remote_units.collect(),
                 });
             }
             if record.is_locked {

@@ -66,15 +66,15 @@ impl Replica {
             !(with_anchor && commits) || participant.anchor.is_some()
         };
         let Some(participant) = lead.txns.participants.get(&id).filter(knows) else {
-            let apart = units.into_iter().filter(|unit| !descriptor.contains(unit));
-            let apart = done(apart.collect());
-            return self.answer(ctx, waiter, apart);
+            let remote_units = units.into_iter().filter(|unit| !descriptor.contains(unit));
+            let remote_units = done(remote_units.collect());
+            return self.answer(ctx, waiter, remote_units);
         };
         if participant.is_busy {
             return self.answer_now(ctx, waiter, known(Known::Later));
         }
-        let apart: Vec<Bytes> = match &participant.anchor {
-            Some(anchor) if with_anchor => anchor.apart.clone(),
+        let remote_units: Vec<Bytes> = match &participant.anchor {
+            Some(anchor) if with_anchor => anchor.remote_units.clone(),
             _ => units
                 .iter()
                 .filter(|unit| !descriptor.contains(unit))
@@ -92,9 +92,9 @@ impl Replica {
                 .collect()
         };
         if locked.is_empty() {
-            return self.answer(ctx, waiter, done(apart));
+            return self.answer(ctx, waiter, done(remote_units));
         }
-        let reply = encode(done(apart.clone()));
+        let reply = encode(done(remote_units.clone()));
         let limit = ctx.config.chunk_records_max;
         let is_large = locked.len() > limit / 2
             || participant.bytes > ctx.config.chunk_bytes_max
@@ -120,7 +120,7 @@ impl Replica {
             let mark = LockRecord {
                 participant: state.map(|state| rangekv_proto::internal::lock_record::Participant {
                     committed: true,
-                    units: apart,
+                    units: remote_units,
                     closed: Vec::new(),
                     ..state
                 }),

@@ -561,7 +561,7 @@ impl Replica {
         let mut participant = Participant {
             anchor: Some(Anchor {
                 is_committed: false,
-                apart: Vec::new(),
+                remote_units: Vec::new(),
             }),
             replies: Some(replies.replies.clone()),
             bytes: locks.bytes,

@@ -4,7 +4,7 @@
 #   docker-compose --profile node4 up -d node4
 #
 # RANGEKV_IMAGE  the image
-# RANGEKV_BIND   address of this machine at which the nodes' ports are published; must not be reachable by strangers
+# RANGEKV_BIND   address of this machine at which the nodes' ports are published; must not be reachable by untrusted hosts
 
 x-node: &node
   image: ${RANGEKV_IMAGE:-rangekv}

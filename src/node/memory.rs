@@ -1,4 +1,4 @@
-//! How a store shares out its memory, and what it does when memory runs short.
+//! How a store shares out its memory, and what it does when memory runs short: admission control.
 //!
 //! The usable memory is the machine's, or the limit of the process's control group. Everything that holds data for a
 //! while has a bound that follows it ([`Budget`]): caches, memtables, the Raft log's copy in memory, writes in flight,
@@ -10,7 +10,7 @@
 //!
 //! Work that has begun can still grow. So it asks first. A connection with large buffers asks before each step
 //! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
-//! free bytes: a long evaluation, a long reply on a link, a transaction across ranges, a [request] over HTTP.
+//! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request] over HTTP.
 
 pub mod request;
 
@@ -60,7 +60,7 @@ impl Budget {
     /// The bounds for a process that may use `usable` bytes; `None` = not known, taken for a small machine.
     ///
     /// The caches get an eighth, because other programs run on the machine, too. `cache` overrides that, but leaves
-    /// room for everything else: full caches alone must not make memory short, since they never shrink.
+    /// memory for everything else: full caches alone must not make memory short, since they never shrink.
     pub fn of(usable: Option<u64>, cache: Option<u64>) -> Self {
         let all = usable.unwrap_or(0);
         let share = |part: u64, least: u64, most: u64| (all / part).clamp(least * MIB, most * MIB);
@@ -123,11 +123,11 @@ const ENOUGH_PERCENT: u64 = 75;
 const SETTLED_NS: u64 = 2_000_000_000;
 /// Beyond this part, connections that make the process grow are closed.
 const SAFE_PERCENT: u64 = 88;
-/// Reservations end at this part. So one greedy command leaves room for the buffers of other connections.
+/// Reservations end at this part. So one greedy command leaves memory for the buffers of other connections.
 const RESERVATIONS_PERCENT: u64 = 80;
 
 /// Whether a request is refused while memory is short. Clients' commands are, alone and in transactions across ranges; the
-/// cluster needs the others. Messages that end a transaction make room.
+/// cluster needs the others. Messages that end a transaction free memory.
 pub fn is_refusable(request: &Request) -> bool {
     match &request.body {
         Body::Command { evaluator, .. } | Body::Write { evaluator, .. } => {
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_of_any_size_leave_room_for_requests() {
+    fn caches_of_any_size_leave_memory_for_requests() {
         let cache =
             |mib: u64, asked: u64| Budget::of(Some(mib * MIB), Some(asked * MIB)).cache / MIB;
         assert_eq!(cache(64 << 10, 40 << 10), 40 << 10);

@@ -1,4 +1,4 @@
-//! Builds a store that has its seat: opens its data, makes its worker ready to run, and starts its background
+//! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
 use super::calls::Calls;
@@ -136,7 +136,7 @@ impl Prepared {
     }
 }
 
-/// Opens the data and starts everything that a store with a seat has, save its worker.
+/// Opens the data and starts everything that a member store has, save its worker.
 pub async fn prepare(
     membership: &Arc<Membership>,
     options: &NodeOptions,
@@ -247,7 +247,7 @@ fn helpers_of_worker(
     Ok((pulse, syncers))
 }
 
-/// Starts what sends and receives snapshots. Gives them and the compactions their allowances.
+/// Starts what sends and receives snapshots. Gives them and the compactions their rate limiters.
 fn bulk_work(
     options: &NodeOptions,
     me: &Identity,
@@ -282,7 +282,7 @@ fn bulk_work(
     Ok((post, receiver))
 }
 
-/// Opens the data. A store that has stopped for want of room is to start, so that it can be emptied: its ballast
+/// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
 /// gives way.
 fn open(membership: &Membership, memory: Budget, reserve: u64) -> anyhow::Result<Opened> {
     let ballast = Ballast::of(membership.path(), reserve);
@@ -406,7 +406,7 @@ fn read_reports(mut ports: Ports) -> std::io::Result<()> {
 }
 
 /// Starts the tasks by which the cluster learns of this store: its registration, its heartbeats, the search for
-/// stores that have moved, and the watches over its memory and its disk. A founder also seats the other members.
+/// stores that have moved, and the watches over its memory and its disk. A founder also registers the other members.
 fn report(
     heartbeats: &Arc<Heartbeats>,
     options: &NodeOptions,

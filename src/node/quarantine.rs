@@ -4,7 +4,7 @@
 //! answered. So they know before any door sees a broken connection and repeats the command. Nodes also repeat what they
 //! know each second, for those that were down. [`rangekv_model::quarantine`] has the part in evaluations.
 //!
-//! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a long command that brings it about.
+//! Nobody can handle SIGKILL. `Policy::losses_max` bounds the damage of a slow command that brings it about.
 
 use super::running::Running;
 use crate::clock::mono_ns;

@@ -1,4 +1,4 @@
-//! How many bytes per second background work may take. A store has one allowance for its snapshots, sent and received
+//! How many bytes per second background work may take. A store has one rate limiter for its snapshots, sent and received
 //! ones together, one for its compactions, and one for the entries that it reads for replicas that lag.
 //!
 //! The rate follows the clients. While they wait for the worker or the disk, it falls by a third five times a second.
@@ -50,7 +50,7 @@ struct Pace {
 }
 
 impl RateLimiter {
-    /// An allowance within `rates`, bytes per second. It starts with a quarter of the greatest.
+    /// A rate limiter within `rates`, bytes per second. It starts with a quarter of the greatest.
     pub fn new(rates: RangeInclusive<u64>, mailbox: Arc<Mailbox>) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(RateLimiter {

@@ -1,4 +1,4 @@
-//! A store that has its seat: the parts that services and doors share.
+//! A store that is a member of a cluster: the parts that services and doors share.
 
 use super::calls::Calls;
 use super::credentials::Credentials;
@@ -28,7 +28,7 @@ use tonic::Status;
 pub struct Running {
     /// The store's name and ids.
     pub identity: Identity,
-    /// How it got its seat.
+    /// How it got its membership.
     pub membership: Arc<Membership>,
     /// The worker's mailbox.
     pub mailbox: Arc<Mailbox>,
@@ -70,7 +70,7 @@ pub struct Running {
     pub started: Instant,
 }
 
-/// This store, which may be waiting for its seat.
+/// This store, which may be waiting for its membership.
 #[derive(Clone)]
 pub struct Here {
     /// What it has or will have.

@@ -270,7 +270,7 @@ impl Transport {
             session,
         };
         let memory = self.memory.clone();
-        // The door needs room for a second copy, in case the client's buffer grows.
+        // The door needs memory for a second copy, in case the client's buffer grows.
         let reader = Reader::new(Box::new(move |bytes| {
             Reservation::of(memory.clone(), copies::MESSAGE * bytes)
         }));

@@ -1,8 +1,8 @@
 //! Changes the members of a range. The placement driver carries a change out step by step.
 //!
 //! An operator is lost when the placement driver's leader moves, and removing a member of the driver's own
-//! group may move it. So the wish is what lasts: it is given again until the range's leader says that the
-//! range is as wished.
+//! group may move it. So the membership change is what lasts: it is ordered again until the range's leader says that the
+//! range has the wanted members.
 
 use super::failure::Failure;
 use super::groups::{known_leader, leader_status};
@@ -34,7 +34,7 @@ pub enum MembershipChange {
     Moved(StoreId, StoreId),
 }
 
-/// How a wish stands.
+/// How a membership change stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outlook {
     /// The range is so.
@@ -114,7 +114,7 @@ pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), Failu
     Ok(())
 }
 
-/// How far a wish has come.
+/// How far a membership change has come.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pursuit {
     /// The range is so.

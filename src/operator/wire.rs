@@ -473,7 +473,7 @@ pub struct Drain {
 pub struct Change {
     /// As it is now.
     pub range: RangeInfo,
-    /// The range is as wished.
+    /// The range has the wanted members.
     pub done: bool,
     /// For people; empty when done.
     pub waits_for: String,
@@ -522,7 +522,7 @@ pub struct RangeInfo {
     /// Of these reads and writes, those that use several keys, here or in other ranges too.
     #[serde(default)]
     pub multi_key: u64,
-    /// Of those, the parts of transactions across ranges.
+    /// Of those, the participants of transactions across ranges.
     #[serde(default)]
     pub cross_range: u64,
     /// The size from which on the range is split; 0 = not known.

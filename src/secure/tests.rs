@@ -188,7 +188,7 @@ async fn sockets_with_tls_lose_nothing_while_threads_read_and_write() {
 }
 
 #[tokio::test]
-async fn a_stranger_has_few_bytes_and_little_time() {
+async fn an_unauthenticated_connection_has_few_bytes_and_little_time() {
     let unauthenticated_time_max = Duration::from_millis(100);
     let mut gate = gate(Rules {
         unauthenticated_time_max,
@@ -212,7 +212,7 @@ async fn a_stranger_has_few_bytes_and_little_time() {
 }
 
 #[tokio::test]
-async fn the_host_with_the_most_strangers_makes_room() {
+async fn the_host_with_the_most_unauthenticated_connections_makes_room() {
     let mut gate = gate(Rules {
         unauthenticated_max: 3,
         unauthenticated_time_max: DAY,

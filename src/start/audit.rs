@@ -3,7 +3,7 @@
 //! The file is opened for each line, so it can be moved away at any time. A line that can't be written goes to the
 //! ordinary log.
 //!
-//! Invariant: strangers can't fill the disk. Fields are cut, refusals have a rate, and the file has a size.
+//! Invariant: unauthenticated clients can't fill the disk. Fields are cut, refusals have a rate, and the file has a size.
 
 use crate::node::options::NodeOptions;
 use anyhow::Context;
@@ -22,7 +22,7 @@ use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Longer fields are cut.
 const FIELD_CHARS_MAX: usize = 4096;
-/// The same for refusals, whose fields a stranger chooses.
+/// The same for refusals, whose fields an unauthenticated client chooses.
 const REFUSED_CHARS_MAX: usize = 200;
 /// So many refusals are written at once. After that one is written each second.
 const REFUSALS_MAX: u64 = 1000;

@@ -38,7 +38,7 @@ struct OpenDoor {
 }
 
 impl Doors {
-    /// Opens the doors that speak HTTP. Until the store has its seat, they refuse every request with an error
+    /// Opens the doors that speak HTTP. Until the store is a member, they refuse every request with an error
     /// that clients retry. With `kv` comes whether the node was started with a password for Redis.
     pub fn over_http(
         dynamo: Option<(Gate, Pages, dynamo::Verifier)>,

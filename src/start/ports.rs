@@ -105,7 +105,7 @@ impl OpenPorts {
 
 /// The rules of the ports, in the order of [`OpenPorts`].
 fn rules(options: &NodeOptions, tls: Option<Arc<Tls>>) -> [Rules; 5] {
-    // The strangers of all ports together leave most file descriptors to others.
+    // The unauthenticated connections of all ports together leave most file descriptors to others.
     let unauthenticated_max =
         (files::clients_possible() / 16).clamp(1, Rules::default().unauthenticated_max);
     let needs_certificate = options

@@ -1,7 +1,7 @@
 //! One node from its start to its end.
 //!
 //! 1. Lock the data directory and open the ports, so that other stores can ask who this store is.
-//! 2. If the store has no seat, get one or wait for one. Redis clients are told to come again.
+//! 2. If the store has no membership, get one or wait for one. Redis clients are told to come again.
 //! 3. Open the data, start the worker, register, and report.
 //! 4. When asked to stop: hand leaderships over, answer what clients have sent, flush, and exit. This takes
 //!    at most 8 s.
@@ -112,7 +112,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         tokio::select! {
             () = &mut shutdown => return Ok(()),
             seated = await_membership(membership, &options) => seated?,
-            // Returns when the seat is taken.
+            // Returns when the membership is taken.
             () = wait(ports.redis.as_mut(), membership) => {}
             ended = background.join_next() => return Err(failed(ended)),
         }
@@ -193,14 +193,14 @@ fn membership(
     )
 }
 
-/// Waits for a wish. A process without anybody who could have one runs for ever.
+/// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
 async fn asked(stop: &mut watch::Receiver<Stop>, wanted_change: impl Fn(Stop) -> bool) {
     if stop.wait_for(|stop| wanted_change(*stop)).await.is_err() {
         std::future::pending().await
     }
 }
 
-/// Waits until the seat is taken, with answers for those who come too early.
+/// Waits until the store is a member, with answers for those who come too early.
 async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
     match redis {
         Some(listener) => waiting::serve(listener, membership).await,
@@ -208,7 +208,7 @@ async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
     }
 }
 
-/// Gets this empty store a seat, as it was told to.
+/// Gets this empty store a membership, as it was told to.
 async fn await_membership(
     membership: &Arc<Membership>,
     options: &NodeOptions,

@@ -1,5 +1,5 @@
 """Three hosts with small disks. Clients fill the disks until writes are refused, and then delete their data to make
-room again.
+disk space again.
 """
 
 import os

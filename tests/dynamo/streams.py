@@ -1,6 +1,6 @@
 """Follows a table's stream with boto3 while clients count, ranges split and a node is killed.
 
-The consumer walks shards as the Kinesis adapter does: it lists them in pages, reads a child when its parent has ended,
+The consumer follows shards as the Kinesis adapter does: it lists them in pages, reads a child when its parent has ended,
 and goes on from checkpoints.
 """
 

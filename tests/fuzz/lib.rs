@@ -1,4 +1,4 @@
-//! Gives any bytes to the parsers of what strangers send. `run.py` does so under `cargo fuzz`, and
+//! Gives any bytes to the parsers of what untrusted clients send. `run.py` does so under `cargo fuzz`, and
 //! `./x test -p fuzz` replays the inputs in `corpus/`.
 //!
 //! Each `check` panics if it finds a fault, and returns whether the input was well-formed.

@@ -24,7 +24,7 @@ for endless in ("while true do end", "while true do r('incr', 'a') end"):
 late = "r('set', 'c', 5, 'px', 1) for i = 1, 200 do r('get', i) end return {r('incr', 'c'), r('pttl', 'c')}"
 assert first.eval(APART + late, 0) == [6, 1]
 
-# Many long scripts wait on the same threads, and each goes on with its own replies.
+# Many slow scripts wait on the same threads, and each goes on with its own replies.
 count = "local n = 0 for i = 1, 60 do n = n + redis.call('incrby', ARGV[1] .. ':' .. i, ARGV[1]) end return n"
 assert list(pool.map(lambda n: first.eval(count, 0, n), range(40))) == [60 * n for n in range(40)]
 

@@ -63,7 +63,7 @@ class Caller:
     def grpc(self, method, message=b""):
         if method.endswith("/Join"):
             message = ADMINISTRATOR.client._stub(method)[1](identity={"name": "n1"}).SerializeToString()
-        # A connection of its own: a stranger's earlier one may be cut in the middle of the call.
+        # A connection of its own: an earlier, unauthenticated one may be cut in the middle of the call.
         own = [("grpc.use_local_subchannel_pool", 1)]
         address = node.address()
         with grpc.secure_channel(address, self.credentials, own) if self.tls else grpc.insecure_channel(address, own) as channel:
@@ -174,7 +174,7 @@ def check_tools():
     # As a browser sends a token, and with the oldest TLS.
     subprocess.run(["curl", "-fsSo", "page", "--tls-max", "1.2", "--cacert", CA, "-u", f"me:{secret('token.reader.monitor')}",
                     f"https://{node.address('status')}/"], check=True)
-    # A first request may be longer than a stranger's bytes.
+    # A first request may be longer than the pre-authentication limit.
     long = {"key": "long", "value": "x" * 300_000}
     assert node.http("key-value", "POST /kv/set", context(), secret("token.kv.kv"), long)[0] == 200
     assert node.redis().get("long").decode() == long["value"]

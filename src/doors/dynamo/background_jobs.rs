@@ -1,15 +1,15 @@
 //! Runs the [`upkeep`] of tables in the background, and removes records of transactions that are too old to be
-//! repeated. Each chore of a table is a task of its own, so that a long one holds up no other.
+//! repeated. Each job of a table is a task of its own, so that a slow one holds up no other.
 //!
 //! The node that leads range 1 does this. Every step may be done twice without harm, so a change of leader
 //! needs no handover.
 //!
 //! The records of a deleted table or index are left alone for [`LEAVE_ALONE`]. After that no node takes it for
-//! alive, and nothing is written behind the walk that removes its records.
+//! alive, and nothing is written behind the scan that removes its records.
 //!
 //! Transactions with tokens leave records where table 0 would lie. Clusters that began below
 //! version 4 may also have such records in tables, which are marked. Tables without a mark are
-//! not walked, so that their ranges may sleep. A mark is removed by a walk that began when all transactions
+//! not scanned, so that their ranges may sleep. A mark is removed by a scan that began when all transactions
 //! under it had expired.
 
 use super::catalog::FRESH;
@@ -31,9 +31,9 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 
 /// Between two looks at the catalog.
 const EVERY: Duration = Duration::from_secs(1);
-/// Between two walks over the tables whose items expire.
+/// Between two scans over the tables whose items expire.
 const EXPIRE_EVERY: Duration = Duration::from_secs(10);
-/// Longest pause after such a walk.
+/// Longest pause after such a scan.
 const EXPIRE_REST_MAX: Duration = Duration::from_secs(3600);
 /// See the module's documentation.
 const LEAVE_ALONE: Duration = Duration::from_secs(3);
@@ -41,9 +41,9 @@ const LEAVE_ALONE: Duration = Duration::from_secs(3);
 const FILL_MAX: u32 = 200;
 /// Items that one step of expiry looks at.
 const EXPIRE_MAX: u32 = 500;
-/// Tables that are walked for expired items at the same time.
+/// Tables that are scanned for expired items at the same time.
 const EXPIRING_MAX: usize = 1;
-/// Between two walks over the records of tokens.
+/// Between two scans over the records of tokens.
 const SWEEP_EVERY: Duration = Duration::from_millis(WINDOW_MS);
 /// A mark of this age has nothing under it that is not over; with some minutes for clocks that
 /// differ, and for requests that take their time.
@@ -136,23 +136,23 @@ impl BackgroundJob {
     }
 }
 
-/// The pause after a walk for expired items. A large table in which little expires is walked for a tenth of the time.
+/// The pause after a scan for expired items. A large table in which little expires is scanned for a tenth of the time.
 /// Each removed item shortens the pause, so that expiry keeps up where much expires.
 fn rest_after_expiry(took: Duration, removed: u64) -> Duration {
     let earned = Duration::from_millis(removed.saturating_mul(10));
     (took * 9).saturating_sub(earned).min(EXPIRE_REST_MAX)
 }
 
-/// The chores that are asked for, by table id. Dropping this ends them.
+/// The jobs that are asked for, by table id. Dropping this ends them.
 #[derive(Default)]
 struct BackgroundJobs {
-    /// Since when a chore has waited, and its last task.
+    /// Since when a job has waited, and its last task.
     known: HashMap<(u32, BackgroundJob), (Instant, Option<AbortHandle>)>,
     tasks: JoinSet<()>,
 }
 
 impl BackgroundJobs {
-    /// Begins the chores that are due and do not run. One that has failed begins again.
+    /// Begins the jobs that are due and do not run. One that has failed begins again.
     fn look(&mut self, ranges: &Ranges, tables: &[TableRecord], turns: &Arc<Semaphore>) {
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {

@@ -22,7 +22,7 @@ const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const SIGNED_CHUNKS: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
 const UNSIGNED_CHUNKS: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
 
-/// So many bytes of each body need no room. Small requests are served even while strangers take all of it.
+/// So many bytes of each body need no memory budget. Small requests are served even while unverified requests take all of it.
 const FREE_BYTES: usize = 16 << 10;
 /// How long the body of a refused request is read.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(2);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_a_body_holds_room_until_its_connection_ends() {
+    async fn half_a_body_holds_memory_until_its_connection_ends() {
         let memory_budget = Semaphore::new(3 * FREE_BYTES);
         let half =
             stream::iter([std::io::Result::Ok(vec![0; 3 * FREE_BYTES])]).chain(stream::pending());

@@ -1,7 +1,7 @@
-//! Counts the items and bytes of tables by walking them in the background.
+//! Counts the items and bytes of tables by scanning them in the background.
 //!
-//! DescribeTable answers with the result of the last walk; Amazon's figures are some hours old as well. It
-//! begins another walk if the last one has ended long enough ago ([`rest`]). So a client that polls a large table keeps no
+//! DescribeTable answers with the result of the last scan; Amazon's figures are some hours old as well. It
+//! begins another scan if the last one has ended long enough ago ([`rest`]). So a client that polls a large table keeps no
 //! node busy.
 
 use super::ranges::Ranges;
@@ -15,11 +15,11 @@ use rangekv_router_dynamo::table;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Between two walks over a small table.
+/// Between two scans over a small table.
 const REST_MIN: Duration = Duration::from_secs(30);
-/// Between two walks over the largest table.
+/// Between two scans over the largest table.
 const REST_MAX: Duration = Duration::from_secs(6 * 3600);
-/// Bytes that one step of a walk looks at.
+/// Bytes that one step of a scan looks at.
 const STEP_BYTES: u32 = 1 << 20;
 
 #[derive(Clone, Copy, Default)]
@@ -27,19 +27,19 @@ struct Count {
     items: u64,
     bytes: u64,
     is_scanning: bool,
-    /// No walk begins before this time.
+    /// No scan begins before this time.
     due: Option<Instant>,
 }
 
 impl Count {
-    /// Whether a walk begins now.
+    /// Whether a scan begins now.
     fn begin(&mut self, now: Instant) -> bool {
         let begins = !self.is_scanning && self.due.is_none_or(|due| now >= due);
         self.is_scanning |= begins;
         begins
     }
 
-    /// `found` has items and bytes, unless the walk has failed.
+    /// `found` has items and bytes, unless the scan has failed.
     fn end(&mut self, began: Instant, now: Instant, found: Option<(u64, u64)>) {
         (self.items, self.bytes) = found.unwrap_or((self.items, self.bytes));
         self.is_scanning = false;
@@ -47,7 +47,7 @@ impl Count {
     }
 }
 
-/// The pause after a walk that `took` so long.
+/// The pause after a scan that `took` so long.
 fn rest(took: Duration) -> Duration {
     (took * 100).clamp(REST_MIN, REST_MAX)
 }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn walks_do_not_overlap_and_a_long_one_is_followed_by_a_long_rest() {
+    fn scans_do_not_overlap_and_a_slow_one_is_followed_by_a_long_rest() {
         let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);
         let mut count = Count::default();

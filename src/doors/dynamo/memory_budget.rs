@@ -1,7 +1,7 @@
-//! Bounds the memory of parsed requests, and of the items in their answers.
+//! Admission control: bounds the memory of parsed requests, and of the items in their answers.
 //!
 //! A tree of JSON can take a hundred times the bytes of its text, and the text may have come compressed. So a request
-//! takes room for its tree before it is parsed, and keeps it until it is answered.
+//! reserves memory for its tree before it is parsed, and keeps the reservation until it is answered.
 
 use super::ranges::REQUEST_TIME_MAX;
 use crate::node::memory::request::{self, tree_bytes, FREE_BYTES};
@@ -18,7 +18,7 @@ tokio::task_local! {
     static MAKES_TREE: bool;
 }
 
-/// The room of all requests of a node together.
+/// The memory budget of all requests of a node together.
 pub struct ParseBudget {
     bytes: usize,
     /// A permit for each byte.
@@ -26,13 +26,13 @@ pub struct ParseBudget {
 }
 
 impl ParseBudget {
-    /// Room of so many bytes.
+    /// A budget of so many bytes.
     pub fn new(bytes: u32) -> Self {
         let (bytes, free) = (bytes as usize, Semaphore::new(bytes as usize));
         ParseBudget { bytes, free }
     }
 
-    /// Waits until there is room for `json`. Fails if it can never fit, if others keep the room for too long, or if
+    /// Waits until the budget covers `json`. Fails if it can never fit, if others hold the budget for too long, or if
     /// the process has too little memory.
     pub async fn take(&self, json: &[u8]) -> Result<Option<SemaphorePermit<'_>>, DynamoError> {
         if json.len() < FREE_BYTES {
@@ -62,7 +62,7 @@ impl ParseBudget {
     }
 }
 
-/// Claims memory for the items in a reply of `bytes` from a range, and for the answer that is made of them.
+/// Reserves memory for the items in a reply of `bytes` from a range, and for the answer that is made of them.
 pub fn reserve_for_items(reply: &Reply, bytes: usize) -> bool {
     if bytes < FREE_BYTES {
         return true;

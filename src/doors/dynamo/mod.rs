@@ -3,7 +3,7 @@
 //! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. `ranges.rs` reaches the ranges.
 //! `catalog.rs` caches the tables, and `count.rs` counts their items. `background_jobs.rs` removes deleted and expired records.
 //!
-//! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `room.rs` bounds its
+//! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `memory_budget.rs` bounds its
 //! memory. `audit.rs` records refusals.
 
 mod audit;

@@ -48,7 +48,7 @@ struct Door {
 }
 
 impl Door {
-    /// The cluster, once this store has its seat in one.
+    /// The cluster, once this store is a member of one.
     fn ranges(&self) -> Result<&Ranges, DynamoError> {
         match self.node.get() {
             Some(node) => Ok(self.ranges.get_or_init(|| Ranges::new(node.clone()))),

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Most bytes of all bodies that wait for their verification. The id of a key is no secret, so strangers can send them.
+/// Most bytes of all bodies that wait for their verification. The id of a key is no secret, so anyone can send them.
 /// A store with less than 2 GiB allows fewer.
 const UNVERIFIED_BYTES_MAX: usize = 128 << 20;
 /// How long a request waits until a node that has just started knows the cluster's keys.

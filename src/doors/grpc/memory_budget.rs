@@ -1,6 +1,6 @@
 //! Keeps callers of the gRPC port from using up the memory of the process.
 //!
-//! gRPC collects a whole message before anybody sees it, and a message of another store may be very long.
+//! gRPC collects a whole message before anybody sees it, and a message of another store may be very large.
 
 use axum::body::Body;
 use axum::extract::Request;

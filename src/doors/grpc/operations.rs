@@ -78,7 +78,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn an_operation_outlives_the_patience_of_its_caller() {
+    async fn an_operation_outlives_the_time_budget_of_its_caller() {
         let operations = Operations::default();
         let (finish, finished) = oneshot::channel();
         let work = async { Ok(finished.await.unwrap_or(0)) };

@@ -41,7 +41,7 @@ const SERVICES: [&str; 3] = ["", "RaftAdmin", "Distribution"];
 /// Accepted connections that gRPC has yet to take.
 const ACCEPTED_MAX: usize = 64;
 
-/// A question to the health service, which strangers may be allowed to ask, is the name of a service.
+/// A question to the health service, which unauthenticated callers may be allowed to ask, is the name of a service.
 const HEALTH_BYTES_MAX: usize = 1024;
 /// Calls at the same time on one connection.
 const CALLS_MAX: u32 = 256;

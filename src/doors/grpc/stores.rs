@@ -1,6 +1,6 @@
 //! The gRPC service between stores: the answering end of each call.
 //!
-//! The port is open before the store has a seat. Until then, the service says who the store is, takes a seat
+//! The port is open before the store is a member. Until then, the service says who the store is, takes a membership
 //! that is offered, and refuses everything else.
 //!
 //! With TLS, a store can speak only under the name in its certificate, and under the id that belongs to this name.
@@ -44,7 +44,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Answers for the seat; for the running store as soon as there is one.
+    /// Answers from the store's membership; for the running store as soon as there is one.
     pub fn new(here: Here) -> Self {
         Service { here }
     }

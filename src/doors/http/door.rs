@@ -31,7 +31,7 @@ use tower::ServiceExt;
 
 /// Greatest number of simultaneous connections to the status port, which has few readers.
 const STATUS_CONNECTIONS_MAX: u64 = 512;
-/// Strangers get half of them, so that they can't keep readers out.
+/// Unauthenticated connections get half of them, so that they can't keep readers out.
 pub const STATUS_UNAUTHENTICATED_MAX: usize = STATUS_CONNECTIONS_MAX as usize / 2;
 
 /// So many connections are accepted whatever memory is left.
@@ -190,7 +190,7 @@ impl Counted {
     }
 }
 
-/// Ends a stranger's connection with its answer. Otherwise its deadline could cut a later request.
+/// Ends an unauthenticated connection with its answer. Otherwise its deadline could cut a later request.
 fn see_off<B>(visitor: &Visitor, version: Version, mut response: Response<B>) -> Response<B> {
     if !visitor.is_trusted() && version < Version::HTTP_2 {
         let headers = response.headers_mut();

@@ -36,7 +36,7 @@ pub struct Vitals {
     pub uptime_ms: u64,
     /// Whether the worker has not finished a step for seconds.
     pub stuck: bool,
-    /// Why the store carries out deletions only; `None` = its disk has room.
+    /// Why the store carries out deletions only; `None` = its disk has space.
     pub disk_full: Option<String>,
     /// Why the store refuses requests; `None` = it has enough memory.
     pub memory_short: Option<String>,

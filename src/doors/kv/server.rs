@@ -178,7 +178,7 @@ async fn answer(door: &Door, request: Request) -> Result<Value, Failure> {
     }
 }
 
-/// Reads a body, and claims memory for it, for its tree and for the command.
+/// Reads a body, and reserves memory for it, for its tree and for the command.
 async fn read(mut body: Body) -> Result<Vec<u8>, Failure> {
     let (mut bytes, mut length, mut fits) = (Vec::new(), 0, true);
     let broken = |why| Failure::BadRequest(format!("the body broke off: {why}"));
@@ -228,7 +228,7 @@ impl Door {
         Ok(())
     }
 
-    /// This store, once it has its seat in a cluster.
+    /// This store, once it is a member of a cluster.
     fn node(&self) -> Result<&Running, Failure> {
         self.node.get().map(|node| &**node).ok_or_else(|| {
             let why = self

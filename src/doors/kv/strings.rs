@@ -23,11 +23,11 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Records that a page of a list visits at most: bounds how long a worker is kept.
 const PAGE_RECORDS: usize = 2_000;
 
-/// A part of the keys that this node's replicas hold.
+/// A page of the keys that this node's replicas hold.
 pub struct Page {
     /// In the order of their slots.
     pub keys: Vec<Bytes>,
-    /// Where the next part begins, if there is more.
+    /// Where the next page begins, if there is more.
     pub next: Option<Bytes>,
 }
 
@@ -160,7 +160,7 @@ async fn evaluate(
         },
         DoorError::Unavailable(why) | DoorError::Busy(why) => Failure::Unavailable { why, leader },
     })?;
-    // Only reads have long replies.
+    // Only reads have large replies.
     if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())
     {
         return Err(Failure::unavailable(request::NO_MEMORY));

@@ -20,7 +20,7 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
-    /// Errands run on this thread's runtime.
+    /// Node requests run on this thread's runtime.
     pub fn new(node: Arc<Running>) -> Self {
         let runtime = Handle::current();
         NodeInfo { node, runtime }

@@ -1,7 +1,7 @@
 //! Connects the Redis door to the node. The door itself is `router/redis/src/server/`.
 //!
 //! [`info`] answers `INFO` and `CLUSTER`, [`node_requests`] does what takes other stores, and [`waiting`]
-//! answers clients of a store that has no seat yet.
+//! answers clients of a store that is not a member of a cluster yet.
 
 pub mod info;
 pub mod node_requests;

@@ -1,5 +1,5 @@
-//! The Redis port of a store that waits for its seat. Every command is answered at once, with an error that
-//! clients retry. Connections end when the seat is taken, so that clients come again and find the real door.
+//! The Redis port of a store that waits for its membership. Every command is answered at once, with an error that
+//! clients retry. Connections end when the store is a member, so that clients come again and find the real door.
 
 use crate::node::identity::membership::Membership;
 use bytes::BytesMut;
@@ -46,7 +46,7 @@ async fn refuse(mut stream: Stream, membership: Arc<Membership>) -> std::io::Res
                 Ok(true) if args[0].eq_ignore_ascii_case(b"PING") => {
                     stream.write_all(b"+PONG\r\n").await?;
                 }
-                // By this `CLUSTER MEET` finds where a store takes a seat.
+                // By this `CLUSTER MEET` finds where a store accepts a membership.
                 Ok(true) if args[0].eq_ignore_ascii_case(b"INFO") => {
                     let (name, grpc) = (membership.name(), &membership.addresses().grpc);
                     let info =

@@ -4,11 +4,11 @@
 //!    none: its directory was wiped, or the flags are wrong. If several members were told to found a cluster,
 //!    one goes ahead. Each answers calls before it asks, so of two that ask at the same time at least one
 //!    sees the other, and the first on the list wins.
-//! 2. The founder draws the cluster's id, lays out the ranges over *all* members, and takes its own seat. All
+//! 2. The founder draws the cluster's id, lays out the ranges over *all* members, and takes its own membership. All
 //!    members are voters of the groups, so the founder can't elect itself alone.
-//! 3. The founder offers each other member its seat until the seat is taken. It records durably which
-//!    incarnation it makes an offer to, *before* the offer leaves. A member that took its seat and lost its
-//!    directory is never seated again, because it may have voted.
+//! 3. The founder offers each other member its membership until the offer is taken. It records durably which
+//!    incarnation it makes an offer to, *before* the offer leaves. A member that took its membership and lost its
+//!    directory never gets a second offer, because it may have voted.
 
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const FORMAT: u32 = 1;
-/// A member that finds its cluster made by another is offered its seat within this.
+/// A member that finds its cluster made by another is offered its membership within this.
 const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
 
 /// Why no cluster is made.
@@ -60,7 +60,7 @@ pub enum FoundError {
     /// The record can't be kept.
     #[error(transparent)]
     Record(#[from] DurableError),
-    /// Our own seat can't be taken.
+    /// Our own membership can't be taken.
     #[error("{0}")]
     Membership(String),
 }
@@ -79,7 +79,7 @@ struct Invited {
     store: u64,
     name: String,
     address: String,
-    /// To whom the seat was offered; 0 = to nobody yet.
+    /// To whom the membership was offered; 0 = to nobody yet.
     incarnation: u64,
     seated: bool,
 }
@@ -95,7 +95,7 @@ enum Rivals {
 }
 
 /// Makes a cluster of `members`, this store among them, unless one exists. Returns when this
-/// store has a seat, in its own cluster or in one that another member made at the same time.
+/// store is a member, of its own cluster or of one that another member made at the same time.
 pub async fn found(
     membership: &Arc<Membership>,
     members: &[Member],
@@ -203,7 +203,7 @@ async fn ask_around(membership: &Membership, members: &[Member], mine: usize) ->
     }
 }
 
-/// Offers the other members their seats, if this store made the cluster and some are free.
+/// Offers the other members their memberships, if this store made the cluster and some are free.
 /// Returns when all are taken.
 pub async fn register_members(membership: Arc<Membership>) -> Result<(), DurableError> {
     let path = path(membership.path());
@@ -237,7 +237,7 @@ struct Founder {
 }
 
 impl Founder {
-    /// Offers member `i` its seat until it is taken.
+    /// Offers member `i` its membership until it is taken.
     async fn register_member(self: Arc<Self>, me: &Membership, i: usize) {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         let mut last_problem = String::new();

@@ -29,7 +29,7 @@ pub enum DurableError {
         /// What is wrong.
         why: String,
     },
-    /// The disk has no room.
+    /// The disk has no space.
     #[error("the disk of {path} is full: free some space and start again")]
     Full { path: PathBuf },
     /// No permission, or a read-only file system.

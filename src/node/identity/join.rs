@@ -1,4 +1,4 @@
-//! How a store comes to a running cluster. A new store asks for a seat; every store registers.
+//! How a store comes to a running cluster. A new store asks for a membership; every store registers.
 
 use super::book::{AddressBook, StoreEntry};
 use super::membership::Membership;
@@ -16,7 +16,7 @@ use tonic::Status;
 /// One attempt at a registration takes no longer.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Asks the stores at `addresses` for a seat until one is given; if no store has come before to a
+/// Asks the stores at `addresses` for a membership until one is given; if no store has come before to a
 /// cluster of placement nodes, with `data_ranges` data ranges. The error is final: the cluster does
 /// not want this store.
 pub async fn join(
@@ -73,7 +73,7 @@ async fn ask(
     Ok(client.join(request).await?.into_inner())
 }
 
-/// The answer to a store that asks for a seat. Asking twice gives the same seat.
+/// The answer to a store that asks for a membership. Asking twice gives the same membership.
 pub async fn answer(
     calls: &Calls,
     book: &AddressBook,

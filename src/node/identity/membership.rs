@@ -1,9 +1,9 @@
-//! A store's seat in its cluster. The process opens its port before it has a seat, and takes one that it is
+//! A store's membership in its cluster. The process opens its port before it is a member, and takes a membership that it is
 //! offered.
 //!
 //! Invariants:
-//! - A store takes one seat in its life, and makes it durable before it says so.
-//! - A seat that was meant for another data directory (another incarnation) is refused. That directory may
+//! - A store takes one membership in its life, and makes it durable before it says so.
+//! - A membership that was meant for another data directory (another incarnation) is refused. That directory may
 //!   have voted, and this one does not have its votes.
 
 use super::book::{AddressBook, StoreEntry};
@@ -48,7 +48,7 @@ pub enum Founding {
 
 /// See the module's documentation.
 pub struct Membership {
-    /// Held while files are written: seats are taken one at a time.
+    /// Held while files are written: memberships are taken one at a time.
     data: Mutex<DataDir>,
     path: PathBuf,
     incarnation: u64,
@@ -66,7 +66,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The seat that `data` holds, or none yet. `asked_name` is what the operator calls it,
+    /// The membership that `data` holds, or none yet. `asked_name` is what the operator calls it,
     /// `default_name` what it is called if the operator does not care.
     pub fn new(
         data: DataDir,
@@ -102,12 +102,12 @@ impl Membership {
         self.incarnation
     }
 
-    /// Who this store is, once it has a seat.
+    /// Who this store is, once it is a member.
     pub fn identity(&self) -> Option<Identity> {
         self.taken.borrow().clone()
     }
 
-    /// Waits for the seat.
+    /// Waits for the membership.
     pub async fn taken(&self) -> Identity {
         let mut taken = self.taken.subscribe();
         let identity = taken.wait_for(Option::is_some).await;
@@ -219,7 +219,7 @@ impl Membership {
         }
     }
 
-    /// Takes the seat that is offered, or says why not. Blocks on the disk.
+    /// Takes the membership that is offered, or says why not. Blocks on the disk.
     pub fn take(&self, offer: &pb::Initialise) -> Result<(), String> {
         let mut data = self.data.lock();
         if let Some(mine) = data.identity() {
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_one_seat_and_keeps_it_over_restarts() {
+    fn takes_one_membership_and_keeps_it_over_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let incarnation = {
             let membership = membership(dir.path(), "n2");
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn the_start_after_the_one_that_took_the_seat_has_a_higher_number() {
+    fn the_start_after_the_one_that_took_the_membership_has_a_higher_number() {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path(), "n2");
         let mut offer = offer(membership.incarnation());
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_seat_of_another_directory_and_says_what_to_do() {
+    fn refuses_a_membership_of_another_directory_and_says_what_to_do() {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path(), "n2");
         let why = membership

@@ -3,8 +3,8 @@
 //! 1. Every node asks all peers who they are, and says which nodes it has met (`/identity`).
 //! 2. If no peer belongs to a cluster, the first node by name makes one, of all nodes. It waits until every
 //!    node has met the same nodes, so that lists that don't agree never make two clusters. The other nodes
-//!    wait for the seats that it offers ([`bootstrap`](super::bootstrap)).
-//! 3. If a peer belongs to a cluster that knows this node's name, either a seat is on its way, or this node's
+//!    wait for the memberships that it offers ([`bootstrap`](super::bootstrap)).
+//! 3. If a peer belongs to a cluster that knows this node's name, either a membership is on its way, or this node's
 //!    directory was wiped; the log says so. If the cluster doesn't know the name, this node joins it.
 
 use super::bootstrap::found_placement;
@@ -80,7 +80,7 @@ enum Next {
     Join(Vec<String>),
 }
 
-/// Gets this placement node its seat: in a new cluster of it and its `peers`, or in theirs.
+/// Gets this placement node its membership: in a new cluster of it and its `peers`, or in theirs.
 pub async fn meet(membership: &Arc<Membership>, peers: &[String]) -> anyhow::Result<()> {
     let mut last_problem = String::new();
     loop {

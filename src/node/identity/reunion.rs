@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_change_nothing_and_are_told_nothing() {
+    fn unknown_stores_change_nothing_and_are_told_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let (membership, book) = store(dir.path());
         answer(&membership, &book, Some(&caller(7, 2, 5)));

@@ -8,7 +8,7 @@ use rangekv_proto::reservation::{overhead, Reservation};
 use std::future::Future;
 use std::sync::Arc;
 
-/// Bodies and replies with fewer bytes need no reservation. So small requests are served while large ones take all room.
+/// Bodies and replies with fewer bytes need no reservation. So small requests are served while large ones take the whole budget.
 pub const FREE_BYTES: usize = 4 << 10;
 /// The reason that a client is given if a reservation fails.
 pub const NO_MEMORY: &str = "this node has too little memory for the request";

@@ -67,7 +67,7 @@ pub struct Heartbeats {
     pub book: Arc<AddressBook>,
     /// Asked for sizes.
     pub engine: Arc<dyn StateEngine>,
-    /// Asked for room.
+    /// Asked for free disk space.
     pub disk: Arc<DiskWatch>,
     /// Told of orders that are carried out.
     pub tracer: Option<Arc<Tracer>>,

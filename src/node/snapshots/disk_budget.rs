@@ -1,4 +1,4 @@
-//! Keeps snapshots from filling the disk of the store that receives them.
+//! Admission control: keeps snapshots from filling the disk of the store that receives them.
 //!
 //! A snapshot must leave the disk's reserve free, after all that it and the others under way have yet to write. A small
 //! one need only leave its own size: a store with a full disk may need it to learn that its data was deleted.
@@ -14,7 +14,7 @@ pub struct DiskBudget {
     reserved_bytes: AtomicU64,
 }
 
-/// The room for one snapshot. Dropping it gives back what was not written.
+/// The disk space for one snapshot. Dropping it gives back what was not written.
 pub struct DiskReservation<'a> {
     disk_budget: &'a DiskBudget,
     size_bytes: u64,
@@ -34,7 +34,7 @@ impl DiskBudget {
         }
     }
 
-    /// Claims the room for a snapshot of about this size. The error says how much is missing.
+    /// Reserves disk space for a snapshot of about this size. The error says how much is missing.
     pub fn reserve(&self, size_bytes: u64) -> Result<DiskReservation<'_>, String> {
         let reserved = self.reserved_bytes.fetch_add(size_bytes, Ordering::Relaxed);
         let reservation = DiskReservation {

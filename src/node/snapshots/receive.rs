@@ -4,7 +4,7 @@
 //! low priority. It can't be one of the runtime's, which serve clients afterwards.
 //!
 //! A range may hold gigabytes, and its old records stay until the new ones are complete. A store that runs out of disk
-//! must stop. So a snapshot is refused at its first chunk if the disk has no room for it.
+//! must stop. So a snapshot is refused at its first chunk if the disk has no space for it.
 
 use super::chunks::Decoder;
 use super::disk_budget::DiskBudget;

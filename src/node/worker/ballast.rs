@@ -1,8 +1,8 @@
 //! Keeps some disk space back, so that data can be deleted when the disk is full.
 //!
 //! The file `BALLAST` in the data directory only takes up space. It is removed when the disk is full, whoever
-//! filled it. Then the raft log and the state engine have room to carry out deletions, and a store that
-//! stopped for lack of space can start. When there is room again, the file is made anew.
+//! filled it. Then the raft log and the state engine have space to carry out deletions, and a store that
+//! stopped for lack of space can start. When there is space again, the file is made anew.
 
 use rustix::fs::{fallocate, FallocateFlags};
 use std::fs::{self, File};
@@ -24,7 +24,7 @@ impl Ballast {
         }
     }
 
-    /// Gives its room away, or takes it, by how much is free besides. Returns whether it gave it away now.
+    /// Gives its space away, or takes it, by how much is free besides. Returns whether it gave it away now.
     pub fn balance(&self, free: u64, reserve: u64) -> io::Result<bool> {
         let held = match fs::metadata(&self.path) {
             Ok(found) => found.len() == self.bytes,
@@ -46,7 +46,7 @@ impl Ballast {
         let file = File::create(&self.path)?;
         match fallocate(&file, FallocateFlags::empty(), 0, self.bytes) {
             Ok(()) => Ok(()),
-            // A file system that can't promise room has none to give away.
+            // A file system that can't promise space has none to give away.
             Err(rustix::io::Errno::OPNOTSUPP) => Ok(file.set_len(self.bytes)?),
             Err(error) => Err(error.into()),
         }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_when_the_disk_is_full_and_comes_back_when_there_is_room() {
+    fn it_goes_when_the_disk_is_full_and_comes_back_when_there_is_space() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = 4 << 20;
         let ballast = Ballast::of(dir.path(), reserve);

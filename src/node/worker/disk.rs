@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const COUNT_EVERY: u32 = 10;
 /// While the disk is full, space is reclaimed every so many looks.
 const RECLAIM_EVERY: u32 = 5;
-/// A full disk that has had its reserve for so many looks in a row has room again.
+/// A full disk that has had its reserve for so many looks in a row has space again.
 const SETTLED_LOOKS: u32 = 10;
 
 /// The share of the free space that old entries of the raft log may take.
@@ -53,12 +53,12 @@ impl DiskWatch {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether so little is free that only what makes room is written.
+    /// Whether so little is free that only what frees space is written.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Why only deletions are carried out; `None` if there is room.
+    /// Why only deletions are carried out; `None` if there is space.
     pub fn trouble(&self) -> Option<String> {
         let free = self.free_bytes();
         self.is_full()

@@ -1,7 +1,7 @@
-//! Threads that do what takes long, so that the worker and the doors go on: evaluations of long commands, and what
+//! Threads that do slow work, so that the worker and the doors go on: evaluations of slow commands, and what
 //! doors compute over the answers of several ranges.
 //!
-//! They yield to all other threads: a long command takes a little longer, and no other command does. A few threads are
+//! They yield to all other threads: a slow command takes a little longer, and no other command does. A few threads are
 //! enough as long as jobs end. If none ends for a while, as beside scripts that run for seconds, another thread starts.
 
 use crate::node::memory::MemoryWatch;

@@ -1,12 +1,13 @@
-//! Keeps the rounds of a store's workers in step.
+//! Keeps the rounds of a store's workers in lockstep: group commit across threads.
 //!
 //! Frames, syncs and wake-ups cost the same for one request as for hundreds. If each worker went at its own pace, four
-//! workers would pay for them four times. So all workers that have work begin their rounds together, as one *wave*. The
+//! workers would pay for them four times. So all workers that have work begin their rounds together, as one *lockstep round*. The
 //! last one to finish sends one frame to each store, wakes the doors, and has the log synced, for all of them.
 //!
 //! Invariants:
-//! - One wave is under way at a time, and only the first worker begins one.
-//! - The messages of a wave are sent before the first worker goes on. So those of a range keep their order when it changes hands.
+//! - One lockstep round is under way at a time, and only the first worker begins one.
+//! - The messages of a lockstep round are sent before the first worker goes on. So those of a range keep their order when it
+//!   changes hands.
 
 use parking_lot::{Condvar, Mutex};
 use rangekv_proto::{ReplySink, StoreId};
@@ -39,7 +40,7 @@ struct State {
 }
 
 impl Lockstep {
-    /// Begins a wave of so many workers. Each of them must [`finish`](Self::finish).
+    /// Begins a lockstep round of so many workers. Each of them must [`finish`](Self::finish).
     pub fn begin(&self, workers: usize) {
         let before = std::mem::replace(&mut self.state.lock().workers, workers);
         assert_eq!(before, 0, "a wave within a wave");
@@ -63,7 +64,7 @@ impl Lockstep {
         self.ended.notify_one();
     }
 
-    /// Waits until the wave is over.
+    /// Waits until the lockstep round is over.
     pub fn wait(&self) {
         let mut state = self.state.lock();
         self.ended.wait_while(&mut state, |state| state.workers > 0);
@@ -76,7 +77,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn each_wave_is_concluded_once_with_its_newest_job_before_the_next_begins() {
+    fn each_lockstep_round_is_concluded_once_with_its_newest_job_before_the_next_begins() {
         let (lockstep, concluded) = (Lockstep::default(), Mutex::new(Vec::new()));
         let round = |sequence| {
             let work = Box::new(|| Ok(()));

@@ -2,9 +2,9 @@
 //!
 //! [`storage`] opens the data, and the worker over it. [`mailbox`] is how other threads reach the worker,
 //! [`driver`] its loop, and [`round`] one turn of that. The [`pool`] shares its work under load, in a [`lockstep`]. [`syncers`] make the log
-//! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run long commands, [`catch_up`] serves replicas that lag,
+//! durable beside it, [`warming`] reads the disk for it, [`evaluations`] run slow commands, [`catch_up`] serves replicas that lag,
 //! [`company`] decides whether a round waits for more events, [`pace`] measures how quick the store is, and
-//! [`watchdog`] ends a process whose worker is stuck. [`disk`] and its [`ballast`] keep room for deletions; [`sweep`]
+//! [`watchdog`] ends a process whose worker is stuck. [`disk`] and its [`ballast`] keep space for deletions; [`sweep`]
 //! removes expired records. [`mean`] averages the times of rounds and syncs.
 
 pub mod storage;

@@ -4,7 +4,7 @@
 //! load needs. It adds one when the busiest needs most of a core. It gives one up when the others could do all the work
 //! in less than half of their time. A helper without work sleeps.
 //!
-//! While rounds are short, workers go in step, in [waves](super::lockstep). That saves processor time, but all wait for the
+//! While rounds are short, workers go in [lockstep](super::lockstep). That saves processor time, but all wait for the
 //! slowest. If this limits the store, its rounds grow. From [`SLOW_ROUND_NS`] on, each worker goes at its own pace.
 
 use super::lockstep::{Lockstep, Rest};
@@ -33,13 +33,13 @@ const SLOW_ROUND_NS: u64 = 500_000;
 /// How a worker runs its next rounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Gait {
-    /// One round, as a part of the wave.
+    /// One round, as a part of the lockstep round.
     InStep,
     /// As many rounds as it has work for.
     Free,
 }
 
-/// What the threads of a crew share.
+/// What the threads of a pool share.
 #[derive(Default)]
 struct Shared {
     lockstep: Lockstep,
@@ -61,7 +61,7 @@ pub struct WorkerPool {
 }
 
 impl WorkerPool {
-    /// Starts the helpers for at most `workers.end()` workers. To be called on the thread of `worker`. The crew publishes
+    /// Starts the helpers for at most `workers.end()` workers. To be called on the thread of `worker`. The pool publishes
     /// in `busiest_percent` what part of a core the busiest one takes.
     pub fn start<'scope>(
         scope: &'scope Scope<'scope, '_>,
@@ -110,7 +110,7 @@ impl WorkerPool {
         Gait::InStep
     }
 
-    /// Concludes what the first worker's round has left. In a wave, waits until all have finished.
+    /// Concludes what the first worker's round has left. In a lockstep round, waits until all have finished.
     pub fn finish(
         &self,
         worker: &mut Worker,

@@ -121,7 +121,8 @@ impl Rounds<'_> {
         rest.to_nudge.iter().for_each(|sink| sink.nudge());
     }
 
-    /// As [`conclude`](Self::conclude), for all rounds of a wave. A quick sync runs here, and the next wave gathers meanwhile.
+    /// As [`conclude`](Self::conclude), for all workers of a lockstep round. A quick sync runs here, and the next lockstep
+    /// round gathers meanwhile.
     pub fn conclude_lockstep_round(&self, mut rest: Rest, pulse: &Pulse) {
         let quick = rest.sync.take_if(|_| !self.syncers.are_worth_it());
         self.conclude(rest);

@@ -22,7 +22,7 @@ use rangekv_store::shared::StoreShared;
 use rangekv_store::worker::{Evaluators, Worker};
 use std::sync::{mpsc, Arc};
 
-/// A thread walks all cached records after a replica has gone or got a snapshot: some tens of milliseconds.
+/// A thread scans all cached records after a replica has gone or got a snapshot: some tens of milliseconds.
 const RECORDS_BYTES_MAX: u64 = 128 << 20;
 
 /// A store over its data, not yet running.
@@ -41,7 +41,7 @@ pub struct Opened {
     pub is_new: bool,
 }
 
-/// Opens the data of a store that has its seat, and creates its initial ranges if that was
+/// Opens the data of a store that is a member of a cluster, and creates its initial ranges if that was
 /// not done yet. Blocks on the disk. A quarter of the caches, up to [`RECORDS_BYTES_MAX`], is for single
 /// records that are read again and again, the rest for blocks of files, with their indexes and filters.
 pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {

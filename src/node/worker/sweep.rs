@@ -1,7 +1,7 @@
 //! Removes garbage from the ranges that this store leads: expired keys, and elements of collections that were
 //! deleted or replaced.
 //!
-//! A pass walks a range page by page, with pauses, so that it takes little of a core and of the disk. A page
+//! A pass scans a range page by page, with pauses, so that it takes little of a core and of the disk. A page
 //! is first read on this side, like any read under the lease. Only a page with garbage is sent to the worker,
 //! whose evaluation finds the garbage anew and proposes the deletions. A range is left alone if nothing was
 //! written since the last pass and nothing has expired. So an idle range costs nothing.
@@ -39,7 +39,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 const PAUSE_FULL: Duration = Duration::from_millis(2);
 
 /// A page without garbage is followed by a pause of so many times its own duration, up to [`PAUSE_MAX`]. So long records
-/// and a slow or busy disk make the walk slower.
+/// and a slow or busy disk make the scan slower.
 const PAUSE_FACTOR: u32 = 40;
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -113,7 +113,7 @@ pub async fn run(node: Arc<Running>) {
     }
 }
 
-/// Walks a whole range: when the first of its keys expires, if one does. `None` if the range was
+/// Scans a whole range: when the first of its keys expires, if one does. `None` if the range was
 /// split or led by another before the end.
 async fn pass(node: &Arc<Running>, range: &RangeDescriptor, term: u64) -> Option<Option<u64>> {
     let mut start = Bytes::new();
@@ -134,7 +134,7 @@ async fn pass(node: &Arc<Running>, range: &RangeDescriptor, term: u64) -> Option
     }
 }
 
-/// The pause after a page that `took` so long. Where keys expire, the walk keeps its pace.
+/// The pause after a page that `took` so long. Where keys expire, the scan keeps its pace.
 fn pause(page: &Page, took: Duration) -> Duration {
     if page.removed >= u64::from(PAGE_RECORDS / 2) {
         PAUSE_FULL

@@ -38,7 +38,7 @@ fn break_links(node: &mut Node) -> rustix::io::Result<usize> {
 fn a_transaction_that_loses_its_link_does_not_block_its_keys() {
     let mut cluster = Cluster::serving(3);
     stop_balancing(&cluster);
-    // The ranges of the two keys stay apart.
+    // The ranges of the two keys are not merged.
     until("the setting", || {
         ask(&cluster, &["config", "set", "range-gather", "off"])
     });

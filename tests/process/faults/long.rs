@@ -1,4 +1,4 @@
-//! Long commands delay no other client, and do not cost the leader its leadership.
+//! Slow commands delay no other client, and do not cost the leader its leadership.
 
 use crate::cluster::{Cluster, TIME_BUDGET};
 use crate::resp::{Door, Reply};
@@ -35,11 +35,11 @@ fn write_long_values(mut door: Door, key: &str, over: &AtomicBool) {
     }
 }
 
-/// Long commands succeed as in Redis while others write, and no election begins because a leader is
+/// Slow commands succeed as in Redis while others write, and no election begins because a leader is
 /// busy.
 #[test]
 #[ignore = "long tier"]
-fn long_commands_succeed_and_leaders_stay() {
+fn slow_commands_succeed_and_leaders_stay() {
     let cluster = Cluster::serving(3);
     let elections = || -> usize {
         let begun =
@@ -99,10 +99,10 @@ fn long_commands_succeed_and_leaders_stay() {
     assert_eq!(elections(), before, "elections meanwhile");
 }
 
-/// Commands that a connection sends after a long one see its effects, whichever keys they share
+/// Commands that a connection sends after a slow one see its effects, whichever keys they share
 /// with it.
 #[test]
-fn commands_behind_a_long_one_keep_their_order() {
+fn commands_behind_a_slow_one_keep_their_order() {
     let cluster = Cluster::serving(3);
     let members: Vec<String> = (0..20_000).map(|n| n.to_string()).collect();
     let all = members.len() as i64;

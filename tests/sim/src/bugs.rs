@@ -56,7 +56,7 @@ pub fn names() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Names of the bugs in this build that only runs with keys which lie apart ([`crate::workloads::cross_range`]) can find.
+/// Names of the bugs in this build that only runs with cross-range keys ([`crate::workloads::cross_range`]) can find.
 pub fn of_transactions() -> Vec<&'static str> {
     #[cfg(feature = "planted-bugs")]
     {

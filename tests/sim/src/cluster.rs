@@ -164,9 +164,9 @@ pub struct Counts {
     pub frames: u64,
     /// Local reads that were answered without the worker.
     pub local_reads: u64,
-    /// Parts of long values that were sent ahead of their command.
+    /// Chunks of large values that were sent ahead of their command.
     pub uploaded_chunks: u64,
-    /// Strings that were fetched in parts.
+    /// Strings that were fetched in chunks.
     pub downloads: u64,
     /// Local reads that failed validation.
     pub invalid_reads: u64,
@@ -200,7 +200,7 @@ pub struct Counts {
     pub quiesced: u64,
     /// Quiesced replicas that woke.
     pub woken: u64,
-    /// Walks over all ranges that were completed.
+    /// Keyspace scans over all ranges that were completed.
     pub keyspace_scans: u64,
     /// Times that all keys were removed.
     pub flushes: u64,
@@ -286,7 +286,7 @@ pub struct Cluster {
     pub(crate) heartbeats_due: Vec<(usize, u64, Bytes)>,
 }
 
-/// The front door's settings. In one seed of three, even the shortest values are treated as long.
+/// The front door's settings. In one seed of three, even the shortest values are treated as large.
 fn draw_door(seed: u64) -> DoorConfig {
     let mut rng = stream(seed, "long values");
     let mut config = DoorConfig::default();

@@ -2,12 +2,12 @@
 //! their replies.
 //!
 //! - Bytes arrive in arbitrary pieces. Replies come in the order of the commands.
-//! - Each command is answered within its deadline, possibly with an error. Only commands behind a walk over all
+//! - Each command is answered within its deadline, possibly with an error. Only commands behind a keyspace scan over all
 //!   ranges may take longer, and commands to a paused store. Commands behind a `WATCH` are processed after its
 //!   reply, and their time starts then.
 //! - `MGET`, `DEL` and `EXISTS` of several keys count as one operation on each key, because they promise
 //!   nothing more across ranges. The two keys of a pair lie in one range and count as one object.
-//! - In one seed of three, even short values travel like long ones: ahead of their command, and in parts.
+//! - In one seed of three, even short values travel like large ones: ahead of their command, and in chunks.
 //! - When a connection ends, the outcome of its unanswered commands is unknown. The client then connects again.
 
 use crate::cluster::{trace, Cluster, Event};
@@ -66,7 +66,7 @@ pub enum Expected {
     Keep(usize),
     /// `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`.
     KeyspaceScan(KeyspaceScan),
-    /// A command over keys that lie apart.
+    /// A command over keys in several ranges.
     CrossRange(Asked),
     /// A command over queues.
     Queues(queues::Asked),
@@ -474,7 +474,7 @@ impl Cluster {
         let holds_back =
             args[0][..] == *b"WATCH" || self.takes_chunks() || is_cross_range || is_script || waits;
         let connection = &mut self.connections[c];
-        // Each step of a transaction puts its deadline off. A walk through all ranges has many, and so may a script.
+        // Each step of a transaction puts its deadline off. A keyspace scan has many, and so may a script.
         let is_long = matches!(
             what,
             Expected::KeyspaceScan(_)
@@ -509,14 +509,14 @@ impl Cluster {
 
     /// Time limit for the reply to a command that the store has received.
     fn answer_time_max(&self) -> Time {
-        // A value in parts has this time for each part, and there may be several attempts.
+        // A value in chunks has this time for each chunk, and there may be several attempts.
         let times = if self.takes_chunks() { 20 } else { 1 };
         // The store's clock may be slow, by less than a quarter.
         // A transaction over several ranges has more time, to find out its outcome.
         times * self.door_config.deadline_ms * MS * 5 / 4 + 4 * SEC
     }
 
-    /// Whether short values travel like long ones.
+    /// Whether short values travel like large ones.
     fn takes_chunks(&self) -> bool {
         self.door_config.limits.large_bytes_min < 100
     }
@@ -717,7 +717,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// After the run: reads each key once, and runs walks, through each store.
+    /// After the run: reads each key once, and runs keyspace scans, through each store.
     pub(crate) fn read_through_doors(&mut self, deadline: Time) -> Result<(), String> {
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.is_none() {
@@ -740,8 +740,8 @@ impl Cluster {
                 let id = self.note_begin(c, &name, op);
                 self.owe(c, Expected::One(id), &args);
             }
-            // A long string that is swept meanwhile is read again, unless commands for its key, such as
-            // walks, follow the GET.
+            // A large string that is swept meanwhile is read again, unless commands for its key, such as
+            // keyspace scans, follow the GET.
             self.receive_all(c, deadline)?;
             self.read_lists(c);
             self.read_queues(c);

@@ -65,7 +65,7 @@ pub struct Tuning {
     pub evaluation_steps_max: u64,
     /// How long reservations last without a sign of their transaction, ms.
     pub reserved_ms: u64,
-    /// Helpers to which each worker lends replicas.
+    /// Helpers to which each worker assigns replicas.
     pub helpers: usize,
 }
 
@@ -255,7 +255,7 @@ impl Node {
             records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
             bytes: 8 << 10,
         };
-        // The nemesis stands for the thread that moves parts.
+        // The nemesis stands for the thread that moves the write buffer's records to the engine.
         let state = Arc::new(Buffered::new(self.engine.clone(), bounds, seed, || {}));
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, Arc::new(PlacementModel) as _),

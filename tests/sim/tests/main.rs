@@ -196,7 +196,7 @@ fn a_hundred_seeds_of_items() {
 
 /// Transactions over several ranges have one order, which agrees with real time.
 #[test]
-fn a_hundred_seeds_of_keys_that_lie_apart() {
+fn a_hundred_seeds_of_cross_range_keys() {
     let sum = sums(100, Run::of_cross_range);
     at_least(&[
         (
@@ -384,7 +384,7 @@ mod planted {
 
     #[test]
     #[ignore = "long tier"]
-    fn those_of_transactions_are_found_where_keys_lie_apart() {
+    fn those_of_transactions_are_found_with_cross_range_keys() {
         all_are_found(of_transactions(), Run::of_cross_range);
     }
 

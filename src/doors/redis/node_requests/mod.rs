@@ -1,6 +1,6 @@
 //! Commands of Redis clients that take other stores: `CLUSTER METARAFT`, `MEET`, `FORGET`, `FAILOVER`, `FUNCTION`,
 //! `MIGRATE`, `SHUTDOWN`, `WAIT` and changes of users and settings.
-//! The client's connection waits for the errand, which has a time limit.
+//! The client's connection waits for the node request, which has a time limit.
 
 mod functions;
 mod meet;
@@ -52,7 +52,7 @@ impl Drop for Responder {
     }
 }
 
-/// Runs an errand; its reply.
+/// Runs a node request, and returns its reply.
 pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
     let done = match node_request {
         NodeRequest::Wait {

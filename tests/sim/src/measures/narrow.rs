@@ -23,7 +23,7 @@ pub fn drain_slowly(seed: u64) -> Result<Time, String> {
     faults.idle = 3_600 * SEC;
     let workload = Workload::even(12, 4, 100 * MS);
     let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;
-    // Every error fails the run, and a GET of a long string may get one if writes are pipelined behind it.
+    // Every error fails the run, and a GET of a large string may get one if writes are pipelined behind it.
     for connection in &mut cluster.connections {
         connection.pipeline(1);
     }

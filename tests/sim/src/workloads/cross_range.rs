@@ -7,7 +7,7 @@
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
 //! - **A [lease]** expires unless a transaction keeps it. Once gone, it must stay so.
 //!
-//! A part of the transactions over lists and accounts are scripts. Some of them make the names of their keys themselves.
+//! Some transactions over lists and accounts are scripts. Some scripts make the names of their keys themselves.
 //! Some transactions over lists also count all keys, which must not change their place in a pipeline.
 //!
 //! Each seed favours one [`Family`]. A fault that needs two commands of a family to meet is rare in an even mix.
@@ -246,7 +246,7 @@ fn values(reply: &Bytes) -> Option<Vec<i64>> {
 }
 
 impl Cluster {
-    /// Sends a command or transaction over keys that lie apart, if the run has such keys.
+    /// Sends a command or transaction over keys in several ranges, if the run has such keys.
     pub(crate) fn send_cross_range(&mut self, c: usize) {
         self.position += 1;
         let began = self.position;

@@ -1,5 +1,5 @@
-//! Checks commands that walk over all ranges. A key that exists from a walk's first command to its last reply must be
-//! found. No key is found twice, and no key is found that was never written. Meanwhile ranges split, move and change
+//! Checks keyspace scans, the commands that visit all ranges. A key that exists from a scan's first command to its last
+//! reply must be found. No key is found twice, and no key is found that was never written. Meanwhile ranges split, move and change
 //! leaders.
 //!
 //! Permanent keys, which are written once and never deleted, show whether a key was missed. After an error reply the
@@ -11,7 +11,7 @@ use rand::Rng;
 use rangekv_router_redis::reply;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A command that walks over all ranges.
+/// A command that scans all ranges.
 #[derive(Clone, Debug)]
 pub enum KeyspaceScan {
     /// One call of `SCAN`.
@@ -49,7 +49,7 @@ struct Scan {
     repeated: bool,
 }
 
-/// The walks of one client.
+/// The keyspace scans of one client.
 #[derive(Debug, Default)]
 pub struct KeyspaceScans {
     scan: Option<Scan>,
@@ -109,7 +109,7 @@ impl KeyspaceScans {
         (KeyspaceScan::Scan, args)
     }
 
-    /// The walks after the cluster has recovered.
+    /// The keyspace scans after the cluster has recovered.
     pub fn last(began: u64) -> [(KeyspaceScan, Vec<Bytes>); 2] {
         let kept_only = false;
         [
@@ -128,7 +128,7 @@ impl KeyspaceScans {
         }
     }
 
-    /// Checks a reply. Returns whether the walk is complete. An error is a bug that was found.
+    /// Checks a reply. Returns whether the scan is complete. An error is a bug that was found.
     pub fn heard(
         &mut self,
         keyspace_scan: KeyspaceScan,

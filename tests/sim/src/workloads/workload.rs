@@ -107,7 +107,7 @@ pub struct Workload {
     pub keeps: Vec<(Bytes, Bytes)>,
     /// How many times clients may still remove all keys.
     pub flushes: usize,
-    /// Keys that lie apart and belong together; only in runs with such transactions.
+    /// Related keys in several ranges; only in runs with such transactions.
     pub cross_range: Option<CrossRange>,
     /// Queues; only in runs with them.
     pub queues: Option<Queues>,

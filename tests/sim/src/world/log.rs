@@ -132,7 +132,7 @@ pub struct LogCopy {
 }
 
 impl LogCopy {
-    /// The mirror of a log that was just opened. Opening a log makes it durable.
+    /// The copy of a log that was just opened. Opening a log makes it durable.
     pub fn recovered(found: &Recovered) -> LogCopy {
         let groups: Groups = found
             .groups
@@ -167,7 +167,7 @@ impl LogCopy {
     }
 }
 
-/// The mirror, shared by the simulation and the log.
+/// The log copy, shared by the simulation and the log.
 pub type SharedLogCopy = Arc<Mutex<LogCopy>>;
 
 /// See the module's documentation.

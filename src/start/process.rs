@@ -194,8 +194,8 @@ fn membership(
 }
 
 /// Waits for a matching request to stop. A process that nobody can ask to stop runs for ever.
-async fn asked(stop: &mut watch::Receiver<Stop>, wanted_change: impl Fn(Stop) -> bool) {
-    if stop.wait_for(|stop| wanted_change(*stop)).await.is_err() {
+async fn asked(stop: &mut watch::Receiver<Stop>, is_wanted: impl Fn(Stop) -> bool) {
+    if stop.wait_for(|stop| is_wanted(*stop)).await.is_err() {
         std::future::pending().await
     }
 }

@@ -10,11 +10,11 @@ from steps import until
 
 first, second, _ = (redis.Redis.from_url(f"redis://{node}", socket_timeout=None) for node in sys.argv[1:4])
 pool = ThreadPoolExecutor(40)
-APART = "local r = redis.call r('incr', 'a') r('incr', 'b') "
+CROSS_RANGE = "local r = redis.call r('incr', 'a') r('incr', 'b') "
 
 # SCRIPT KILL ends a script that computes, and one that calls commands. Neither has an effect.
 for endless in ("while true do end", "while true do r('incr', 'a') end"):
-    running = pool.submit(first.eval, APART + endless, 0)
+    running = pool.submit(first.eval, CROSS_RANGE + endless, 0)
     # A try that is disturbed begins again, and has to be killed again.
     until("the script ends", lambda: running.done() or not second.script_kill())
     assert "SCRIPT KILL" in str(running.exception()), running.exception()
@@ -22,7 +22,7 @@ for endless in ("while true do end", "while true do r('incr', 'a') end"):
 
 # No key expires in the middle of a script.
 late = "r('set', 'c', 5, 'px', 1) for i = 1, 200 do r('get', i) end return {r('incr', 'c'), r('pttl', 'c')}"
-assert first.eval(APART + late, 0) == [6, 1]
+assert first.eval(CROSS_RANGE + late, 0) == [6, 1]
 
 # Many slow scripts wait on the same threads, and each goes on with its own replies.
 count = "local n = 0 for i = 1, 60 do n = n + redis.call('incrby', ARGV[1] .. ':' .. i, ARGV[1]) end return n"

@@ -66,7 +66,7 @@ impl Counts {
         if !table.deleting && count.begin(began) {
             let (ranges, table) = (ranges.clone(), table.clone());
             tokio::spawn(async move {
-                let found = walk(&ranges, &table, id).await.inspect_err(|error| {
+                let found = scan(&ranges, &table, id).await.inspect_err(|error| {
                     tracing::debug!(table = table.name, ?error, "the items were not counted");
                 });
                 let mut counts = ranges.counts.0.lock();
@@ -80,7 +80,7 @@ impl Counts {
     }
 }
 
-async fn walk(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u64), DynamoError> {
+async fn scan(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u64), DynamoError> {
     let end = keys::table_end(id);
     let mut page = Page {
         table: table::model(record)?,

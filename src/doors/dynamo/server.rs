@@ -245,7 +245,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
                 .admit(&ranges.node, visitor, &parts, body, &mut caller.access)
                 .await?;
             visitor.trust();
-            let _room = door.memory_budget.take(&admitted).await?;
+            let _permit = door.memory_budget.take(&admitted).await?;
             json = admitted;
             memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };

@@ -123,8 +123,8 @@ pub async fn meet(membership: &Arc<Membership>, peers: &[String]) -> anyhow::Res
 
 /// What to do about the `answers` of all peers. The error is final.
 fn next(me: &Introduction, answers: Vec<Result<Introduction, String>>) -> anyhow::Result<Next> {
-    let unauthenticated = answers.iter().flatten().find(|a| a.role != me.role);
-    if let Some(peer) = unauthenticated {
+    let other_role = answers.iter().flatten().find(|a| a.role != me.role);
+    if let Some(peer) = other_role {
         anyhow::bail!(
             "--peers: {} at {} is a {}, not a {}; to give a running cluster of stores placement \
              nodes, start them with --join {} instead",

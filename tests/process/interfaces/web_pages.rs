@@ -31,7 +31,7 @@ fn pages_of_other_sites_change_nothing() {
     let kv = SocketAddr::new(node.grpc.ip(), 9080);
     let pair = r#"{"key":"page","value":"x"}"#;
     let setting = r#"{"name":"leader-balance-tolerance","value":"7"}"#;
-    let unauthenticated = "Origin: http://stranger.example";
+    let foreign_origin = "Origin: http://stranger.example";
     let form = "Content-Type: text/plain";
     let json = "Content-Type: application/json";
     let rebound = "Host: stranger.example";
@@ -39,22 +39,22 @@ fn pages_of_other_sites_change_nothing() {
     let config = "POST /pd/api/v1/config";
     for (to, line, headers, body, status) in [
         // Requests that an HTML form can send.
-        (kv, "POST /kv/set", vec![unauthenticated, form], pair, 403),
+        (kv, "POST /kv/set", vec![foreign_origin, form], pair, 403),
         (
             kv,
             "POST /kv/delete?key=page",
-            vec![unauthenticated],
+            vec![foreign_origin],
             "",
             403,
         ),
-        (node.http, config, vec![unauthenticated, form], setting, 403),
-        (node.grpc, "POST /", vec![unauthenticated, form], "", 421),
+        (node.http, config, vec![foreign_origin, form], setting, 403),
+        (node.grpc, "POST /", vec![foreign_origin, form], "", 421),
         // The preflight request, which a browser sends before any other kind of request.
-        (kv, "OPTIONS /kv/set", vec![unauthenticated], "", 405),
+        (kv, "OPTIONS /kv/set", vec![foreign_origin], "", 405),
         (
             node.http,
             "OPTIONS /pd/api/v1/config",
-            vec![unauthenticated],
+            vec![foreign_origin],
             "",
             405,
         ),
@@ -62,7 +62,7 @@ fn pages_of_other_sites_change_nothing() {
         (
             kv,
             "POST /kv/set",
-            vec![rebound, unauthenticated, json],
+            vec![rebound, foreign_origin, json],
             pair,
             421,
         ),
@@ -70,7 +70,7 @@ fn pages_of_other_sites_change_nothing() {
         (
             node.http,
             config,
-            vec![rebound, unauthenticated, json],
+            vec![rebound, foreign_origin, json],
             setting,
             421,
         ),
@@ -113,7 +113,7 @@ fn sdks_in_pages_reach_the_dynamodb_door() {
     let table = r#"{"TableName":"tab","BillingMode":"PAY_PER_REQUEST",
         "AttributeDefinitions":[{"AttributeName":"k","AttributeType":"S"}],
         "KeySchema":[{"AttributeName":"k","KeyType":"HASH"}]}"#;
-    for unauthenticated in [
+    for foreign_origin in [
         "Origin: https://stranger.example",
         "Origin: https://localhost.stranger.example",
         "Origin: null",
@@ -121,7 +121,7 @@ fn sdks_in_pages_reach_the_dynamodb_door() {
         // The second host name is one that was changed to resolve to this node (DNS rebinding).
         for host in [format!("Host: {to}"), "Host: stranger.example".into()] {
             for line in ["OPTIONS /", "POST /"] {
-                let (status, answer) = ask(to, line, &[unauthenticated, &host, create], table);
+                let (status, answer) = ask(to, line, &[foreign_origin, &host, create], table);
                 assert_eq!(status, 403, "{answer}");
                 assert!(answer.contains("--dynamo-pages"), "{answer}");
                 assert!(!answer.contains("access-control-"), "{answer}");

@@ -236,6 +236,7 @@ pub struct Txn<'a> {
     watches: Option<&'a dyn Watches>,
     watched: Vec<Bytes>,
     needs_leader: bool,
+    handed_back: bool,
     refused: bool,
     seeds: u32,
     lookups: Cell<Lookups>,
@@ -266,6 +267,7 @@ impl<'a> Txn<'a> {
             watches: None,
             watched: Vec::new(),
             needs_leader: false,
+            handed_back: false,
             refused: false,
             seeds: 1,
             lookups: Cell::default(),
@@ -540,6 +542,17 @@ impl<'a> Txn<'a> {
     /// Whether the transaction to which this command belongs must not happen.
     pub fn is_refused(&self) -> bool {
         self.refused
+    }
+
+    /// Says that the command has had no effect here, and that its sender will carry it out in another way. So the commands
+    /// that its connection has sent behind it must not take effect yet.
+    pub fn hand_back(&mut self) {
+        self.handed_back = true;
+    }
+
+    /// See [`hand_back`](Self::hand_back).
+    pub fn is_handed_back(&self) -> bool {
+        self.handed_back
     }
 
     /// Adds to the counted lookups.

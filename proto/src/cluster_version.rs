@@ -25,6 +25,8 @@ impl ClusterVersion {
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
+    /// Leaders keep the order of requests with a [`LaneTag`](crate::LaneTag).
+    pub const LANES: ClusterVersion = ClusterVersion(9);
 }
 
 impl Default for ClusterVersion {

@@ -1,7 +1,7 @@
 //! The encoding of requests and responses in a frame of a link between stores (`net/src/frame.rs`).
 //!
 //! ```text
-//! request  = token | range | version | term | kind:u8 | (mark:u64) | (id) | length | bytes
+//! request  = token | range | version | term | kind:u8 | (mark:u64) | (lane:u64) | (id) | length | bytes
 //! response = token | kind:u8 | length | bytes
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! byte), 2 admin, 3 heartbeat, 4 Pub/Sub, 5 transaction, 6 named write (as a command), 7 question about a named write
 //! (its term). The last two have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
 //! added to its kind, followed by its mark, little-endian. Traced requests are sent only to stores that have said that
-//! they understand them.
+//! they understand them. A request with a lane has 32 added, followed by its tag, little-endian.
 //!
 //! Most of the traffic between stores is requests and responses. In this encoding, writing one appends a few bytes, and
 //! reading one takes a slice of the frame.
@@ -32,6 +32,8 @@ const OUTCOME: u8 = 7;
 static NOTHING: Bytes = Bytes::new();
 /// Added to the kind of a traced request.
 const TRACED: u8 = 64;
+/// Added to the kind of a request with a lane.
+const IN_LANE: u8 = 32;
 const REPLY: u8 = 0;
 const ERROR: u8 = 1;
 
@@ -86,11 +88,13 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         Body::Admin(bytes) => (ADMIN, None, bytes),
         Body::Txn(bytes) => (TXN, None, bytes),
     };
-    if request.mark.is_some() {
-        out.put_u8(kind | TRACED);
+    let (is_traced, is_in_lane) = (request.mark.is_some(), request.lane != LaneTag::NONE);
+    out.put_u8(kind + TRACED * u8::from(is_traced) + IN_LANE * u8::from(is_in_lane));
+    if is_traced {
         out.put_u64_le(request.mark.0);
-    } else {
-        out.put_u8(kind)
+    }
+    if is_in_lane {
+        out.put_u64_le(request.lane.0);
     }
     match &request.body {
         Body::Write { id, .. } => id.put(out),
@@ -115,11 +119,12 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
     let version = get_varint(from)?;
     let term = get_varint(from)?;
     let kind = get_byte(from)?;
-    let mark = match kind & TRACED {
-        0 => Mark::NONE,
-        _ => Mark(from.try_get_u64_le().map_err(|_| Malformed("ends early"))?),
+    let mut number_if = |flag: u8| match kind & flag {
+        0 => Ok(0),
+        _ => from.try_get_u64_le().map_err(|_| Malformed("ends early")),
     };
-    let kind = kind & !TRACED;
+    let (mark, lane) = (Mark(number_if(TRACED)?), LaneTag(number_if(IN_LANE)?));
+    let kind = kind & !(TRACED | IN_LANE);
     let id = match kind {
         WRITE | OUTCOME => WriteId::take(from).ok_or(Malformed("id of a write"))?,
         _ => WriteId { boot: 0, number: 0 },
@@ -151,6 +156,7 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
         version,
         term,
         mark,
+        lane,
         body,
     };
     Ok((token, PeerCall::Range(request)))
@@ -262,6 +268,7 @@ mod tests {
             version: 127 + n as u64,
             term: n as u64,
             mark: Mark(n as u64 % 2 * u64::MAX),
+            lane: LaneTag::NONE,
             body,
         };
         let requests = bodies.into_iter().enumerate().map(request);

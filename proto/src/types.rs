@@ -3,6 +3,7 @@
 use crate::outcome::WriteId;
 use bytes::Bytes;
 use std::fmt;
+use std::num::NonZeroU64;
 
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
@@ -173,6 +174,32 @@ impl Mark {
     }
 }
 
+/// Names the connection of a request that must not overtake the connection's earlier ones (pipeline-in-order). Sent from
+/// [`ClusterVersion::LANES`](crate::ClusterVersion::LANES) on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LaneTag(pub u64);
+
+impl LaneTag {
+    /// The request may take effect in any order.
+    pub const NONE: LaneTag = LaneTag(0);
+
+    /// The tag of a request of `connection`, whose highest bit is ignored. `is_first`: all its earlier requests to the range are
+    /// answered.
+    pub fn new(connection: NonZeroU64, is_first: bool) -> Self {
+        LaneTag(connection.get() << 1 | u64::from(is_first))
+    }
+
+    /// The connection; `None` for [`NONE`](Self::NONE).
+    pub fn connection(self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.0 >> 1)
+    }
+
+    /// See [`new`](Self::new).
+    pub fn is_first(self) -> bool {
+        self.0 & 1 == 1
+    }
+}
+
 /// The id of one try at a transaction across ranges. None is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct AttemptId {
@@ -211,6 +238,8 @@ pub struct Request {
     pub term: u64,
     /// Set if the request is traced. It doesn't affect how the request is executed.
     pub mark: Mark,
+    /// Which earlier requests it follows.
+    pub lane: LaneTag,
     /// What the range's leader is asked to do.
     pub body: Body,
 }

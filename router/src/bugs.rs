@@ -18,19 +18,22 @@ pub enum Bug {
     WritesRepeated,
     /// A [`SingleCall`](crate::dispatch::SingleCall) takes a lost answer for a refusal, and so sends its write again.
     SingleWriteRepeated,
+    /// Pipelined commands that a split has refused are sent to their new ranges all at once.
+    OrderLostInSplit,
     /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
     FalseAssertion,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 7] = [
+    pub const ALL: [Bug; 8] = [
         Bug::RangeCacheNeverInvalidated,
         Bug::PopsRepeated,
         Bug::DeliveriesRepeated,
         Bug::ScriptGoesOn,
         Bug::WritesRepeated,
         Bug::SingleWriteRepeated,
+        Bug::OrderLostInSplit,
         Bug::FalseAssertion,
     ];
 
@@ -38,7 +41,7 @@ impl Bug {
     pub const OF_QUEUES: [Bug; 2] = [Bug::PopsRepeated, Bug::DeliveriesRepeated];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 1] = [Bug::ScriptGoesOn];
+    pub const OF_TRANSACTIONS: [Bug; 2] = [Bug::ScriptGoesOn, Bug::OrderLostInSplit];
 
     /// The bug's name in snake case.
     pub fn name(self) -> &'static str {
@@ -49,6 +52,7 @@ impl Bug {
             Bug::ScriptGoesOn => "script_goes_on",
             Bug::WritesRepeated => "writes_repeated",
             Bug::SingleWriteRepeated => "single_write_repeated",
+            Bug::OrderLostInSplit => "order_lost_in_split",
             Bug::FalseAssertion => "false_assertion",
         }
     }

@@ -12,6 +12,7 @@
 //! - A store refuses every request of a term that is not its own. So if it refuses a call, it also
 //!   refuses all calls that were sent behind it. A lane with a refused call sends nothing more.
 //!   When all its calls are answered, the refused ones start over, in order.
+//! - If the caller has [a name](Dispatcher::keep_order), the leader lets no call of a lane take effect before an earlier one.
 //! - A call without a route holds up all others. It starts over when the lanes are empty.
 //! - A call is not sent again if a later call of its lane was accepted, as when the store was busy
 //!   for the first call only. The caller gets an error instead.
@@ -39,11 +40,12 @@ use crate::trace::{self, Open};
 use bytes::Bytes;
 use lane::{target, Lane};
 use rangekv_proto::{
-    Body, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response, Route,
-    StoreId,
+    Body, LaneTag, Mark, RangeDescriptor, RangeId, ReplySink, Request, RequestError, Response,
+    Route, StoreId,
 };
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// See the module documentation. One per connection.
@@ -72,6 +74,8 @@ pub struct Dispatcher {
     traced: Vec<Open>,
     /// Names for writes; `None` = writes are sent without names.
     names: Option<Names>,
+    /// The caller's name in its requests; `None` = leaders may let a call pass one that waits.
+    connection: Option<NonZeroU64>,
 }
 
 impl Dispatcher {
@@ -94,7 +98,20 @@ impl Dispatcher {
             outbox: Vec::new(),
             traced: Vec::new(),
             names: None,
+            connection: None,
         }
+    }
+
+    /// From now on, leaders keep the order of the calls in each lane. No other caller may have this name, which is below 2⁶³. No
+    /// call may be unanswered.
+    pub fn keep_order(&mut self, connection: NonZeroU64) {
+        debug_assert!(self.is_idle(), "a call without a tag could be overtaken");
+        self.connection = Some(connection);
+    }
+
+    /// Whether leaders [keep the order](Self::keep_order) of the calls.
+    pub fn keeps_order(&self) -> bool {
+        self.connection.is_some()
     }
 
     /// Traces the calls of this command until [`end_trace`](Self::end_trace).
@@ -251,6 +268,8 @@ impl Dispatcher {
             }
         };
         let (store, term) = (lane.store, lane.term);
+        let is_first = lane.in_flight == 0;
+        let tag = self.connection.map(|name| LaneTag::new(name, is_first));
         lane.in_flight += 1;
         let mark = note(&mut self.traced, call.id.command, range, store);
         let token = self.first_token + self.in_flight.len() as u64;
@@ -293,6 +312,7 @@ impl Dispatcher {
             version,
             term,
             mark,
+            lane: tag.unwrap_or(LaneTag::NONE),
             body,
         };
         self.push(store, request, token);

@@ -203,11 +203,22 @@ impl Policy {
             RequestError::OutcomeUnknown(why) => {
                 Action::GiveUp(DoorError::OutcomeUnknown(why.clone()))
             }
+            // The range is not overloaded. An earlier request of the connection has to go first.
+            RequestError::Busy {
+                retry_after_ms: 0, ..
+            } => {
+                let wait = if may_skip_wait {
+                    0
+                } else {
+                    self.backoff_min_ms
+                };
+                self.at(now + wait, Ask::Route, error, attempt)
+            }
             RequestError::Busy {
                 reason,
                 retry_after_ms,
             } => {
-                let wait = u64::from(*retry_after_ms).max(1);
+                let wait = u64::from(*retry_after_ms);
                 if attempt.tries >= self.busy_tries_max || wait > self.busy_wait_max_ms {
                     return Action::GiveUp(DoorError::Busy(reason.clone()));
                 }

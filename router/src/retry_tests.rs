@@ -35,7 +35,8 @@ w 1 0 epoch=          -> 2 another
 w 7 0 epoch+          -> 128 another
 # Busy is waited for a few times, then told.
 w 1 0 busy=20         -> 20 route
-w 1 0 busy=0          -> 1 route
+w 1 0 busy=0          -> 0 route
+w 9 0 busy=0          -> 2 route
 w 4 0 busy=20         -> busy: overlay full
 r 4 0 busy=20         -> busy: overlay full
 w 1 4990 busy=20      -> busy: overlay full

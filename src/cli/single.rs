@@ -1,4 +1,4 @@
-//! `--redis-cluster`, `--redis-standalone` and `--redis-ordered-pipelines`, of `start` and `demo`.
+//! `--redis-cluster`, `--redis-standalone` and `--redis-unordered-pipelines`, of `start` and `demo`.
 
 use clap::Args;
 use rangekv_router_redis::session::ClusterMode;
@@ -16,9 +16,13 @@ pub struct SingleArgs {
     #[arg(long)]
     pub redis_standalone: bool,
 
-    /// Let pipelined Redis commands take effect in their order, also if their keys lie in different ranges. Such
-    /// pipelines get slower.
+    /// Let pipelined Redis commands on different keys take effect in any order. For loading in bulk: pipelines over
+    /// several ranges get faster.
     #[arg(long)]
+    pub redis_unordered_pipelines: bool,
+
+    /// Release 0.1 needed this flag for what is now the default.
+    #[arg(long, hide = true, conflicts_with = "redis_unordered_pipelines")]
     pub redis_ordered_pipelines: bool,
 }
 
@@ -36,9 +40,9 @@ impl SingleArgs {
     pub fn flags(self) -> impl Iterator<Item = &'static str> {
         let cluster = self.redis_cluster.then_some("--redis-cluster");
         let standalone = self.redis_standalone.then_some("--redis-standalone");
-        let ordered = self
-            .redis_ordered_pipelines
-            .then_some("--redis-ordered-pipelines");
-        [cluster, standalone, ordered].into_iter().flatten()
+        let unordered = self
+            .redis_unordered_pipelines
+            .then_some("--redis-unordered-pipelines");
+        [cluster, standalone, unordered].into_iter().flatten()
     }
 }

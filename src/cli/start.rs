@@ -415,7 +415,7 @@ impl StartArgs {
             options.log_history_bytes = bytes;
         }
         options.redis_cluster_mode = self.single.cluster_mode();
-        options.redis_ordered_pipelines = self.single.redis_ordered_pipelines;
+        options.redis_ordered_pipelines = !self.single.redis_unordered_pipelines;
         options.redis_threads = self
             .redis_threads
             .and_then(|n| NonZeroUsize::new(n as usize));

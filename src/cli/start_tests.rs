@@ -49,9 +49,10 @@ fn a_node_is_more_like_a_single_redis_only_if_asked() {
         let options = options(flags);
         (options.redis_cluster_mode, options.redis_ordered_pipelines)
     };
-    assert_eq!(both(""), (Answered, false));
-    assert_eq!(both("--redis-cluster"), (Announced, false));
-    assert_eq!(both("--redis-standalone"), (Refused, false));
+    assert_eq!(both(""), (Answered, true));
+    assert_eq!(both("--redis-cluster"), (Announced, true));
+    assert_eq!(both("--redis-standalone"), (Refused, true));
+    assert_eq!(both("--redis-unordered-pipelines"), (Answered, false));
     assert_eq!(both("--redis-ordered-pipelines"), (Answered, true));
 }
 

@@ -16,8 +16,8 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal as pb;
 use rangekv_proto::internal::{admin_command, placement_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
-    Body, EvaluatorId, Mark, PeerCall, RangeId, ReplySink, Request, RequestError, Response, Route,
-    StoreId, PLACEMENT_RANGE,
+    Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
+    Response, Route, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::control::ControlCall;
@@ -314,6 +314,7 @@ fn request(asked: SentTo, body: &Body, mark: Mark) -> Request {
         version: asked.version,
         term: 0,
         mark,
+        lane: LaneTag::NONE,
         body: body.clone(),
     }
 }

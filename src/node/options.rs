@@ -134,7 +134,7 @@ impl Default for NodeOptions {
             workers_max: None,
             workers_min: 1,
             redis_cluster_mode: ClusterMode::default(),
-            redis_ordered_pipelines: false,
+            redis_ordered_pipelines: true,
             memory_bytes: None,
             cache_bytes: None,
             log_history_bytes: 4 << 30,

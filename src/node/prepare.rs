@@ -151,7 +151,9 @@ pub async fn prepare(
     let reserve = options.disk_reserve_bytes;
     let opened = tokio::task::spawn_blocking(move || open(&opening, memory, reserve)).await??;
     let (engine, shared) = (opened.engine, opened.shared);
-    let identity = membership.identity().context("a store without a membership")?;
+    let identity = membership
+        .identity()
+        .context("a store without a membership")?;
     let trace = options.trace.as_ref();
     let tracer = trace.map(|trace| Tracer::start(trace, &identity));
     let tracer = tracer.transpose()?;

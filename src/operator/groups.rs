@@ -8,8 +8,8 @@ use crate::node::running::Running;
 use prost::Message;
 use rangekv_proto::internal::{admin_command, AdminCommand, AdminReply, ReplicaStatus};
 use rangekv_proto::{
-    Body, LeaderHint, Mark, RangeDescriptor, RangeId, ReplicaRole, Request, RequestError, StoreId,
-    PLACEMENT_RANGE,
+    Body, LaneTag, LeaderHint, Mark, RangeDescriptor, RangeId, ReplicaRole, Request, RequestError,
+    StoreId, PLACEMENT_RANGE,
 };
 use std::time::{Duration, Instant};
 
@@ -38,6 +38,7 @@ pub async fn ask(
         version,
         term: 0,
         mark: Mark::NONE,
+        lane: LaneTag::NONE,
         body: Body::Admin(command.encode_to_vec().into()),
     };
     node.calls.ask(store, request.into()).await

@@ -80,6 +80,10 @@ pub enum Bug {
     ProbeWithoutFence,
     /// Others create keys where a transaction has scanned, before it is over.
     GapsOpen,
+    /// Later commands of a connection pass one that waits at the leader.
+    LaneOvertaken,
+    /// The commands behind a script take effect, although the script is handed back to its door.
+    LaneNotBroken,
     /// What was written earlier in the same round survives when a span is cleared.
     ClearedTooEarly,
     /// Watched keys do not count as written when their span is cleared.
@@ -96,7 +100,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 42] = [
+    pub const ALL: [Bug; 44] = [
         Bug::ReplyBeforeCommit,
         Bug::ReplyBeforeSync,
         Bug::VoteNotSynced,
@@ -133,6 +137,8 @@ impl Bug {
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
         Bug::GapsOpen,
+        Bug::LaneOvertaken,
+        Bug::LaneNotBroken,
         Bug::ClearedTooEarly,
         Bug::ClearUnnoticed,
         Bug::AbsentTooEarly,
@@ -142,7 +148,7 @@ impl Bug {
     ];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 11] = [
+    pub const OF_TRANSACTIONS: [Bug; 13] = [
         Bug::LocksNotRead,
         Bug::LocksNotSent,
         Bug::LocksNotDeleted,
@@ -154,6 +160,8 @@ impl Bug {
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
         Bug::GapsOpen,
+        Bug::LaneOvertaken,
+        Bug::LaneNotBroken,
     ];
 
     /// The name in snake case, as the simulation's `--bug` takes it.
@@ -195,6 +203,8 @@ impl Bug {
             Bug::ProbeOfUnapplied => "probe_of_unapplied",
             Bug::ProbeWithoutFence => "probe_without_fence",
             Bug::GapsOpen => "gaps_open",
+            Bug::LaneOvertaken => "lane_overtaken",
+            Bug::LaneNotBroken => "lane_not_broken",
             Bug::ClearedTooEarly => "cleared_too_early",
             Bug::ClearUnnoticed => "clear_unnoticed",
             Bug::AbsentTooEarly => "absent_too_early",

@@ -95,6 +95,7 @@ impl Store {
             version: 1,
             term: 0,
             mark: Default::default(),
+            lane: LaneTag::NONE,
             body: Body::Command {
                 evaluator: *evaluator,
                 read_only: false,

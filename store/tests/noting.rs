@@ -107,6 +107,7 @@ impl Store {
             version: 1,
             term,
             mark: Default::default(),
+            lane: LaneTag::NONE,
             body,
         };
         let event = Event::Request {

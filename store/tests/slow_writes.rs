@@ -39,6 +39,8 @@ struct Store {
     replies: Arc<Replies>,
     now: Now,
     sent: u64,
+    /// Of the next request.
+    lane: LaneTag,
     /// Evaluations that have not ended, oldest first.
     evaluations: VecDeque<Offloaded>,
 }
@@ -68,6 +70,7 @@ impl Store {
             replies: Arc::default(),
             now,
             sent: 0,
+            lane: LaneTag::NONE,
             evaluations: VecDeque::new(),
         };
         store.settle();
@@ -120,6 +123,7 @@ impl Store {
             version: cell.version(),
             term: if is_participant { self.term(range) } else { 0 },
             mark: Mark::NONE,
+            lane: std::mem::take(&mut self.lane),
             body,
         };
         self.handle(Event::Request {
@@ -141,6 +145,22 @@ impl Store {
             command: command(line),
         };
         self.request(range, body)
+    }
+
+    /// Sends commands of one connection to range 2. Returns their tokens.
+    fn pipeline(&mut self, lines: &[&str]) -> Vec<u64> {
+        let send = |(n, line): (usize, &&str)| {
+            self.lane = LaneTag::new(std::num::NonZeroU64::MIN, n == 0);
+            self.send(RangeId(2), line)
+        };
+        lines.iter().enumerate().map(send).collect()
+    }
+
+    /// The reply to a command of another connection, if it comes while no evaluation ends.
+    fn peek(&mut self, line: &str) -> Option<Bytes> {
+        let token = self.send(RangeId(2), line);
+        (0..10).for_each(|_| self.round());
+        self.take_reply(token).map(Result::unwrap)
     }
 
     /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
@@ -549,4 +569,46 @@ fn a_command_without_memory_for_its_result_is_refused_and_changes_nothing() {
     // The refused commands hold no keys.
     assert_eq!(store.ask("EXISTS {t}copy").unwrap(), ":0\r\n");
     assert_eq!(store.ask("COPY {t}h {t}copy").unwrap(), ":1\r\n");
+}
+
+#[test]
+fn no_command_passes_an_earlier_one_of_its_connection() {
+    // The first command waits for a lock, or is evaluated on another thread.
+    for is_locked in [true, false] {
+        let mut store = Store::new(|config| config.evaluation_steps_max = 15);
+        let commit = is_locked.then(|| prepared(&mut store, "SET {t}0 old"));
+        let job = mset(0..if is_locked { 1 } else { 60 }, "new");
+        let tokens = store.pipeline(&[&job, "SET flag new", "GET {t}0"]);
+        assert_eq!(store.peek("GET flag").unwrap(), "$-1\r\n");
+        commit.into_iter().for_each(|commit| store.tell(commit));
+        store.settle();
+        let replies = tokens
+            .into_iter()
+            .map(|token| store.take_reply(token).unwrap().unwrap());
+        assert_eq!(
+            replies.collect::<Vec<_>>(),
+            ["+OK\r\n", "+OK\r\n", "$3\r\nnew\r\n"]
+        );
+    }
+}
+
+#[test]
+fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_lane_begins_anew() {
+    let mut store = Store::new(|_| {});
+    let tokens = store.pipeline(&["EVAL return(redis.call('dbsize')) 0", "SET flag new"]);
+    store.settle();
+    let refusal = store.take_reply(tokens[1]).unwrap();
+    assert!(
+        matches!(
+            refusal,
+            Err(RequestError::Busy {
+                retry_after_ms: 0,
+                ..
+            })
+        ),
+        "{refusal:?}"
+    );
+    assert_eq!(store.peek("GET flag").unwrap(), "$-1\r\n");
+    store.pipeline(&["GET flag", "SET flag new"]);
+    assert_eq!(store.peek("GET flag").unwrap(), "$3\r\nnew\r\n");
 }

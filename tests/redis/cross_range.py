@@ -56,3 +56,13 @@ fields = [b"%064d" % (n * 7919 % 1000) for n in range(512)]
 first.hset("ordered", mapping=dict(zip(fields, fields)))
 assert second.hkeys("ordered") == fields
 assert first.rename("ordered", "{t}ordered") and second.hkeys("{t}ordered") == fields
+
+# A pipeline writes a job and then a flag, while a script holds the job. Nobody sees the new flag beside the old job.
+first.mset({"{t}job": "old", "{t}flag": "old"})
+holds = "redis.call('get', '{t}job') for i = 1, 300 do redis.call('incr', 'held') end return redis.call('get', '{t}flag')"
+with second.pipeline(transaction=False) as both:
+    running = pool.submit(first.eval, holds, 0)
+    writing = pool.submit(both.set("{t}job", "new").set("{t}flag", "new").execute)
+    while not writing.done():
+        assert first.mget("{t}job", "{t}flag") != [b"old", b"new"]
+    assert writing.result() == [True, True] and running.result() in (b"old", b"new")

@@ -125,6 +125,7 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     match txn.bounded(size_max, |txn| run(context, &command, txn)) {
         Some(Ran::Done(reply)) => answer::done(&txn.take_messages(), reply),
         Some(Ran::NeedsOtherRanges) => {
+            txn.hand_back();
             answer::needs_other_ranges(spec::lookup(&command.args[0]).is_some_and(Spec::is_sort))
         }
         None => {

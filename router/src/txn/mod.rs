@@ -42,7 +42,8 @@ pub struct Transactions {
     tokens: AtomicU64,
     cache: Arc<SharedCache>,
     policy: Policy,
-    conflicts: Conflicts,
+    /// The units at which transactions have met lately.
+    pub conflicts: Conflicts,
     /// Ends the transactions that have an outcome.
     pub finisher: Finisher,
     /// Counters.

@@ -248,7 +248,7 @@ impl Run {
         &self.asked
     }
 
-    /// Begins. Returns the answer if it is known at once.
+    /// Begins a try. The first [timer](Self::on_timer) does the same. Returns the answer if it is known at once.
     pub fn begin(&mut self, io: Io<'_>) -> Option<Ended> {
         self.stay_ms = io.now_ms + STAY_MS;
         self.follow(Flow::Again(0), io)
@@ -303,7 +303,7 @@ impl Run {
             return None;
         }
         let flow = match &self.stage {
-            Stage::Paused => Flow::Again(0),
+            Stage::Paused => return self.begin(io),
             Stage::Seeking { .. } | Stage::Looking | Stage::Stepping => self.silent(io),
             Stage::Reserving { .. } => {
                 let waits = self.waits_for.clone();
@@ -364,6 +364,7 @@ impl Run {
                 return Flow::End(Ok(reply.clone()));
             }
             Next::GiveUp(reply) => return Flow::End(Ok(reply.clone())),
+            Next::GiveWay => return Flow::End(Err(Failure::Conflict(Bytes::new()))),
             Next::Again => {
                 self.repeats += 1;
                 self.why = Failure::Conflict(Bytes::new());
@@ -381,7 +382,8 @@ impl Run {
             }
         };
         let contended = |unit: &Bytes| self.shared.conflicts.is_contended(unit, io.now_ms);
-        if holds && self.id.is_none() && (self.conflicts > 0 || self.units.keys().any(contended)) {
+        let may_wait = holds && self.id.is_none() && !self.work.gives_way();
+        if may_wait && (self.conflicts > 0 || self.units.keys().any(contended)) {
             return self.begin_reserving(next, io);
         }
         self.ask(next, io)
@@ -393,9 +395,12 @@ impl Run {
             Next::Look(asks) => (asks, Stage::Looking),
             Next::Step(asks) => (asks, Stage::Stepping),
             Next::Commit(asks) => (asks, Stage::Voting),
-            Next::Reply(_) | Next::GiveUp(_) | Next::Again | Next::Offload | Next::Inquire(_) => {
-                return self.carry_out(next, io)
-            }
+            Next::Reply(_)
+            | Next::GiveUp(_)
+            | Next::GiveWay
+            | Next::Again
+            | Next::Offload
+            | Next::Inquire(_) => return self.carry_out(next, io),
         };
         let shares = match self.share(&asks, matches!(stage, Stage::Looking)) {
             Ok(shares) => shares,

@@ -5,7 +5,9 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::txn_request::Kind;
 use rangekv_proto::internal::{txn_reply, TxnReply, TxnRequest};
-use rangekv_proto::{Body, Mark, RangeId, ReplySink, Request, RequestError, Response, StoreId};
+use rangekv_proto::{
+    Body, LaneTag, Mark, RangeId, ReplySink, Request, RequestError, Response, StoreId,
+};
 use std::sync::Arc;
 
 pub use rangekv_proto::internal::ParticipantAddress;
@@ -56,6 +58,7 @@ impl Place {
             version: self.version,
             term: self.term,
             mark,
+            lane: LaneTag::NONE,
             body,
         };
         stores.send(self.store, request, sink, token);

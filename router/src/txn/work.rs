@@ -29,6 +29,8 @@ pub enum Next {
     Reply(Bytes),
     /// The transaction must not take effect, whatever it has done so far. The client gets this.
     GiveUp(Bytes),
+    /// The transaction must not take effect. It ends as a conflict, and its caller goes on in another way.
+    GiveWay,
     /// Begin anew: what was read is not of one moment, or the ranges have changed.
     Again,
     /// The next step is slow. Another thread asks for it, without replies.
@@ -68,6 +70,11 @@ pub trait Work: Send {
 
     /// Whether it is known that the transaction writes nothing.
     fn is_read_only(&self) -> bool {
+        false
+    }
+
+    /// Whether the transaction ends at the first unit that another one holds, instead of waiting for it.
+    fn gives_way(&self) -> bool {
         false
     }
 

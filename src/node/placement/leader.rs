@@ -15,7 +15,8 @@ use rangekv_pd::state::encode;
 use rangekv_proto::internal::placement_command::{Kind, ReadState};
 use rangekv_proto::internal::{Heartbeat, PlacementReply, PlacementState};
 use rangekv_proto::{
-    Body, EvaluatorId, Mark, ReplySink, Request, RequestError, Response, StoreId, PLACEMENT_RANGE,
+    Body, EvaluatorId, LaneTag, Mark, ReplySink, Request, RequestError, Response, StoreId,
+    PLACEMENT_RANGE,
 };
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
@@ -127,6 +128,7 @@ impl Placement {
             version: PLACEMENT_VERSION,
             term,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::PLACEMENT,
                 read_only: matches!(kind, Kind::ReadState(_)),

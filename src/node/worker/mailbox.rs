@@ -310,7 +310,7 @@ impl Inbox {
 mod tests {
     use super::*;
     use rangekv_net::poll::{Events, Poll};
-    use rangekv_proto::{Body, EvaluatorId, Mark, RangeId, Response};
+    use rangekv_proto::{Body, EvaluatorId, LaneTag, Mark, RangeId, Response};
     use std::time::{Duration, Instant};
 
     #[derive(Default)]
@@ -327,6 +327,7 @@ mod tests {
             version: 1,
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,

@@ -190,7 +190,7 @@ fn by_store<T>(messages: impl Iterator<Item = (StoreId, T)>) -> Vec<(StoreId, Ve
 pub(super) mod tests {
     use super::*;
     use bytes::Bytes;
-    use rangekv_proto::{Body, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{Body, LaneTag, Mark, RangeId, ReplySink, Request, Response};
     use std::sync::Arc;
 
     struct Nobody;
@@ -212,6 +212,7 @@ pub(super) mod tests {
             version,
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Admin(Bytes::new()),
         };
         Event::Request {

@@ -17,7 +17,7 @@ use rangekv_model::eval::UNITS;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{
-    Body, EvaluatorId, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
+    Body, EvaluatorId, LaneTag, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
 };
 use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
@@ -164,6 +164,7 @@ async fn page(
         version,
         term,
         mark: Mark::NONE,
+        lane: LaneTag::NONE,
         body: Body::Command {
             evaluator: redis,
             read_only: false,

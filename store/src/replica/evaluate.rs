@@ -133,7 +133,12 @@ impl Replica {
             }
             return self.wait(ctx, waiter);
         }
-        self.dispatch(ctx, waiter, confirmed);
+        if confirmed || waiter.place != NEW {
+            return self.dispatch(ctx, waiter, confirmed);
+        }
+        if let Some(waiter) = self.enter_lane(ctx, waiter) {
+            self.dispatch(ctx, waiter, false);
+        }
     }
 
     /// Keeps a request until it can be admitted again, or refused for good.
@@ -180,7 +185,7 @@ impl Replica {
         }
     }
 
-    fn dispatch(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, confirmed: bool) {
+    pub(super) fn dispatch(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, confirmed: bool) {
         match &waiter.request.body {
             Body::Command {
                 evaluator,
@@ -346,6 +351,7 @@ impl Replica {
         let (parking, notes) = (txn.take_parking(), txn.take_notes());
         let (author, cleared) = (txn.author(), txn.take_cleared());
         let (footprint, steps_left) = (txn.footprint(), txn.steps_left());
+        let is_handed_back = txn.is_handed_back();
         let writes = txn.into_writes();
         if is_sampled {
             // A plain SET reads nothing.
@@ -361,6 +367,9 @@ impl Replica {
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
             }
+        }
+        if is_handed_back {
+            lead.lanes.break_off(waiter.request.lane);
         }
         if !cleared.is_empty() {
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);

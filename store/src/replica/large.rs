@@ -284,6 +284,7 @@ impl Replica {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         let number = lead.table.next_place();
         let holder = Holder::Chunks(number);
+        lead.lanes.stall(waiter.request.lane, number);
         for guard in &chunks.guards {
             lead.table.hold(guard.clone(), holder, How::Shared);
         }

@@ -520,11 +520,7 @@ impl<W> LockTable<W> {
     /// Since when somebody has waited for a unit, monotonic ns.
     pub fn awaited_since(&self, unit: &Bytes) -> Option<u64> {
         let state = self.units.get(unit)?;
-        let first = state
-            .queue
-            .first()
-            .into_iter()
-            .chain(state.scans.first());
+        let first = state.queue.first().into_iter().chain(state.scans.first());
         let since = first.filter_map(|place| Some(self.waiting.get(place)?.since_ns));
         since.min()
     }

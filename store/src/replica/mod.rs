@@ -18,6 +18,7 @@ mod clear;
 mod election;
 pub mod evaluate;
 pub mod install;
+mod lanes;
 mod large;
 mod lock_table;
 mod outcomes;
@@ -174,6 +175,8 @@ pub struct Lead {
     slow: SlowWork,
     /// Which units are held, and who waits for them.
     table: LockTable<Waiter>,
+    /// Requests that wait for earlier ones of their connections.
+    lanes: lanes::Lanes,
     /// Transactions that have a participant in this range.
     txns: Transactions,
     /// Requests that wait until a unit is written.
@@ -726,6 +729,7 @@ impl Replica {
                     table: LockTable::default(),
                     txns: Transactions::default(),
                     parked: Parked::default(),
+                    lanes: lanes::Lanes::default(),
                     authors: Authors::default(),
                     backlog_reads: catch_up::Reads::default(),
                     refused: Refused::default(),
@@ -791,6 +795,7 @@ impl Replica {
             }
             waiters.extend(lead.slow.into_waiters());
             waiters.extend(lead.table.into_requests());
+            waiters.extend(lead.lanes.into_waiters());
             waiters.extend(lead.parked.into_waiters());
             let rounds = lead.rounds.into_iter().flat_map(|r| r.reads);
             waiters.extend(rounds.chain(lead.reads).map(|held| held.waiter));

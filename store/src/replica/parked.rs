@@ -187,7 +187,7 @@ impl Lead {
 mod tests {
     use super::*;
     use parking_lot::Mutex;
-    use rangekv_proto::{Body, EvaluatorId, Mark, RangeId, ReplySink, Request, Response};
+    use rangekv_proto::{Body, EvaluatorId, LaneTag, Mark, RangeId, ReplySink, Request, Response};
     use std::sync::Arc;
 
     /// The tokens of the requests that were answered, each with 1 if it was woken, else 0.
@@ -217,6 +217,7 @@ mod tests {
                 version: 1,
                 term: 1,
                 mark: Mark::NONE,
+                lane: LaneTag::NONE,
                 body: Body::Command {
                     evaluator: EvaluatorId::REDIS,
                     read_only: true,

@@ -120,6 +120,7 @@ struct CommandDone {
     touched: Touched,
     notes: Vec<u8>,
     author: u64,
+    is_handed_back: bool,
 }
 
 impl SlowEvaluation {
@@ -177,7 +178,7 @@ impl SlowEvaluation {
                 let reply = model.evaluate(&context, &command, &mut txn);
                 let (watched, lookups) = (txn.take_watched(), txn.lookups());
                 let (notes, author) = (txn.take_notes(), txn.author());
-                let cleared = txn.take_cleared();
+                let (cleared, is_handed_back) = (txn.take_cleared(), txn.is_handed_back());
                 let (footprint, steps) = (txn.footprint(), u64::MAX - txn.steps_left());
                 let writes = txn.into_writes();
                 Done::Command(Box::new(CommandDone {
@@ -191,6 +192,7 @@ impl SlowEvaluation {
                     steps,
                     notes,
                     author,
+                    is_handed_back,
                 }))
             }
         }
@@ -390,7 +392,7 @@ impl SlowWork {
     }
 
     /// The requests that are worked on.
-    fn at_work(&self) -> impl Iterator<Item = &Waiter> {
+    pub(super) fn at_work(&self) -> impl Iterator<Item = &Waiter> {
         let running = self.running.iter().map(|running| &running.waiter);
         running.chain(self.large.iter().map(|large| &large.waiter))
     }
@@ -524,6 +526,7 @@ impl Replica {
             // If it begins again, it goes before those that have come meanwhile.
             waiter.place = lead.table.next_place();
         }
+        lead.lanes.stall(waiter.request.lane, waiter.place);
         lead.slow.began += 1;
         let number = lead.slow.began;
         let how = if reads { Hold::Shared } else { Hold::Exclusive };
@@ -590,8 +593,13 @@ impl Replica {
             }
             ctx.metrics.lock_waits.increment();
         }
-        let (place, now_ns) = (waiter.place, ctx.now.mono_ns);
-        let table = &mut lead.table;
+        let (table, now_ns) = (&mut lead.table, ctx.now.mono_ns);
+        let place = if waiter.place == NEW {
+            table.next_place()
+        } else {
+            waiter.place
+        };
+        lead.lanes.stall(waiter.request.lane, place);
         table.wait(waiter, Who::Command, place, touched, is_slow, now_ns);
     }
 
@@ -613,6 +621,9 @@ impl Replica {
         lead.table
             .release(Holder::Evaluation(number), &running.units);
         if let Done::Command(done) = &evaluated.result {
+            if done.is_handed_back {
+                lead.lanes.break_off(running.waiter.request.lane);
+            }
             let writes = !done.written.is_empty();
             self.cell.count_keys(done.footprint, done.steps, writes);
         }
@@ -835,7 +846,8 @@ impl Replica {
     /// Whether requests that have waited for others may go on now. Those that will be slow are looked at again at
     /// each tick.
     pub(super) fn has_turns(&self) -> bool {
-        let ready = |lead: &Lead| lead.table.has_turns(false);
+        let ready =
+            |lead: &Lead| lead.table.has_turns(false) || lead.resumable_lanes().next().is_some();
         self.lead.as_ref().is_some_and(ready) && !self.blocked()
     }
 
@@ -854,11 +866,11 @@ impl Replica {
         for _ in 0..TURNS_MAX {
             let may_be_slow = !self.yields(ctx.now);
             if self.blocked() {
-                return;
+                break;
             }
             let lead = self.lead.as_mut().expect("others are blocked");
             let Some(Turn { request, place }) = lead.table.next_turn(may_be_slow) else {
-                return;
+                break;
             };
             let is_participant = matches!(request.request.body, Body::Txn(_));
             // Hundreds of reads may have waited for one large value, and each gets a copy.
@@ -872,6 +884,7 @@ impl Replica {
                 self.count_wait(ctx, ctx.now.mono_ns.saturating_sub(since_ns));
             }
         }
+        self.resume_lanes(ctx);
     }
 
     /// A transaction across ranges has waited so long for units.
@@ -883,7 +896,7 @@ impl Replica {
     /// Tells the clients of slow requests, and of those that wait for units, that their requests are being worked on.
     pub fn tell_at_work(&self) {
         if let Some(lead) = &self.lead {
-            let behind = lead.table.worth_waiting_for();
+            let behind = lead.table.worth_waiting_for().chain(lead.lanes.waiters());
             for waiter in lead.slow.at_work().chain(behind) {
                 waiter.sink.at_work(waiter.token);
             }

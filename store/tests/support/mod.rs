@@ -235,6 +235,7 @@ impl Cluster {
                     version: number(version),
                     term: 0,
                     mark: Mark::NONE,
+                    lane: LaneTag::NONE,
                     body: Body::Command {
                         evaluator: EvaluatorId::REDIS,
                         read_only: command[0] == "get",
@@ -704,6 +705,7 @@ impl Cluster {
             version: d.epoch.version,
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Admin(command),
         };
         self.request(s, request, line);
@@ -735,6 +737,7 @@ impl Cluster {
             version: version.unwrap_or(d.epoch.version),
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body,
         };
         self.request(s, request, line);

@@ -233,6 +233,7 @@ impl Cluster {
             version,
             term,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Txn(request.encode_to_vec().into()),
         };
         self.request(store, request, line);

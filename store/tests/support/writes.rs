@@ -46,6 +46,7 @@ impl Cluster {
             version: to.version,
             term: to.term,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Write {
                 id: id(name),
                 evaluator: EvaluatorId::REDIS,
@@ -62,6 +63,7 @@ impl Cluster {
             version: to.version,
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Outcome {
                 id: id(name),
                 term: to.term,

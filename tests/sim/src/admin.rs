@@ -20,8 +20,8 @@ use rangekv_proto::internal::admin_command::{
 };
 use rangekv_proto::internal::AdminCommand;
 use rangekv_proto::{
-    Body, LeaderHint, Mark, RangeDescriptor, RangeId, Replica, ReplicaRole, Request, StoreId,
-    PLACEMENT_RANGE,
+    Body, LaneTag, LeaderHint, Mark, RangeDescriptor, RangeId, Replica, ReplicaRole, Request,
+    StoreId, PLACEMENT_RANGE,
 };
 
 /// A range and its leader, as the leader reports them.
@@ -46,6 +46,7 @@ fn request(led: &Led, kind: Kind) -> (StoreId, Request) {
         version: descriptor.epoch.version,
         term: 0,
         mark: Mark::NONE,
+        lane: LaneTag::NONE,
         body: Body::Admin(encode(kind)),
     };
     (hint.store, request)

@@ -18,7 +18,8 @@ use rand::seq::IndexedRandom;
 use rand::Rng;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_proto::{
-    Body, EvaluatorId, Mark, Request, RequestError, Response, Route, StoreId, WriteId, INITIAL_TERM,
+    Body, EvaluatorId, LaneTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
+    INITIAL_TERM,
 };
 use rangekv_router::cache::{Routes, SentTo};
 use rangekv_router::dispatch::{Destination, RangeCommand};
@@ -306,6 +307,7 @@ impl Client {
             version: asked.version,
             term,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body,
         };
         Step::Send {

@@ -357,6 +357,7 @@ impl Cluster {
         let scan_names = scan_names.chain(workload.groups.iter().flat_map(Groups::names));
         let door_config = DoorConfig {
             deadline_ms: rng.random_range(700..4_000),
+            orders_pipelines: !seed.is_multiple_of(5),
             ..draw_door(seed)
         };
         let mut cluster = Cluster {

@@ -471,8 +471,12 @@ impl Cluster {
         let is_script = args[0].starts_with(b"EVAL");
         let time_budget = waits_for(args);
         let waits = time_budget > 0;
-        let holds_back =
-            args[0][..] == *b"WATCH" || self.takes_chunks() || is_cross_range || is_script || waits;
+        let holds_back = self.door_config.orders_pipelines
+            || args[0][..] == *b"WATCH"
+            || self.takes_chunks()
+            || is_cross_range
+            || is_script
+            || waits;
         let connection = &mut self.connections[c];
         // Each step of a transaction puts its deadline off. A keyspace scan has many, and so may a script.
         let is_long = matches!(

@@ -32,8 +32,8 @@ use rangekv_proto::internal::{
     StoreRecord,
 };
 use rangekv_proto::{
-    Body, Epoch, EvaluatorId, Mark, PeerCall, RangeId, ReplicaId, Request, RequestError, Response,
-    Route, StoreId, PLACEMENT_RANGE,
+    Body, Epoch, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplicaId, Request, RequestError,
+    Response, Route, StoreId, PLACEMENT_RANGE,
 };
 use rangekv_router::cache::SentTo;
 use rangekv_router::control::PLACEMENT_VERSION;
@@ -600,6 +600,7 @@ impl Cluster {
             version: PLACEMENT_VERSION,
             term,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: placement_body(Kind::ReadState(ReadState {})),
         };
         let read = self.token();
@@ -737,6 +738,7 @@ fn placement_request(kind: Kind) -> PeerCall {
         version: PLACEMENT_VERSION,
         term: 0,
         mark: Mark::NONE,
+        lane: LaneTag::NONE,
         body: placement_body(kind),
     })
 }

@@ -83,7 +83,10 @@ impl Elements<'_> {
     fn count_memory(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
-        self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or(CommandError::TooMuch)?;
+        self.budget_bytes = self
+            .budget_bytes
+            .checked_sub(bytes)
+            .ok_or(CommandError::TooMuch)?;
         Ok(())
     }
 }

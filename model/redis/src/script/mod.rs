@@ -729,7 +729,8 @@ impl Rerun {
 
     /// Runs the script up to the first command that has no reply yet. `is_offloaded`: nobody waits for this thread.
     pub fn go_on(&self, replies: &Replies, is_offloaded: bool) -> Progress {
-        let progress = quarantine::evaluating(&self.args[1], || self.advance(replies, is_offloaded));
+        let progress =
+            quarantine::evaluating(&self.args[1], || self.advance(replies, is_offloaded));
         progress.unwrap_or_else(|| Progress::Exceeded(super::quarantined()))
     }
 
@@ -766,7 +767,9 @@ impl Rerun {
             .or_else(|| ticket.start(all.len(), script))
         {
             Some(progress) => progress,
-            None if is_offloaded || all.len() < COMMANDS_FEW => self.run(all, is_offloaded, slow, None),
+            None if is_offloaded || all.len() < COMMANDS_FEW => {
+                self.run(all, is_offloaded, slow, None)
+            }
             None => Progress::IsSlow,
         }
     }

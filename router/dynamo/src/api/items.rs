@@ -215,7 +215,11 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>, verb: Verb)
 
 /// Whether a write is all but certain to have effects in other ranges. Then it begins as a transaction, which saves a
 /// round. A wrong guess costs time, and nothing else.
-fn will_have_remote_effects<B: Backend>(backend: &B, record: &TableRecord, one: &Operation) -> Result<bool> {
+fn will_have_remote_effects<B: Backend>(
+    backend: &B,
+    record: &TableRecord,
+    one: &Operation,
+) -> Result<bool> {
     if record.plan_version == 0 || one.expressions.condition.is_some() {
         return Ok(false);
     }

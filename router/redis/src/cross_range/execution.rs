@@ -48,6 +48,13 @@ pub struct Piece {
     pub command: Bytes,
 }
 
+impl Piece {
+    /// Whether it may write.
+    pub fn writes(&self) -> bool {
+        self.units.iter().any(|(_, write)| *write)
+    }
+}
+
 /// How a command goes on.
 #[derive(Debug)]
 pub enum Round {
@@ -145,6 +152,12 @@ impl Execution {
             script: None,
             keyspace_scan: None,
         }
+    }
+
+    /// Sends the command whole to the range of its first key, whatever its plan is.
+    pub(super) fn in_one_range(mut self) -> Self {
+        self.then = |this, _, _| this.whole();
+        self
     }
 
     /// Begins, or goes on with the replies to its pieces.

@@ -28,6 +28,7 @@ use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol}
 use rangekv_model_redis::exec;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::script::messages::{self, Message};
+use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
@@ -44,7 +45,7 @@ pub struct Commands {
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<One>,
-    is_exec: bool,
+    form: Form,
     /// See [`Origin::author`].
     author: u64,
     /// It holds nothing while it reads.
@@ -82,6 +83,30 @@ pub struct Origin {
     pub is_monitored: bool,
     /// Somebody listens for `keymiss`, so [pieces](rangekv_model_redis::internal::piece) say which keys to report.
     pub reports_misses: bool,
+}
+
+/// How the client has sent the commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// There is one. Its reply is the transaction's.
+    Alone,
+    /// Between `MULTI` and `EXEC`.
+    Exec,
+    /// As a pipeline. They run together only for speed, so the transaction [gives way](Work::gives_way) to all obstacles. Scripts
+    /// run whole in the range of their declared keys.
+    Batch { has_scripts: bool },
+}
+
+/// A command of a [batch](Commands::batch).
+pub struct Member {
+    /// The connection's protocol when the command was read.
+    pub protocol: Protocol,
+    /// Its database.
+    pub db: u8,
+    /// Its row.
+    pub spec: &'static Spec,
+    /// Its name and arguments.
+    pub args: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -129,7 +154,14 @@ impl Commands {
         origin: Origin,
     ) -> Self {
         let one = One::new(protocol, db, Some(spec), args, origin);
-        Commands::new(door, protocol, Vec::new(), vec![one], false, origin.author)
+        Commands::new(
+            door,
+            protocol,
+            Vec::new(),
+            vec![one],
+            Form::Alone,
+            origin.author,
+        )
     }
 
     /// The transaction in [`exec::arguments`]; `None` if they are malformed. The reply has a null in place of each command
@@ -161,8 +193,31 @@ impl Commands {
         let commands = exec::commands(args)?.into_iter().map(one).collect();
         let author = origin.author;
         Some(Commands::new(
-            door, protocol, watched, commands, true, author,
+            door,
+            protocol,
+            watched,
+            commands,
+            Form::Exec,
+            author,
         ))
+    }
+
+    /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
+    pub fn batch(door: Arc<Door>, members: Vec<Member>, origin: Origin) -> Self {
+        let has_scripts = members
+            .iter()
+            .any(|member| member.spec.plan == Plan::Script);
+        let one = |it: Member| One::new(it.protocol, it.db, Some(it.spec), it.args, origin);
+        let commands = members.into_iter().map(one).collect();
+        let form = Form::Batch { has_scripts };
+        Commands::new(
+            door,
+            Protocol::Resp2,
+            Vec::new(),
+            commands,
+            form,
+            origin.author,
+        )
     }
 
     fn new(
@@ -170,16 +225,22 @@ impl Commands {
         protocol: Protocol,
         watched: Vec<(Bytes, Bytes)>,
         commands: Vec<One>,
-        is_exec: bool,
+        form: Form,
         author: u64,
     ) -> Self {
         Commands {
             door,
             protocol,
             watched,
-            reads: commands.iter().all(One::reads),
+            reads: match form {
+                // A whole script may read keys that it has not declared, and that get no stamps.
+                Form::Batch { has_scripts: true } => false,
+                // Consumers find their queues empty most of the time.
+                Form::Alone if commands[0].pops() => true,
+                _ => commands.iter().all(One::reads),
+            },
             commands,
-            is_exec,
+            form,
             author,
             looks: false,
             at: 0,
@@ -198,10 +259,12 @@ impl Commands {
     fn add(&mut self, command: usize, pieces: Vec<Piece>, routes: &Routes) {
         self.commands[command].pieces = vec![Bytes::new(); pieces.len()];
         self.asked.push(command);
+        // Two consumers that shared their keys could both not go on to take an element.
+        let may_take = self.commands[command].pops();
         for (place, piece) in pieces.into_iter().enumerate() {
             let group = self.group(&piece.units[0].0, routes);
             for (unit, write) in piece.units {
-                *group.units.entry(unit).or_default() |= write;
+                *group.units.entry(unit).or_default() |= write || may_take;
             }
             group.commands.push(piece.command);
             group.of.push((command, place));
@@ -210,7 +273,11 @@ impl Commands {
 
     fn group(&mut self, unit: &Bytes, routes: &Routes) -> &mut Group {
         let range = routes.lookup(unit).map(|route| route.range.id);
-        let at = self.round.iter().position(|group| group.range == range);
+        let at = match self.form {
+            // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
+            Form::Batch { has_scripts: true } => None,
+            _ => self.round.iter().position(|group| group.range == range),
+        };
         let at = at.unwrap_or_else(|| {
             self.round.push(Group {
                 range,
@@ -260,7 +327,7 @@ impl Commands {
                     self.messages.append(&mut messages);
                     one.reply = Some(reply);
                 }
-                Round::Killed(reply) if self.is_exec => {
+                Round::Killed(reply) if self.form == Form::Exec => {
                     one.killed = Some(reply);
                     return Next::Again;
                 }
@@ -272,6 +339,10 @@ impl Commands {
                 Round::Inquire(protocol, args) => {
                     let inquiry = Inquiry::new(&self.door, &args, protocol);
                     return Next::Inquire(self.inquiry.insert(inquiry).question());
+                }
+                Round::Last(pieces) if self.looks && pieces.iter().any(Piece::writes) => {
+                    self.reads = false;
+                    return Next::Again;
                 }
                 Round::Last(pieces) => self.add(at, pieces, routes),
                 Round::More(_)
@@ -365,7 +436,7 @@ impl Commands {
     fn take_in(&mut self, replies: Vec<Bytes>) -> Result<(), Next> {
         for (group, whole) in std::mem::take(&mut self.round).into_iter().zip(replies) {
             let (mut messages, mut replies) = match Answer::decode(whole) {
-                Answer::NeedsOtherRanges => return Err(Next::Again),
+                Answer::NeedsOtherRanges => return Err(self.reached_out()),
                 answer => answer.into_reply(),
             };
             self.messages.append(&mut messages);
@@ -391,6 +462,15 @@ impl Commands {
         Ok(())
     }
 
+    /// What follows if a piece has used a key outside its range.
+    fn reached_out(&self) -> Next {
+        if self.gives_way() {
+            Next::GiveWay
+        } else {
+            Next::Again
+        }
+    }
+
     /// What the client gets if a range has refused its pieces with this reply.
     fn refusal(&self, reply: Bytes) -> Next {
         Next::Reply(match parse::bulk(&reply) {
@@ -409,7 +489,7 @@ impl Commands {
 
     fn own_reply(&self) -> Bytes {
         let of = |one: &One| one.reply.clone().unwrap_or_default();
-        if !self.is_exec {
+        if self.form == Form::Alone {
             return self.commands.first().map(of).unwrap_or_default();
         }
         let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
@@ -428,6 +508,12 @@ fn same_stamp(units: &[(Bytes, Bytes)]) -> bool {
 }
 
 impl One {
+    /// Whether it takes elements from the first of several keys that has any.
+    fn pops(&self) -> bool {
+        let plan = self.spec.map(|spec| spec.plan);
+        matches!(plan, Some(Plan::FirstList | Plan::FirstSortedSet))
+    }
+
     /// Whether it writes nothing in a range.
     fn reads(&self) -> bool {
         self.spec.is_none_or(Spec::is_readonly)
@@ -463,7 +549,13 @@ impl Work for Commands {
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
-                Execution::new(one.protocol, one.db, spec, args, !self.is_exec, one.origin)
+                let is_alone = self.form == Form::Alone;
+                let execution =
+                    Execution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
+                match self.form {
+                    Form::Batch { .. } if spec.plan == Plan::Script => execution.in_one_range(),
+                    _ => execution,
+                }
             };
             let before = one.execution.take();
             one.execution = one.spec.map(execution);
@@ -511,7 +603,14 @@ impl Work for Commands {
         }
     }
 
+    fn gives_way(&self) -> bool {
+        matches!(self.form, Form::Batch { .. })
+    }
+
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        if self.gives_way() {
+            return Next::GiveWay;
+        }
         let reply = votes.into_iter().find_map(|vote| match vote {
             Vote::No(reply) => Some(reply),
             Vote::Yes(_) | Vote::Missing => None,
@@ -528,7 +627,7 @@ impl Work for Commands {
     }
 
     fn without_replies(&self) -> Option<Bytes> {
-        let one = self.commands.first().filter(|_| !self.is_exec)?;
+        let one = self.commands.first().filter(|_| self.form == Form::Alone)?;
         let certain = || one.execution.as_ref().and_then(Execution::certain);
         one.reply.clone().or_else(certain)
     }

@@ -71,7 +71,7 @@ pub struct Config {
     pub policy: Policy,
     /// What the door shows of the cluster.
     pub cluster_mode: ClusterMode,
-    /// A pipelined command waits for earlier commands to other ranges. So all take effect in their order.
+    /// The commands of a connection take effect in their order. Otherwise only those on the same key do.
     pub orders_pipelines: bool,
 }
 
@@ -115,7 +115,7 @@ impl Default for Config {
             limits: Limits::default(),
             policy: Policy::default(),
             cluster_mode: ClusterMode::default(),
-            orders_pipelines: false,
+            orders_pipelines: true,
         }
     }
 }

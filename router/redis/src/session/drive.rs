@@ -135,7 +135,15 @@ impl Session {
         };
         match input(job, &mut cx) {
             Step::Running => {}
-            Step::Evaluated(answer) => self.evaluated(number, answer, now_ms),
+            Step::Evaluated(answer) => {
+                self.pipeline.note_progress(now_ms);
+                self.evaluated(number, answer, now_ms);
+            }
+            Step::Members(count, answer) => self.answer_members(number, count, answer, now_ms),
+            Step::OneByOne(count) => {
+                self.pipeline.ungroup(number, count);
+                self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+            }
             Step::Reply(reply) => self.set_reply(number, reply, now_ms),
             Step::NodeReply(reply) => self.pipeline.set_stage(number, Stage::Done(reply), now_ms),
             Step::Stream(streamed) => {
@@ -168,6 +176,16 @@ impl Session {
         match after_reply(command, reply, &self.client, self.ending.may_wait(), now_ms) {
             Stage::Done(reply) => self.set_reply(number, reply, now_ms),
             stage => self.pipeline.set_stage(number, stage, now_ms),
+        }
+    }
+
+    /// Takes in what ranges have answered to a batch of `count` commands.
+    fn answer_members(&mut self, first: u64, count: usize, answer: Answer, now_ms: u64) {
+        let whole = self.reply_in(answer);
+        let replies = crate::reply::array(&whole).filter(|replies| replies.len() == count);
+        let replies = replies.unwrap_or_else(|| vec![whole; count]);
+        for (number, reply) in (first..).zip(replies) {
+            self.set_reply(number, reply, now_ms);
         }
     }
 

@@ -58,6 +58,10 @@ pub(crate) struct Pipeline {
     paused_until_ms: Option<u64>,
     /// How long a command may go without an answer.
     timeout_ms: u64,
+    /// No waiting command times out before this: an earlier one has been answered by its range.
+    earliest_deadline_ms: u64,
+    /// Commands with a lower number go one by one.
+    grouped_from: u64,
     held_bytes: usize,
     /// Bytes of the replies that stores will send, as far as they can be foreseen.
     awaited_bytes: usize,
@@ -318,6 +322,28 @@ impl Pipeline {
         reader.map(|(number, _)| *number)
     }
 
+    /// Whether a command may join a batch, or have others sent behind it before its keys are known.
+    #[inline]
+    pub fn may_be_grouped(&self, number: u64) -> bool {
+        number >= self.grouped_from
+    }
+
+    /// Lets up to `count` commands from `first` on go one by one, as far as they have arrived.
+    pub fn ungroup(&mut self, first: u64, count: usize) {
+        let end = first.saturating_add(count as u64).min(self.next_number());
+        self.grouped_from = self.grouped_from.max(end);
+    }
+
+    /// The waiting command with this number, and those that follow it without a gap.
+    pub fn waiting_from(&self, number: u64) -> impl Iterator<Item = &Pending> {
+        let entries = self.entries.iter().skip((number - self.first) as usize);
+        entries.map_while(|it| {
+            it.command
+                .as_ref()
+                .filter(|_| matches!(it.stage, Stage::Waiting))
+        })
+    }
+
     /// Takes in that `CLIENT PAUSE` holds the next command until this time.
     pub fn pause(&mut self, until_ms: u64) {
         self.paused_until_ms = Some(until_ms);
@@ -347,6 +373,8 @@ impl Pipeline {
             alarms: VecDeque::new(),
             paused_until_ms: None,
             timeout_ms,
+            earliest_deadline_ms: 0,
+            grouped_from: 0,
             held_bytes: 0,
             awaited_bytes: 0,
             expected: Expected::default(),
@@ -504,10 +532,25 @@ impl Pipeline {
         }
     }
 
+    /// A range has answered a command. Those that have waited for it get their full time.
+    #[inline]
+    pub fn note_progress(&mut self, now_ms: u64) {
+        self.earliest_deadline_ms = now_ms + self.timeout_ms;
+    }
+
+    /// Takes a waiting command out of its entry, to start it.
+    pub fn take_waiting(&mut self, number: u64) -> Pending {
+        let command = self.get_mut(number).and_then(|entry| entry.command.take());
+        let mut command = command.expect("a waiting entry has its command");
+        command.deadline_ms = command.deadline_ms.max(self.earliest_deadline_ms);
+        command
+    }
+
     /// When a waiting command times out; `None` while something holds it back.
     fn deadline_ms(&self, number: u64) -> Option<u64> {
         let command = self.command(number)?;
-        (!self.is_paused() && !self.holds_back(number)).then_some(command.deadline_ms)
+        (!self.is_paused() && !self.holds_back(number))
+            .then_some(command.deadline_ms.max(self.earliest_deadline_ms))
     }
 
     /// Answers the waiting commands whose deadline has passed.

@@ -4,6 +4,7 @@
 
 use super::commands::pubsub::Asking;
 use super::commands::transaction;
+use super::jobs::batch::Batch;
 use super::jobs::cross_range::{self, CrossRange};
 use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
@@ -14,9 +15,12 @@ use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Action;
 use rangekv_model_redis::table::spec::Spec;
+use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
+use rangekv_router::bugs::{self, Bug};
 use rangekv_router::dispatch::{Call, Dispatcher, Outcome};
 use rangekv_router::stores::Stores;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 impl Session {
@@ -90,7 +94,7 @@ impl Session {
             2.. => place(&self.calls, spec, &record_keys),
             _ => Placed::of(&self.calls, &first_key),
         };
-        if self.door.config.orders_pipelines && !self.keeps_order(command, &placed, now_ms) {
+        if self.door.config.orders_pipelines && !self.keeps_order(command, &placed) {
             return Stage::Waiting;
         }
         if !spec.is_readonly() {
@@ -113,17 +117,35 @@ impl Session {
         OneRange::start(self, command, key, route, now_ms, stores)
     }
 
-    /// Whether a command can't overtake an earlier one: all are answered, or went to the same range. Then those behind it
-    /// get more time, since they wait for each other.
-    fn keeps_order(&mut self, command: &Pending, placed: &Placed, now_ms: u64) -> bool {
+    /// Whether a command can't overtake an earlier one: all are answered, or went to the same range, whose leader keeps their
+    /// order (pipeline-in-order).
+    #[inline]
+    fn keeps_order(&mut self, command: &Pending, placed: &Placed) -> bool {
+        if self.calls.is_idle() {
+            if !self.calls.keeps_order() {
+                self.name_lanes();
+            }
+            return true;
+        }
         let waits_for = match placed {
             Placed::One(route) => WaitsFor::OtherRanges(Some(route)),
             Placed::Unknown(_) | Placed::Several => WaitsFor::AllCalls,
         };
-        if self.calls.is_idle() {
-            self.pipeline.renew_deadlines(now_ms);
-        }
         self.may_start(command, waits_for)
+    }
+
+    /// Gives the connection's calls a name that no other connection of the cluster has, if all leaders understand it.
+    #[cold]
+    fn name_lanes(&mut self) {
+        if self.door.node.cluster_version() >= ClusterVersion::LANES {
+            let id = self.door.transactions.next_id();
+            // Boot ids are random, so the numbers that follow them don't meet.
+            let name = (id.boot ^ id.store.0 << 48)
+                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .wrapping_add(id.number);
+            self.calls
+                .keep_order(NonZeroU64::new(name & u64::MAX >> 1).unwrap_or(NonZeroU64::MIN));
+        }
     }
 
     /// Starts the next waiting command. Returns whether that command waits no more.
@@ -132,10 +154,12 @@ impl Session {
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
         };
-        let entry = self.pipeline.get_mut(number);
-        let mut command = entry
-            .and_then(|entry| entry.command.take())
-            .expect("a waiting entry has its command");
+        if let Some(batch) = Batch::start(self, number, now_ms) {
+            self.pipeline.set_stage(number, batch, now_ms);
+            self.poll(number, now_ms, stores);
+            return true;
+        }
+        let mut command = self.pipeline.take_waiting(number);
         let started = if number < self.login.outdated_below {
             self.check_again(command.spec, command.context, &mut command.args)
         } else {
@@ -218,7 +242,8 @@ impl Session {
         // ones.
         let route = self.calls.lookup(&call.key);
         let has_moved = route.is_some_and(|route| call.has_moved_to(&route.range));
-        if has_moved && one_range::finds_keys(command) {
+        let is_ordered = self.door.config.orders_pipelines && !bugs::active(Bug::OrderLostInSplit);
+        if has_moved && (is_ordered || one_range::finds_keys(command)) {
             return None;
         }
         let keys = cross_range::record_keys(command.spec, command.context.db, &command.args);

@@ -11,6 +11,7 @@ pub use node::TestNode;
 use node::NODE_REPLIES;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Context, Evaluator, Txn, Watches, SEED_STEP};
+use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::reply::Reply;
 use rangekv_model_redis::RedisModel;
@@ -121,6 +122,8 @@ struct Inner {
     written: BTreeMap<Bytes, u64>,
     clock: fn(u64) -> u64,
     outcomes: Outcomes,
+    /// The connections whose last command to a range was handed back.
+    broken_lanes: BTreeSet<(RangeId, std::num::NonZeroU64)>,
     /// Transactions across ranges.
     locks: Locks,
     memories: BTreeMap<RangeId, Memory>,
@@ -199,6 +202,7 @@ impl Fake {
                 written: BTreeMap::new(),
                 clock: |now| 1_700_000_000_000 + now,
                 outcomes: Outcomes::default(),
+                broken_lanes: BTreeSet::new(),
                 locks: Locks::default(),
                 memories: BTreeMap::new(),
                 prepared: BTreeSet::new(),
@@ -230,6 +234,7 @@ impl Fake {
             version: range.epoch.version,
             term: 0,
             mark: Mark::NONE,
+            lane: LaneTag::NONE,
             body: Body::Command {
                 evaluator: EvaluatorId::REDIS,
                 read_only: false,
@@ -400,9 +405,27 @@ impl Inner {
                 let Some((_, read_only, _)) = request.body.command() else {
                     return self.respond(soon, token, Err(RequestError::Invalid("body".into())));
                 };
+                let lane = request.lane.connection().map(|name| (request.range, name));
+                if let Some(lane) = lane.filter(|_| request.lane.is_first()) {
+                    self.broken_lanes.remove(&lane);
+                }
+                if lane.is_some_and(|lane| self.broken_lanes.contains(&lane)) {
+                    let (reason, retry_after_ms) = ("broken lane".into(), 0);
+                    return self.respond(
+                        soon,
+                        token,
+                        Err(RequestError::Busy {
+                            reason,
+                            retry_after_ms,
+                        }),
+                    );
+                }
                 let (reply, writes, units) = self.evaluate(&request);
                 if self.is_held(request.range, &units, &writes) {
                     return self.wait(store, (request, token));
+                }
+                if Answer::decode(reply.clone()) == Answer::NeedsOtherRanges {
+                    self.broken_lanes.extend(lane);
                 }
                 let hang = self.rng.chance(self.faults.hang);
                 let lost = hang || self.rng.chance(self.faults.lost);

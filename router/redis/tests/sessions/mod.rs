@@ -1,6 +1,7 @@
 //! One connection to a cluster whose ranges split, merge, move and change leaders, and whose stores
 //! are busy, lose answers or never give them.
 
+mod batches;
 mod blocking;
 use crate::common;
 mod keyspace;

@@ -23,6 +23,15 @@ const KINDS: &[(&str, &[&str])] = &[
         "cross-range, EXEC",
         &["MULTI", "DEL {a}s", "APPEND {c}s z", "EXEC"],
     ),
+    (
+        "batch",
+        &[
+            "APPEND {c}s b",
+            "APPEND {a}s b",
+            "GET {c}s",
+            "APPEND {a}s c",
+        ],
+    ),
     ("scan", &["DBSIZE"]),
     ("scan, removing", &["FLUSHDB"]),
     ("download", &["GET {c}long"]),

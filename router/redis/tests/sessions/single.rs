@@ -75,8 +75,17 @@ fn an_ordered_pipeline_may_take_longer_than_the_deadline() {
     };
     let mut world = World::with_config(2, 3, Faults::default(), config);
     (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-    (0..500).for_each(|n| world.send(&format!("SET k{n} 1")));
+    // These join no batch.
+    (0..500).for_each(|n| world.send(&format!("BLPOP k{n} 0")));
+    (0..500).for_each(|n| {
+        world
+            .fake
+            .write(&["RPUSH".into(), format!("k{n}").into(), "e".into()])
+    });
     assert!(world.settle() > 200);
     let replies: Vec<String> = world.replies().iter().map(text).collect();
-    assert_eq!(replies, ["+OK\r\n"; 500]);
+    assert!(
+        replies.len() == 500 && replies.iter().all(|it| it.ends_with("e\r\n")),
+        "{replies:?}"
+    );
 }

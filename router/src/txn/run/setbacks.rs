@@ -78,6 +78,9 @@ impl Run {
             Ok(Answer::Locked(unit)) => {
                 count(&self.shared.metrics.conflicts);
                 self.shared.conflicts.note(&unit, io.now_ms);
+                if self.work.gives_way() {
+                    return Flow::End(Err(Failure::Conflict(unit)));
+                }
                 let writes = !self.work.only_reads(&unit);
                 self.units.entry(unit.clone()).or_insert(writes);
                 self.conflicts += 1;

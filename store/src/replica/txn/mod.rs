@@ -215,7 +215,9 @@ fn encode(answer: Answer) -> Bytes {
 }
 
 fn done(remote_units: Vec<Bytes>) -> Answer {
-    Answer::Done(Units { units: remote_units })
+    Answer::Done(Units {
+        units: remote_units,
+    })
 }
 
 impl Replica {
@@ -318,7 +320,9 @@ impl Replica {
         for waiter in lead.table.forget_transactions().into_iter().rev() {
             // They have come before all that wait for other reasons.
             let place = NEW;
-            self.waiting.push_front(Waiter { place, ..waiter });
+            if let Some(waiter) = lead.lanes.requeue(Waiter { place, ..waiter }) {
+                self.waiting.push_front(waiter);
+            }
         }
         let old = std::mem::take(&mut lead.txns);
         // Some records of busy participants may be there, and others not yet. What this leader knows of them is still true. The

@@ -153,7 +153,12 @@ impl Replica {
                 // Doors don't wait so long. The client has waited for seconds, and hears now that nothing was written.
                 retry_after_ms: 1000,
             };
-            self.refuse(waiter, Refusal::Locked, error);
+            // The commands behind it have waited as long.
+            let lead = self.lead.as_mut().expect("a refusal changes no leader");
+            let behind = lead.lanes.take_queue(waiter.request.lane);
+            for waiter in std::iter::once(waiter).chain(behind) {
+                self.refuse(waiter, Refusal::Locked, error.clone());
+            }
         }
         orphans
     }

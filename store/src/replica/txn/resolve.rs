@@ -304,6 +304,7 @@ impl Replica {
         let record = locks::read(&self.overlay.over(&**ctx.engine), &key);
         let state = record.participant.unwrap_or_default();
         let replies = participant.replies.clone().filter(|_| !anchor.is_committed);
+        let replies = replies.or(Some(state.replies).filter(|logged| !logged.is_empty()));
         let state = State {
             kind: if anchor.is_committed {
                 Known::Committed.into()

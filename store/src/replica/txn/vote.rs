@@ -42,6 +42,9 @@ use std::sync::Arc;
 /// New values of one transaction in one range, bytes of keys and values.
 const WRITTEN_BYTES_MAX: usize = 256 << 20;
 
+/// Replies of at most so many bytes in all are logged with the locks, so that they outlive their leader.
+const LOGGED_REPLIES_BYTES_MAX: usize = 4 << 10;
+
 /// A step with more writes is evaluated on another thread, which also adds them to those of earlier steps.
 const STEP_RECORDS_MAX: usize = 10_000;
 
@@ -192,7 +195,7 @@ impl Task {
         let change = if is_refused {
             Change::Refused
         } else {
-            self.change(context, writes, &touched, model, limits)
+            self.change(context, writes, (&touched, &replies), model, limits)
         };
         Outcome {
             replies,
@@ -212,7 +215,7 @@ impl Task {
         &self,
         context: &Context<'_>,
         writes: Writes,
-        touched: &Touched,
+        (touched, replies): (&Touched, &[Bytes]),
         model: &dyn Evaluator,
         limits: Limits,
     ) -> Change {
@@ -260,14 +263,16 @@ impl Task {
             return Change::Impossible(why);
         }
         let closed = [&self.before.closed[..], &touched.spans].concat();
-        let locks = self.lock(prepare, &units, closed, &all, model, limits);
+        let is_short = replies.iter().map(Bytes::len).sum::<usize>() <= LOGGED_REPLIES_BYTES_MAX;
+        let replies = if is_short { replies } else { &[] };
+        let locks = self.lock((prepare, replies), &units, closed, &all, model, limits);
         Change::Prepare(Box::new(locks))
     }
 
     /// Makes the records that lock `units`, with their new values, and what is `closed`.
     fn lock(
         &self,
-        prepare: &Prepare,
+        (prepare, replies): (&Prepare, &[Bytes]),
         units: &BTreeMap<Bytes, Access>,
         closed: Vec<(Bytes, Bytes)>,
         writes: &Writes,
@@ -287,6 +292,7 @@ impl Task {
                     participants: prepare.participants.clone(),
                     units: others.cloned().collect(),
                     closed: closed.iter().cloned().map(span).collect(),
+                    replies: replies.to_vec(),
                 });
             } else {
                 record.anchor = prepare.anchor.clone();

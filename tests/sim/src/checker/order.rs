@@ -6,8 +6,8 @@
 //! - *ww*: two transactions appended neighbouring numbers;
 //! - *wr*: a transaction read a list whose last number another one had appended;
 //! - *rw*: a transaction read a list to which another one then appended the next number;
-//! - *rt*: a transaction ended before another one began, or came before it on the same connection and used a list that
-//!   the other one uses. Other pipelined commands may take effect in any order.
+//! - *rt*: a transaction ended before another one began, or came before it on the same connection. If the
+//!   connection is not ordered, the latter holds only if both use one list.
 //!
 //! If these edges form a cycle, no order exists. The method is that of Elle (Kingsbury and Alvaro, VLDB 2020).
 
@@ -38,6 +38,8 @@ pub enum Ended {
 pub struct Txn {
     /// Number of its connection.
     pub connection: u64,
+    /// Whether all commands of its connection take effect in their order.
+    pub is_ordered: bool,
     /// Position in the history at which it began.
     pub began: u64,
     /// Position at which its reply arrived; `u64::MAX` if none has.
@@ -200,7 +202,8 @@ fn add_real_time(
     {
         for step in &history[*n].steps {
             let (Step::Append(list, _) | Step::Read(list, _)) = step;
-            if let Some(before) = before.insert((history[*n].connection, *list), *n) {
+            let list = if history[*n].is_ordered { 0 } else { *list };
+            if let Some(before) = before.insert((history[*n].connection, list), *n) {
                 add(before, *n, Edge::Rt);
             }
         }
@@ -294,6 +297,7 @@ fn show(history: &[Txn], n: usize) -> String {
         outcome,
         steps,
         connection,
+        ..
     } = &history[n];
     format!("  transaction {n} ({began} to {ended} on {connection}, {outcome:?}): {steps:?}")
 }
@@ -306,6 +310,7 @@ mod tests {
     fn txn(began: u64, ended: u64, steps: Vec<Step>) -> Txn {
         Txn {
             connection: began << 32 | ended,
+            is_ordered: false,
             began,
             ended,
             outcome: Ended::Yes,
@@ -413,6 +418,25 @@ mod tests {
         let last = BTreeMap::from([(0, vec![1]), (1, vec![2])]);
         let history = [same(write), same(elsewhere), both];
         assert_eq!(check(&history, &last), Ok(()));
+    }
+
+    #[test]
+    fn an_ordered_connection_writes_a_job_before_its_name() {
+        let last = BTreeMap::from([(0, vec![1]), (1, vec![2])]);
+        let name_alone = txn(3, 8, vec![Read(1, Some(vec![2])), Read(0, Some(vec![]))]);
+        for is_ordered in [false, true] {
+            let sent = |txn| Txn {
+                connection: 7,
+                is_ordered,
+                ..txn
+            };
+            let (job, name) = (
+                txn(1, 10, vec![Append(0, 1)]),
+                txn(2, 11, vec![Append(1, 2)]),
+            );
+            let history = [sent(job), sent(name), name_alone.clone()];
+            assert_eq!(check(&history, &last).is_err(), is_ordered);
+        }
     }
 
     #[test]

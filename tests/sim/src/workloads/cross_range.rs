@@ -42,6 +42,8 @@ const TOTAL: &str = "return redis.call('mget', unpack(KEYS))";
 #[derive(Clone, Copy)]
 enum Family {
     Lists,
+    /// Single commands on lists, and scripts on one list, sent at once.
+    Pipeline,
     Accounts,
     Equals,
     Ring,
@@ -51,7 +53,9 @@ enum Family {
 impl Family {
     fn draw(rng: &mut SmallRng) -> Family {
         use Family::*;
-        let all = [Lists, Lists, Lists, Accounts, Equals, Ring, Lease];
+        let all = [
+            Lists, Lists, Lists, Pipeline, Pipeline, Accounts, Equals, Ring, Lease,
+        ];
         all[rng.random_range(0..all.len())]
     }
 }
@@ -147,8 +151,13 @@ impl CrossRange {
     }
 
     /// Adds a transaction to the history. Returns its commands.
-    fn begin(&mut self, rng: &mut SmallRng, began: u64, connection: u64) -> Vec<Vec<Bytes>> {
-        let count = rng.random_range(1..=4);
+    fn begin(
+        &mut self,
+        rng: &mut SmallRng,
+        count: usize,
+        began: u64,
+        (connection, is_ordered): (u64, bool),
+    ) -> Vec<Vec<Bytes>> {
         let mut steps = Vec::with_capacity(count);
         let mut commands = Vec::with_capacity(count);
         for _ in 0..count {
@@ -166,6 +175,7 @@ impl CrossRange {
         }
         self.history.push(Txn {
             connection,
+            is_ordered,
             began,
             ended: u64::MAX,
             outcome: Ended::Unknown,
@@ -252,6 +262,7 @@ impl Cluster {
         let began = self.position;
         let connection = &mut self.connections[c];
         let of = connection.generation << 32 | u64::from(connection.number);
+        let of = (of, self.door_config.orders_pipelines);
         let (rng, Some(cross_range)) = (&mut connection.rng, &mut self.workload.cross_range) else {
             return;
         };
@@ -262,8 +273,8 @@ impl Cluster {
         };
         let (what, commands) = match family {
             Family::Lists => {
-                let txn = cross_range.history.len();
-                let mut commands = cross_range.begin(rng, began, of);
+                let (txn, count) = (cross_range.history.len(), rng.random_range(1..=4));
+                let mut commands = cross_range.begin(rng, count, began, of);
                 let counts = rng.random_bool(0.05);
                 if rng.random_bool(cross_range.scripts) {
                     let command = over_lists(&commands, rng.random_bool(0.5), counts);
@@ -274,6 +285,22 @@ impl Cluster {
                 commands.extend(counts.then(|| words("DBSIZE")));
                 let multi = commands.len() > 1 || rng.random_bool(0.2);
                 (Asked::Lists { txn, multi, counts }, commands)
+            }
+            Family::Pipeline => {
+                let mut pipeline = Vec::new();
+                for _ in 0..rng.random_range(2..=6) {
+                    let txn = cross_range.history.len();
+                    let mut commands = cross_range.begin(rng, 1, began, of);
+                    let (multi, counts) = (rng.random_bool(0.2), false);
+                    if multi {
+                        commands[0] = over_lists(&commands, rng.random_bool(0.7), false);
+                    }
+                    pipeline.push((Asked::Lists { txn, multi, counts }, commands.remove(0)));
+                }
+                for (asked, command) in pipeline {
+                    self.owe(c, Expected::CrossRange(asked), &command);
+                }
+                return;
             }
             Family::Accounts if rng.random_bool(0.6) => {
                 let two = cross_range.accounts.iter().cloned().choose_multiple(rng, 2);

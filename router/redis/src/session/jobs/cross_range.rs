@@ -112,14 +112,7 @@ impl Job for CrossRange {
 fn work(session: &Session, command: &Pending, keys: Vec<Bytes>) -> Option<Box<dyn Work>> {
     let (spec, args, door) = (command.spec, &command.args, session.door.clone());
     let Context { db, protocol, .. } = command.context;
-    let origin = Origin {
-        unix_us: door.node.unix_micros(),
-        seed: session.seed.wrapping_mul(command.number | 1),
-        author: session.tracking.author().unwrap_or(0),
-        is_monitored: door.pubsub.news.is_monitored(),
-        reports_misses: door.pubsub.news.classes().has(Classes::MISS)
-            && door.node.cluster_version() >= ClusterVersion::PIECES,
-    };
+    let origin = origin(session, command.number);
     Some(if is_exec(spec) {
         Box::new(Commands::exec(door, protocol, args, origin)?)
     } else if spec.action == Action::Multi(Multi::Watch) {
@@ -136,6 +129,19 @@ fn work(session: &Session, command: &Pending, keys: Vec<Bytes>) -> Option<Box<dy
             origin,
         ))
     })
+}
+
+/// What the transaction of the command with this number is given.
+pub(super) fn origin(session: &Session, number: u64) -> Origin {
+    let door = &session.door;
+    Origin {
+        unix_us: door.node.unix_micros(),
+        seed: session.seed.wrapping_mul(number | 1),
+        author: session.tracking.author().unwrap_or(0),
+        is_monitored: door.pubsub.news.is_monitored(),
+        reports_misses: door.pubsub.news.classes().has(Classes::MISS)
+            && door.node.cluster_version() >= ClusterVersion::PIECES,
+    }
 }
 
 /// Whether a command may use keys of other ranges that it has not named: a `SORT`, a script, or a transaction.

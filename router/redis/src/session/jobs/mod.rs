@@ -2,16 +2,19 @@
 //!
 //! | kind | for | starts after | holds back |
 //! |---|---|---|---|
-//! | [`one_range`] | `SET`, `HGET`, … | calls that it might overtake | nothing |
+//! | [`one_range`] | `SET`, `HGET`, a script, … | calls to other ranges | nothing |
 //! | | the last `GET` received | the same | writes to its key |
-//! | | a script, a `SORT` with patterns | the same, and calls to other ranges | all commands |
-//! | | a try of a blocking command | calls that it might overtake | all commands |
-//! | [`cross_range`] | keys in several ranges | calls to these ranges; all calls if it may use more keys | all commands |
+//! | | a try of a blocking command | the same | all commands |
+//! | [`cross_range`] | keys in several ranges | all calls | all commands |
+//! | [`batch`] | pipelined commands for several ranges | all calls | all commands |
 //! | [`keyspace_scan`], [`flush`] | `KEYS`, `SCAN`, `FLUSHALL`, … | all calls | all commands |
 //! | [`download`] | a `GET` that has found a large string | all earlier replies | later commands |
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
 //! | [`node_request`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
 //! | | `PUBLISH` and other questions to all nodes | all calls | nothing; `MONITOR` and `CLIENT TRACKING` all |
+//!
+//! If pipelines are not ordered, a command on keys waits only for the calls that may have the same keys, and a script holds back all
+//! commands.
 //!
 //! Each kind has a function `start`, which asks the [pipeline](super::pipeline) whether it may start and returns the
 //! command's stage. [`Session::start`](super::Session::start) chooses the kind. From then on the session knows the job only
@@ -19,6 +22,7 @@
 //!
 //! An [`upload`] is no job: it precedes its command.
 
+pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod cross_range;
 pub(crate) mod cursor;
@@ -100,6 +104,11 @@ pub(crate) enum Step {
     StartAgain,
     /// As `StartAgain`, but the deadlines of all waiting commands start anew.
     Woken,
+    /// As `StartAgain`. Up to so many commands from this one on, as far as they have arrived, are not
+    /// [grouped](super::pipeline::Pipeline::may_be_grouped).
+    OneByOne(usize),
+    /// So many commands from this one on are answered: by the elements of an array, or all by one error.
+    Members(usize, Answer),
 }
 
 /// What a job may use.

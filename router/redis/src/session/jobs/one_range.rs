@@ -59,8 +59,11 @@ impl OneRange {
         };
         let call = call(command, key, encoded);
         let Some(answer) = session.calls.start(call, route, now_ms, stores) else {
-            // Nothing may be written before the keys are known, nor before it is known whether the command blocks.
-            let holds = if finds_keys || may_block(spec, &command.args) {
+            // Nothing may be written before the keys are known, nor before it is known whether the command blocks. A leader that
+            // keeps the order sees to the first.
+            let is_followed =
+                session.calls.keeps_order() && session.pipeline.may_be_grouped(command.number);
+            let holds = if finds_keys && !is_followed || may_block(spec, &command.args) {
                 Holds::AllCommands
             } else if reads_alone {
                 Holds::WritesToItsKey
@@ -103,7 +106,8 @@ impl Job for OneRange {
         match outcome.result.map(Answer::decode) {
             Ok(Answer::NeedsOtherRanges) if cross_range::may_reach_out(cx.command.spec) => {
                 cx.command.state().needs_other_ranges = true;
-                Step::StartAgain
+                // The scripts behind it most likely do the same, and each would have all others sent again.
+                Step::OneByOne(usize::MAX)
             }
             Ok(answer) => Step::Evaluated(answer),
             Err(error) => Step::Reply(door_error(&error)),
@@ -121,7 +125,7 @@ impl Job for OneRange {
 }
 
 /// Whether a command may use keys that it does not name: a script, a transaction with a keyspace scan, or a `SORT` with
-/// patterns. It may wait for them or start again, even if there is only one range. So it is a barrier.
+/// patterns. It may wait for them or start again, even if there is only one range.
 #[inline]
 pub(crate) fn finds_keys(Pending { spec, args, .. }: &Pending) -> bool {
     cross_range::runs_scripts(spec, args)

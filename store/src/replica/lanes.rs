@@ -1,0 +1,200 @@
+//! Keeps the commands of one connection in their order at the leader (pipeline-in-order).
+//!
+//! Requests arrive in order, and most are evaluated at once. But one may wait for a lock, be evaluated on another thread, or travel
+//! in chunks. It then *stalls* its lane: later requests with the same [`LaneTag`] queue here until it has ended. Other connections
+//! are not delayed.
+//!
+//! A command may also be [handed back](rangekv_model::eval::Txn::hand_back), as a script is that reaches into another range. That
+//! *breaks* its lane: later requests are refused, up to the next one that is the first of its lane. The door sends them again.
+//!
+//! Invariants:
+//! - A request is evaluated only if all earlier ones of its lane are evaluated or refused.
+//! - A queued request is older than those of its lane in `Replica::waiting`.
+//! - Nothing waits for a queued request, except later ones of its lane. So no cycle can form.
+
+use super::{Ctx, Lead, Replica, Waiter};
+use crate::bugs::{self, Bug};
+use crate::metrics::Refusal;
+use rangekv_proto::{LaneTag, RequestError};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU64;
+
+/// So many broken lanes are certainly remembered. A connection has one at most.
+const BROKEN_KEPT: usize = 1 << 15;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Lanes {
+    stalled: BTreeMap<NonZeroU64, Stalled>,
+    /// The requests in all queues.
+    queued: usize,
+    /// `broken.1` has the older ones.
+    broken: (BTreeSet<NonZeroU64>, BTreeSet<NonZeroU64>),
+}
+
+#[derive(Default)]
+struct Stalled {
+    /// The place in the lock table of the request that stalls the lane.
+    place: u64,
+    queue: VecDeque<Waiter>,
+}
+
+impl Lanes {
+    /// Whether no lane is stalled.
+    pub fn is_idle(&self) -> bool {
+        self.stalled.is_empty()
+    }
+
+    /// The request with this tag and this place in the lock table can't end now.
+    pub fn stall(&mut self, tag: LaneTag, place: u64) {
+        if let Some(connection) = tag
+            .connection()
+            .filter(|_| !bugs::active(Bug::LaneOvertaken))
+        {
+            self.stalled.entry(connection).or_default().place = place;
+        }
+    }
+
+    /// The request with this tag was handed back.
+    pub fn break_off(&mut self, tag: LaneTag) {
+        if self.broken.0.len() >= BROKEN_KEPT {
+            self.broken.1 = std::mem::take(&mut self.broken.0);
+        }
+        let connection = tag
+            .connection()
+            .filter(|_| !bugs::active(Bug::LaneNotBroken));
+        self.broken.0.extend(connection);
+    }
+
+    /// Whether the request with this tag follows one that was handed back.
+    fn is_broken(&mut self, tag: LaneTag) -> bool {
+        let (Some(connection), (newer, older)) = (tag.connection(), &mut self.broken) else {
+            return false;
+        };
+        if tag.is_first() {
+            newer.remove(&connection);
+            older.remove(&connection);
+        }
+        newer.contains(&connection) || older.contains(&connection)
+    }
+
+    /// Takes back a request that has lost its place in the lock table. It goes before its lane's queue. Returns it if it has
+    /// stalled no lane.
+    pub fn requeue(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let connection = waiter.request.lane.connection();
+        let Some(stalled) = connection.and_then(|it| self.stalled.get_mut(&it)) else {
+            return Some(waiter);
+        };
+        stalled.queue.push_front(waiter);
+        self.queued += 1;
+        None
+    }
+
+    /// Removes the requests that are queued behind the one with this tag.
+    pub fn take_queue(&mut self, tag: LaneTag) -> VecDeque<Waiter> {
+        let stalled = tag.connection().and_then(|it| self.stalled.remove(&it));
+        let queue = stalled.unwrap_or_default().queue;
+        self.queued -= queue.len();
+        queue
+    }
+
+    /// All queued requests.
+    pub fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        self.stalled.values().flat_map(|stalled| &stalled.queue)
+    }
+
+    /// All queued requests, each lane in its order.
+    pub fn into_waiters(self) -> impl Iterator<Item = Waiter> {
+        self.stalled.into_values().flat_map(|stalled| stalled.queue)
+    }
+}
+
+impl Lead {
+    /// Whether the request that has stalled this lane has ended.
+    fn may_resume(&self, connection: NonZeroU64, stalled: &Stalled) -> bool {
+        let is_its = |waiter: &Waiter| waiter.request.lane.connection() == Some(connection);
+        self.table.touched(stalled.place).is_none() && !self.slow.at_work().any(is_its)
+    }
+
+    /// The lanes that may go on.
+    pub(super) fn resumable_lanes(&self) -> impl Iterator<Item = NonZeroU64> + '_ {
+        let all = self.lanes.stalled.iter();
+        all.filter(|(connection, stalled)| self.may_resume(**connection, stalled))
+            .map(|(connection, _)| *connection)
+    }
+}
+
+impl Replica {
+    /// Queues or refuses a new request if its lane is stalled or broken. Otherwise returns it.
+    #[inline]
+    pub(super) fn enter_lane(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
+        let lanes = &self.lead.as_ref().expect("only a leader admits").lanes;
+        if lanes.stalled.is_empty() && lanes.broken.0.is_empty() && lanes.broken.1.is_empty() {
+            return Some(waiter);
+        }
+        self.enter_disturbed_lane(ctx, waiter)
+    }
+
+    #[cold]
+    fn enter_disturbed_lane(&mut self, ctx: &Ctx<'_>, waiter: Waiter) -> Option<Waiter> {
+        let lanes = &mut self.lead.as_mut().expect("only a leader admits").lanes;
+        let connection = waiter.request.lane.connection();
+        match connection.and_then(|it| lanes.stalled.get_mut(&it)) {
+            None => return self.unless_broken(waiter),
+            Some(stalled) if lanes.queued < ctx.config.waiting_max => {
+                stalled.queue.push_back(waiter);
+                lanes.queued += 1;
+            }
+            Some(_) => self.refuse_crowded(waiter, ctx.config.waiting_max),
+        }
+        None
+    }
+
+    fn unless_broken(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let lanes = &mut self.lead.as_mut().expect("only a leader admits").lanes;
+        if !lanes.is_broken(waiter.request.lane) {
+            return Some(waiter);
+        }
+        let error = RequestError::Busy {
+            reason: "an earlier command of the connection needs other ranges".into(),
+            retry_after_ms: 0,
+        };
+        self.refuse(waiter, Refusal::Blocked, error);
+        None
+    }
+
+    /// Handles the queued requests of the lanes that may go on, until each stalls again or is empty.
+    pub(super) fn resume_lanes(&mut self, ctx: &mut Ctx<'_>) {
+        let Some(lead) = self.lead.as_ref().filter(|lead| !lead.lanes.is_idle()) else {
+            return;
+        };
+        for connection in lead.resumable_lanes().collect::<Vec<_>>() {
+            while let Some(waiter) = self.next_in_lane(connection) {
+                let descriptor = self.descriptor.as_ref().expect("it leads");
+                if waiter.request.version != descriptor.epoch.version {
+                    let error = self.epoch_error(descriptor);
+                    self.refuse(waiter, Refusal::Epoch, error);
+                } else if let Some(waiter) = self.unless_broken(waiter) {
+                    self.dispatch(ctx, waiter, false);
+                }
+            }
+        }
+    }
+
+    /// The next request of a stalled lane, if it may be handled now. A lane without requests is stalled no longer.
+    fn next_in_lane(&mut self, connection: NonZeroU64) -> Option<Waiter> {
+        if self.blocked() || self.in_ready.is_some() {
+            return None;
+        }
+        let lead = self.lead.as_mut()?;
+        if !lead.may_resume(connection, lead.lanes.stalled.get(&connection)?) {
+            return None;
+        }
+        let next = lead.lanes.stalled.get_mut(&connection)?.queue.pop_front();
+        match next {
+            Some(_) => lead.lanes.queued -= 1,
+            None => drop(lead.lanes.stalled.remove(&connection)),
+        }
+        next
+    }
+}

@@ -17,7 +17,7 @@ use crate::socket::Socket;
 use crate::SentCall;
 use bytes::Bytes;
 use rangekv_proto::frame::{get_response, put_call};
-use rangekv_proto::{LaneTag, Mark, PeerCall, ReplySink, RequestError, Response};
+use rangekv_proto::{Mark, PeerCall, ReplySink, RequestError, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -360,7 +360,7 @@ mod tests {
             version: 1,
             term: 0,
             mark: Mark::NONE,
-            lane: LaneTag::NONE,
+            lane: rangekv_proto::LaneTag::NONE,
             body,
         }
     }

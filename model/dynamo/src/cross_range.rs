@@ -9,7 +9,7 @@
 
 use super::command::{Operation, Reply};
 use super::effects::Effects;
-use super::evaluate::{invalid_key, is_inside, key_of, together, Stop};
+use super::evaluate::{all_or_none, invalid_key, is_inside, key_of, Stop};
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
@@ -26,7 +26,7 @@ pub(super) fn look(
     let Some(stamp) = stamp else {
         return Err(Stop::Failed("only a leader can watch items".into()));
     };
-    match together(context, operations, &mut Effects::default(), txn)? {
+    match all_or_none(context, operations, &mut Effects::default(), txn)? {
         Reply::Ended(ended) => Ok(Reply::Looked(stamp, ended)),
         other => Ok(other),
     }

@@ -341,12 +341,13 @@ fn a_program_below_the_oldest_version_may_neither_register_nor_report() {
     let oldest = ClusterVersion::OLDEST;
     // Also while range 1 knows no version yet.
     for stores in [0, 1] {
-        let mut cluster = Cluster::new(stores, oldest);
+        let mut cluster = Cluster::new(stores, OLD);
         let state = cluster.state();
         for (supports, program) in [(0, "names no version"), (7, "supports versions up to 7")] {
+            let version = if stores == 0 { oldest } else { OLD };
             let said = |store: &str| {
                 format!(
-                    "the cluster has version {oldest}, and the program of {store} {program}: \
+                    "the cluster has version {version}, and the program of {store} {program}: \
                      start it with a newer version of rangekv"
                 )
             };

@@ -5,12 +5,13 @@ use super::jobs::blocking::Blocked;
 use super::jobs::download::Download;
 use super::jobs::{Job, JobContext, JobInput, Step};
 use super::pipeline::{Pending, Stage};
-use super::{invalidations, token, Client, Session};
+use super::{door_error, invalidations, token, Client, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::reply;
 use rangekv_proto::{RequestError, Response};
 use rangekv_router::dispatch::Outcome;
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn;
 use std::sync::Arc;
@@ -157,6 +158,9 @@ impl Session {
                 self.pipeline.renew_deadlines(now_ms);
             }
         }
+        if !self.pubsub.early.is_empty() {
+            self.take_early_messages();
+        }
     }
 
     /// Takes in what ranges have answered to a whole command.
@@ -167,6 +171,11 @@ impl Session {
             Answer::Large(large) => {
                 let stage = Download::start_late(&self.pipeline, number, large);
                 return self.pipeline.set_stage(number, stage, now_ms);
+            }
+            // Scripts that travel together may be answered in any order.
+            Answer::WithMessages(messages, reply) if !self.pipeline.holds_back(number) => {
+                self.pubsub.early.insert(number, messages);
+                reply
             }
             answer => self.reply_in(answer),
         };
@@ -180,11 +189,34 @@ impl Session {
     }
 
     /// Takes in what ranges have answered to a batch of `count` commands.
-    fn answer_members(&mut self, first: u64, count: usize, answer: Answer, now_ms: u64) {
-        let whole = self.reply_in(answer);
-        let replies = crate::reply::array(&whole).filter(|replies| replies.len() == count);
-        let replies = replies.unwrap_or_else(|| vec![whole; count]);
-        for (number, reply) in (first..).zip(replies) {
+    fn answer_members(
+        &mut self,
+        first: u64,
+        count: usize,
+        answer: Result<Answer, DoorError>,
+        now_ms: u64,
+    ) {
+        let replies = answer.and_then(|answer| {
+            let replies = crate::reply::array(&self.reply_in(answer));
+            let unreadable = || DoorError::ReplyLost("it can't be read".into());
+            replies
+                .filter(|it| it.len() == count)
+                .ok_or_else(unreadable)
+        });
+        for (at, number) in (first..).enumerate().take(count) {
+            let reads = || {
+                self.pipeline
+                    .command(number)
+                    .is_some_and(|it| it.spec.is_readonly())
+            };
+            let reply = match &replies {
+                Ok(replies) => replies[at].clone(),
+                // It can't be tried again: the commands behind it may have taken effect.
+                Err(_) if reads() => {
+                    door_error(&DoorError::Unavailable("the reply is lost".into()))
+                }
+                Err(error) => door_error(error),
+            };
             self.set_reply(number, reply, now_ms);
         }
     }

@@ -654,6 +654,15 @@ impl Pipeline {
         self.get_mut(number)?.command.as_mut()
     }
 
+    /// Whether a command before this one waits for the answer of its range.
+    pub fn has_call_before(&self, number: u64) -> bool {
+        let mut before = self
+            .entries
+            .iter()
+            .take(number.saturating_sub(self.first) as usize);
+        before.any(|entry| matches!(entry.stage, Stage::OneRange(_)))
+    }
+
     /// The latest of the waiting commands.
     #[inline]
     pub fn last_waiting(&self) -> Option<&Pending> {

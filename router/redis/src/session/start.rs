@@ -215,6 +215,7 @@ impl Session {
                 }
                 Some(Placed::Several) | None => {
                     self.pipeline.set_stage(number, Stage::Waiting, now_ms);
+                    self.take_early_messages();
                     return None;
                 }
             },

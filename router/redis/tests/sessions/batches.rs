@@ -17,6 +17,8 @@ fn world(ranges: u16) -> World {
 
 fn replies(world: &mut World) -> Vec<String> {
     world.settle();
+    // The commits arrive.
+    (0..50).for_each(|_| world.step());
     world.replies().iter().map(text).collect()
 }
 

@@ -165,8 +165,12 @@ fn pipelined_commands_see_what_a_script_has_written() {
 
 /// A script may wait, or begin again. Its range does not know yet which of the commands behind it must wait as well.
 #[test]
-fn a_script_holds_its_pipeline_even_if_there_is_one_range() {
-    let mut world = World::new(39, 3, Faults::default());
+fn a_script_holds_an_unordered_pipeline_even_if_there_is_one_range() {
+    let config = rangekv_router_redis::session::Config {
+        orders_pipelines: false,
+        ..Default::default()
+    };
+    let mut world = World::with_config(39, 3, Faults::default(), config);
     world.fake.transfer(0, 2);
     for name in ["EVAL", "EVAL_RO"] {
         world.ask("SET k before");

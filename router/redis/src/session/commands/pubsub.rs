@@ -29,7 +29,7 @@ use rangekv_model_redis::table::action::{Action, Broadcast, Local, Multi, Subscr
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::{PeerCall, Response};
 use rangekv_router::stores::Stores;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Messages are moved to the buffer of replies until it holds this many bytes.
@@ -64,6 +64,8 @@ pub(crate) struct Subscriptions {
     over_since_ms: Option<u64>,
     /// What others are to hear of this connection's scripts that have taken effect.
     pub unsent: VecDeque<Message>,
+    /// The messages of scripts that were answered before earlier commands, by the commands' numbers.
+    pub early: BTreeMap<u64, Vec<Message>>,
     /// Messages that follow the reply at the front of the pipeline; `None` = messages need not wait for it.
     pub behind_reply: Option<BytesMut>,
 }
@@ -107,6 +109,7 @@ impl Subscriptions {
             left: 0,
             over_since_ms: None,
             unsent: VecDeque::new(),
+            early: BTreeMap::new(),
             behind_reply: None,
         }
     }

@@ -184,6 +184,17 @@ impl Session {
         reply
     }
 
+    /// Takes in the messages of scripts that were answered early, as far as all commands before them are answered.
+    pub(crate) fn take_early_messages(&mut self) {
+        while let Some(entry) = self.pubsub.early.first_entry() {
+            if self.pipeline.has_call_before(*entry.key()) {
+                return;
+            }
+            let messages = entry.remove();
+            self.reply_in(Evaluated::WithMessages(messages, Bytes::new()));
+        }
+    }
+
     /// Tells all clients with caches to empty them, because all keys are about to be removed. What they read again before
     /// that is told key by key.
     pub(crate) fn tell_flushed(&mut self, stores: &dyn Stores) {

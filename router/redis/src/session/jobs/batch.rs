@@ -13,7 +13,7 @@ use super::cross_range::origin;
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{Commands, Member};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::{door_error, Session};
+use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::internal::Internal;
@@ -92,9 +92,9 @@ impl Batch {
         };
         cx.calls.note_asked(cx.command.number, self.run.asked());
         match ended {
-            Ok(replies) => Step::Members(self.members, Answer::decode(replies)),
+            Ok(replies) => Step::Members(self.members, Ok(Answer::decode(replies))),
             Err(Failure::Door(error)) if error.may_have_effect() => {
-                Step::Members(self.members, Answer::Done(door_error(&error)))
+                Step::Members(self.members, Err(error))
             }
             Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
             Err(Failure::Conflict(_) | Failure::Door(_)) => Step::OneByOne(self.members),

@@ -45,6 +45,7 @@ use download::Streamed;
 use rangekv_model_redis::answer::Answer;
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::dispatch::{Dispatcher, Outcome};
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::Io;
 use std::sync::Arc;
@@ -107,8 +108,8 @@ pub(crate) enum Step {
     /// As `StartAgain`. Up to so many commands from this one on, as far as they have arrived, are not
     /// [grouped](super::pipeline::Pipeline::may_be_grouped).
     OneByOne(usize),
-    /// So many commands from this one on are answered: by the elements of an array, or all by one error.
-    Members(usize, Answer),
+    /// So many commands from this one on are answered: by the elements of an array, or by an error that leaves their effect open.
+    Members(usize, Result<Answer, DoorError>),
 }
 
 /// What a job may use.

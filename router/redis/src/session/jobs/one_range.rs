@@ -61,8 +61,10 @@ impl OneRange {
         let Some(answer) = session.calls.start(call, route, now_ms, stores) else {
             // Nothing may be written before the keys are known, nor before it is known whether the command blocks. A leader that
             // keeps the order sees to the first.
-            let is_followed =
-                session.calls.keeps_order() && session.pipeline.may_be_grouped(command.number);
+            let is_followed = session.calls.keeps_order()
+                && !cross_range::is_exec(spec)
+                && !command.context.is_tracked
+                && session.pipeline.may_be_grouped(command.number);
             let holds = if finds_keys && !is_followed || may_block(spec, &command.args) {
                 Holds::AllCommands
             } else if reads_alone {

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Compares RangeKV with etcd and Redis on this machine, using the same load generator.
 #
-#   deploy/bench/compare.sh [--rounds 3] [--seconds 5] [--systems etcd,redis,rangekv3,rangekv1]
-#                           [--ranges N] [--sync-ms MS] [--out DIR]
+#   deploy/bench/compare.sh [--rounds 3] [--seconds 5] [--warmup 1] [--systems etcd,redis,rangekv3,rangekv1]
+#                           [--loads set,get,…] [--keys 100000] [--ranges N] [--sync-ms MS] [--out DIR]
 #   deploy/bench/compare.sh --rtt 1ms [--help]
 #
 # With --rtt, distance/main.py runs instead: job queues on five stores that are a network apart. It has its own
@@ -16,7 +16,11 @@
 #             loads named "to the slot's owner" they read CLUSTER NODES and go to the owner, as client
 #             libraries for Redis Cluster do.
 #   rangekv1  1 store.
+#   sixteen3  as rangekv3, with 16 data ranges that may not merge. So most transactions cross ranges.
+#   dynamo3   as rangekv3, through the DynamoDB door: SET is PutItem, GET is GetItem, INCR is UpdateItem.
 #   before3   as rangekv3, with the binary $RANGEKV_BEFORE of another version. It gets no transactions.
+# --loads:   some of set, set-owner, get, get-owner, set-16, set-16-owner, get-16, incr, mset2, mset10 and bank.
+#            By default all run. A system leaves out the loads that it has no request for.
 # --ranges:  initial number of data ranges of RangeKV, instead of its default.
 # --sync-ms: delays every fsync and fdatasync of every system by MS milliseconds (slowsync.py), to
 #            show the same load on slower disks.
@@ -39,8 +43,25 @@ if [[ " $* " == *" --rtt"[\ =]* ]]; then
     exec "$python" -B "$here/distance/main.py" "$@"
 fi
 
+# Each line: the name for --loads, the command, the depth of the pipeline, the route, the title.
+all_loads="\
+set set 1 any SET
+set-owner set 1 owner SET, to the slot's owner
+get get 1 any GET
+get-owner get 1 owner GET, to the slot's owner
+set-16 set 16 any SET, pipeline 16
+set-16-owner set 16 owner SET, pipeline 16, to the slots' owners
+get-16 get 16 any GET, pipeline 16
+incr incr 1 any INCR of one key
+mset2 mset2 1 any MSET of 2 keys (etcd: Txn)
+mset10 mset10 1 any MSET of 10 keys
+bank bank 1 any a script that moves money"
+
 rounds=3
 seconds=5
+warmup=1
+keys=100000
+loads=$(cut -d ' ' -f 1 <<<"$all_loads" | paste -sd ,)
 systems=etcd,redis,rangekv3,rangekv1
 out=.
 ranges=()
@@ -49,7 +70,10 @@ while [ $# -gt 0 ]; do
     case $1 in
         --rounds) rounds=$2 ;;
         --seconds) seconds=$2 ;;
+        --warmup) warmup=$2 ;;
         --systems) systems=$2 ;;
+        --loads) loads=$2 ;;
+        --keys) keys=$2 ;;
         --ranges) ranges=(--initial-ranges "$2") ;;
         --sync-ms) slow=(python3 "$(dirname "$0")/slowsync.py" "$2") ;;
         --out) out=$2 ;;
@@ -61,11 +85,12 @@ IFS=, read -ra systems <<<"$systems"
 
 # shellcheck source=deploy/bench/lab.sh
 . "$(dirname "$0")/lab.sh"
-warmup=1
-keys=100000
 clients=64
 value=128
 
+for id in ${loads//,/ }; do
+    grep -q "^$id " <<<"$all_loads" || die "--loads $id: there is no such load; --help lists them"
+done
 mkdir -p "$out"
 case $(stat -f -c %T "$work") in
     tmpfs | ramfs) die "${TMPDIR:-/tmp} is in memory, where fsync costs nothing: set TMPDIR to a disk" ;;
@@ -73,6 +98,7 @@ esac
 
 declare -A pids      # system → pids of its processes
 declare -A endpoints # system → addresses for its clients
+declare -A grpc      # system → address for `rangekv ctl`
 
 # run SYSTEM NAME COMMAND…: runs a command in the background until the script ends.
 run() {
@@ -139,7 +165,8 @@ start_redis() {
 }
 
 start_rangekv() {
-    local system=$1 count=$2 binary=$3 ports members='' all='' i threads
+    local system=$1 count=$2 binary=$3 ports members='' all='' i threads flags=("${ranges[@]}") doors
+    [ "$system" != sixteen3 ] || flags=(--initial-ranges 16)
     # Divide the machine's cores among the stores.
     threads=$(($(nproc) / count))
     read -ra ports <<<"$(free_ports $((2 * count)))"
@@ -148,13 +175,23 @@ start_rangekv() {
         all+=",127.0.0.1:${ports[i]}"
     done
     for ((i = 0; i < count; i++)); do
+        doors=(--redis-address "127.0.0.1:${ports[i]}")
+        [ "$system" != dynamo3 ] || doors=(--redis-address 127.0.0.1:0 --dynamo-address "127.0.0.1:${ports[i]}")
         run "$system" "$system-$i" "$binary" start --id "n$i" --data-dir "$work/$system-$i" \
-            --address "127.0.0.1:${ports[count + i]}" --redis-address "127.0.0.1:${ports[i]}" \
+            --address "127.0.0.1:${ports[count + i]}" "${doors[@]}" \
             --redis-threads $((threads > 0 ? threads : 1)) \
-            "${ranges[@]}" --bootstrap-members "${members:1}" --bootstrap="$([ "$i" = 0 ] && echo true || echo false)"
+            "${flags[@]}" --bootstrap-members "${members:1}" --bootstrap="$([ "$i" = 0 ] && echo true || echo false)"
     done
     endpoints[$system]=${all:1}
+    [ "$system" = before3 ] || grpc[$system]=127.0.0.1:${ports[count]}
+    [ "$system" != sixteen3 ] || eventually "$system" ctl "$system" config set range-merge off
     eventually "$system" load "$system" set --warmup 0s --requests 100
+}
+ctl() { "$rangekv" ctl --json --endpoints "${grpc[$1]}" "${@:2}"; }
+
+# data_ranges SYSTEM: prints their number, or null for other systems. Range 1 is the placement driver's.
+data_ranges() {
+    if [ -n "${grpc[$1]:-}" ]; then ctl "$1" range list | jq 'map(select(.id != 1)) | length'; else echo null; fi
 }
 
 # load SYSTEM COMMAND FLAGS…: runs the load generator once.
@@ -163,8 +200,9 @@ load() {
     shift 2
     local protocol=resp connections=()
     [ "$system" = etcd ] && { protocol=etcd; connections=(--connections 3); }
+    [ "$system" = dynamo3 ] && protocol=dynamodb
     "$rangekv" bench --json --protocol $protocol "${connections[@]}" --endpoints "${endpoints[$system]}" \
-        --command "$command" --clients $clients --value-size $value --keys $keys "$@"
+        --command "$command" --clients $clients --value-size $value --keys "$keys" "$@"
 }
 
 # Prints the CPU ticks that the processes have used so far (utime + stime, fields 14 and 15).
@@ -192,12 +230,12 @@ measure() {
     machine_after=$(machine_ticks)
     # shellcheck disable=SC2086
     after=$(process_ticks ${pids[$system]})
-    jq -c --arg system "$system" --arg load "$name" --argjson round "$round" \
+    jq -c --arg system "$system" --arg load "$name" --argjson round "$round" --argjson ranges "$(data_ranges "$system")" \
         --argjson server $((after - before)) --argjson machine $((machine_after - machine_before)) \
-        --argjson hz "$(getconf CLK_TCK)" --argjson warmup $warmup --argjson cores "$(nproc)" '
+        --argjson hz "$(getconf CLK_TCK)" --argjson warmup "$warmup" --argjson cores "$(nproc)" '
         (.seconds + $warmup) as $wall
         | ($server / $hz / $wall) as $server_cores
-        | {$system, $load, $round, throughput, failed, latency_ms, errors,
+        | {$system, $load, $round, $ranges, throughput, failed, latency_ms, errors,
            server_cpu_micros_per_request: ($server_cores / .throughput * 1e6),
            generator_cpu_micros_per_request,
            others_share: ([($machine / $hz / $wall - $server_cores - .generator_busy) / $cores, 0] | max)}
@@ -209,17 +247,18 @@ for system in "${systems[@]}"; do
     case $system in
         etcd) start_etcd ;;
         redis) start_redis ;;
-        rangekv3) start_rangekv "$system" 3 "$rangekv" ;;
+        rangekv3 | sixteen3 | dynamo3) start_rangekv "$system" 3 "$rangekv" ;;
         rangekv1) start_rangekv "$system" 1 "$rangekv" ;;
         before3) start_rangekv "$system" 3 "${RANGEKV_BEFORE:?names the binary for before3}" ;;
-        *) die "--systems $system: expected etcd, redis, rangekv3, rangekv1 or before3" ;;
+        *) die "--systems $system: expected etcd, redis, rangekv3, rangekv1, sixteen3, dynamo3 or before3" ;;
     esac
     load "$system" get --preload --warmup 0s --requests 1 >/dev/null
 done
 
 touch "$work/runs"
 for ((round = 1; round <= rounds; round++)); do
-    while read -r command pipeline route name; do
+    while read -r id command pipeline route name; do
+        [[ ,$loads, == *",$id,"* ]] || continue
         for ((i = 0; i < ${#systems[@]}; i++)); do
             system=${systems[(i + round - 1) % ${#systems[@]}]}
             flags=(--pipeline "$pipeline")
@@ -229,29 +268,18 @@ for ((round = 1; round <= rounds; round++)); do
             fi
             case $system:$command in
                 etcd:incr | etcd:mset10 | etcd:bank | before3:mset* | before3:bank) continue ;;
+                dynamo3:mset* | dynamo3:bank) continue ;;
                 *:incr) flags+=(--distribution hot) ;;
             esac
             measure "$round" "$name" "$system" "$command" "${flags[@]}"
             sleep 0.5 # keep the aftermath of writes (compaction, heartbeats) out of the next run
         done
-    done <<'LOADS'
-set 1 any SET
-set 1 owner SET, to the slot's owner
-get 1 any GET
-get 1 owner GET, to the slot's owner
-set 16 any SET, pipeline 16
-set 16 owner SET, pipeline 16, to the slots' owners
-get 16 any GET, pipeline 16
-incr 1 any INCR of one key
-mset2 1 any MSET of 2 keys (etcd: Txn)
-mset10 1 any MSET of 10 keys
-bank 1 any a script that moves money
-LOADS
+    done <<<"$all_loads"
 done
 
 jq -s --arg cpu "$(sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -1)" \
     --argjson cores "$(nproc)" --argjson clients $clients --argjson value $value \
-    --argjson keys $keys --argjson seconds "$seconds" --argjson rounds "$rounds" \
+    --argjson keys "$keys" --argjson seconds "$seconds" --argjson rounds "$rounds" \
     '{machine: {$cpu, $cores}, load: {$clients, value_bytes: $value, $keys, $seconds, $rounds}, runs: .}' \
     "$work/runs" >"$out/compare.json"
 jq -r -f "$here/table.jq" "$out/compare.json" | tee "$out/compare.md"

@@ -6,10 +6,11 @@ def median: sort | if length == 0 then null else .[length / 2 | floor] end;
 def thousands: floor | tostring | gsub("(?<=\\d)(?=(\\d{3})+$)"; ",");
 def decimals($n): . * pow(10; $n) | round / pow(10; $n) | tostring;
 
-{before3: "before × 3", etcd: "etcd × 3", redis: "Redis", rangekv3: "RangeKV × 3", rangekv1: "RangeKV × 1"} as $names
+{before3: "before × 3", etcd: "etcd × 3", redis: "Redis", rangekv3: "RangeKV × 3", rangekv1: "RangeKV × 1",
+ sixteen3: "16 ranges", dynamo3: "DynamoDB door"} as $names
 | .load as $load
 | [.runs[].system] as $present
-| (["etcd", "before3", "rangekv3", "redis", "rangekv1"] | map(select(. as $s | $present | index($s)))) as $systems
+| (["etcd", "before3", "rangekv3", "sixteen3", "dynamo3", "redis", "rangekv1"] | map(select(. as $s | $present | index($s)))) as $systems
 | (reduce .runs[] as $run ([]; if index($run.load) then . else . + [$run.load] end)) as $loads
 | .runs as $runs
 | def of($l; $s): [$runs[] | select(.load == $l and .system == $s)];
@@ -27,7 +28,7 @@ def decimals($n): . * pow(10; $n) | round / pow(10; $n) | tostring;
     figure($l; $ours; .throughput) as $a
     | figure($l | sub(", to the slot.*"; ""); $theirs; .throughput) as $b
     | if $a == null or $b == null then "—" else ($a / $b | decimals(2)) end;
-  [["rangekv3", "etcd"], ["rangekv3", "before3"], ["rangekv1", "redis"]]
+  [["rangekv3", "etcd"], ["rangekv3", "before3"], ["sixteen3", "rangekv3"], ["dynamo3", "rangekv3"], ["rangekv1", "redis"]]
 | map(select(all(.[]; . as $s | $systems | index($s)))) as $pairs
 | (["Load"] + ($systems | map($names[.])) + ($pairs | map("\($names[.[0]]) / \($names[.[1]])"))) as $header
 | "| " + ($header | join(" | ")) + " |",

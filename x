@@ -15,6 +15,7 @@
 #   ./x fix               what can be fixed by itself: format, clippy's suggestions
 #   ./x compare [...]     measure against etcd and Redis (deploy/bench/compare.sh)
 #   ./x compare --rtt 1ms measure job queues on five stores that are a network apart (add --help for its flags)
+#   ./x figures [...]     measure for 10 minutes, then rewrite the charts and tables of docs/PERFORMANCE.md (--help)
 #   ./x dist              make the tarball and the .deb, in dist/ of the build directory
 #   ./x cargo ARGS        run cargo with the build directory and the RocksDB of ./x
 #   ./x setup             install what is missing
@@ -333,7 +334,7 @@ dist() {
     python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [ $? -eq 77 ]
 }
 
-# Missing Debian packages for ./x compare --rtt.
+# Missing Debian packages for ./x compare --rtt and ./x figures.
 missing_for_distance() {
     have etcd || echo etcd-server
     have etcdctl || echo etcd-client
@@ -341,15 +342,32 @@ missing_for_distance() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
 }
 
+setup_for_distance() {
+    install_missing missing_for_distance
+    python_packages "$CARGO_TARGET_DIR/applications" tests/redis/applications/requirements.txt
+}
+
+# With the relay. The package `rangekv` decides the features of dependencies, see part_flags.
+build_for_benchmarks() { cargo build --release --locked --package rangekv --package rangekv-bench --bins; }
+
 compare() {
     setup
-    if [[ " $* " == *" --rtt"[\ =]* ]]; then
-        install_missing missing_for_distance
-        python_packages "$CARGO_TARGET_DIR/applications" tests/redis/applications/requirements.txt
-    fi
-    # With the relay. The package `rangekv` decides the features of dependencies, see part_flags.
-    cargo build --release --locked --package rangekv --package rangekv-bench --bins
+    [[ " $* " != *" --rtt"[\ =]* ]] || setup_for_distance
+    build_for_benchmarks
     exec deploy/bench/compare.sh "$@"
+}
+
+figures() {
+    # Rendering needs no server and no build.
+    if [[ " $* " =~ \ (--render|--help|-h)[\ =] ]]; then
+        python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
+    else
+        setup
+        setup_for_distance
+        build_for_benchmarks
+    fi
+    python_packages "$CARGO_TARGET_DIR/charts" deploy/bench/figures/requirements.txt
+    exec "$CARGO_TARGET_DIR/charts/bin/python3" -B deploy/bench/figures/main.py "$@"
 }
 
 command=${1:-}
@@ -373,6 +391,7 @@ case $command in
         ;;
     fix) setup; fix ;;
     compare) compare "$@" ;;
+    figures) figures "$@" ;;
     dist) dist ;;
     cargo) setup; exec cargo "$@" ;;
     setup) setup; setup_for_processes ;;

@@ -2,9 +2,9 @@
 //! come down; [`super::frame`] describes the bytes.
 //!
 //! Links replace gRPC streams. With gRPC, waking tasks, copying and flow control took half of all CPU of a
-//! replicated SET (docs/PERFORMANCE.md). On a link, a frame is one `writev`, by the thread that has something
-//! to send. The thread that needs the frame reads it itself ([`crate::poll::ports`]): the worker, or a
-//! thread of the Redis door. Tasks of the runtime only open and watch links.
+//! replicated SET (docs/design/performance.md). On a link, a frame is one `writev`, by the thread that has
+//! something to send. The thread that needs the frame reads it itself ([`crate::poll::ports`]): the worker,
+//! or a thread of the Redis door. Tasks of the runtime only open and watch links.
 //!
 //! Both ends send something every second, and give up an end that is silent. So a store that hangs is noticed
 //! within [`SILENCE_MAX`].

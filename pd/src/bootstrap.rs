@@ -37,7 +37,7 @@ pub const DATA_RANGES_MAX: usize = slots::SLOTS as usize;
 pub const MEMBERS_MAX: usize = 1_000;
 
 /// Default number of data ranges at bootstrap. All writes then share their log entries and messages
-/// (docs/PERFORMANCE.md). The range is split when it grows, or keeps its leader busy.
+/// (docs/design/performance.md). The range is split when it grows, or keeps its leader busy.
 pub const DATA_RANGES_DEFAULT: usize = 1;
 
 /// A member of a new cluster, written as `name=address`.

@@ -150,7 +150,7 @@ impl Default for NodeOptions {
 impl NodeOptions {
     /// Threads for Redis connections: one per core, for reads that no cache holds. A thread that finds
     /// much to do at once costs less than two that wake each other, so where stores share
-    /// a machine each should have its share (docs/PERFORMANCE.md "What helped").
+    /// a machine each should have its share (docs/design/performance.md "What helped").
     pub fn redis_threads(&self) -> NonZeroUsize {
         self.redis_threads.unwrap_or_else(|| threads(1))
     }

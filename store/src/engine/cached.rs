@@ -2,7 +2,7 @@
 //!
 //! RocksDB looks for a record in skip lists and blocks. That takes some microseconds, mostly cache misses and locks.
 //! Here it takes a lookup in a hash table. The cache also remembers that a record does not exist. Scans and snapshots
-//! bypass the cache. `docs/PERFORMANCE.md` says what it gains: reads get faster, a plain SET does not.
+//! bypass the cache. Reads get faster, a plain SET does not (`docs/design/performance.md`).
 //!
 //! Invariants:
 //! - The cache shows nothing that the engine would not show (cache-never-older, I15). A record is evicted before its

@@ -26,9 +26,7 @@ use crate::notices::NOTES;
 use crate::payload::{self, Limits};
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{
-    Clearing, Context, Evaluator, Line, Lookups, Parking, Txn, View, SEED_STEP,
-};
+use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Parking, Txn, View, SEED_STEP};
 use rangekv_model::memory::briefly;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
@@ -376,14 +374,7 @@ impl Replica {
         }
         match parking.filter(|_| writes.is_empty()) {
             Some(Parking::Leave(name)) => lead.parked.leave(&name),
-            Some(Parking::Wait {
-                name,
-                waited_ms,
-                line,
-            }) => {
-                let units = model.named(&command);
-                return self.park(ctx, waiter, (name, waited_ms, line), &units);
-            }
+            Some(wait) => return self.park(ctx, waiter, wait, &model.named(&command)),
             None => {}
         }
         let written = Written::new(writes, &**model, Limits::of(ctx.config));
@@ -408,14 +399,23 @@ impl Replica {
         self.conclude(ctx, waiter, &**model, evaluation, confirmed);
     }
 
-    /// Lets a request that has found nothing wait for a write to one of `units`. See [`Parking::Wait`] for `how`.
-    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, how: (Bytes, u64, Line), units: &[Bytes]) {
+    /// Lets a request that has found nothing wait for a write to one of `units`.
+    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Parking, units: &[Bytes]) {
+        let Parking::Wait {
+            name,
+            waited_ms,
+            line,
+        } = wait
+        else {
+            unreachable!("a request that leaves is answered");
+        };
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if lead.parked.len() >= PARKED_MAX {
             return self.refuse_crowded(waiter, PARKED_MAX);
         }
         let units = units.iter().map(|unit| watch::hash(unit));
-        lead.parked.wait(waiter, how, units, ctx.now.mono_ns);
+        lead.parked
+            .wait(waiter, (name, waited_ms, line), units, ctx.now.mono_ns);
     }
 
     /// Refuses a request whose evaluation `does` something to `what`, outside this range. Nothing of it takes effect.

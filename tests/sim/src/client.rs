@@ -271,8 +271,7 @@ impl Client {
             },
         };
         // Half of the clients send the term of the route, as the router does.
-        let has_term = self.number.is_multiple_of(2);
-        let term = if has_term { term } else { 0 };
+        let term = term * u64::from(self.number.is_multiple_of(2));
         op.tries += 1;
         op.another = false;
         let asked = SentTo {

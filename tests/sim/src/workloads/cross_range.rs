@@ -184,6 +184,26 @@ impl CrossRange {
         commands
     }
 
+    /// Adds the commands of a pipeline to the history, and returns them.
+    fn pipeline(
+        &mut self,
+        rng: &mut SmallRng,
+        began: u64,
+        of: (u64, bool),
+    ) -> Vec<(Asked, Vec<Bytes>)> {
+        let mut pipeline = Vec::new();
+        for _ in 0..rng.random_range(2..=6) {
+            let txn = self.history.len();
+            let mut commands = self.begin(rng, 1, began, of);
+            let (multi, counts) = (rng.random_bool(0.2), false);
+            if multi {
+                commands[0] = over_lists(&commands, rng.random_bool(0.7), false);
+            }
+            pipeline.push((Asked::Lists { txn, multi, counts }, commands.remove(0)));
+        }
+        pipeline
+    }
+
     /// Takes in the replies to a transaction's commands.
     fn replied(&mut self, txn: usize, replies: &[Bytes], at: u64) -> Option<()> {
         let txn = &mut self.history[txn];
@@ -287,17 +307,7 @@ impl Cluster {
                 (Asked::Lists { txn, multi, counts }, commands)
             }
             Family::Pipeline => {
-                let mut pipeline = Vec::new();
-                for _ in 0..rng.random_range(2..=6) {
-                    let txn = cross_range.history.len();
-                    let mut commands = cross_range.begin(rng, 1, began, of);
-                    let (multi, counts) = (rng.random_bool(0.2), false);
-                    if multi {
-                        commands[0] = over_lists(&commands, rng.random_bool(0.7), false);
-                    }
-                    pipeline.push((Asked::Lists { txn, multi, counts }, commands.remove(0)));
-                }
-                for (asked, command) in pipeline {
+                for (asked, command) in cross_range.pipeline(rng, began, of) {
                     self.owe(c, Expected::CrossRange(asked), &command);
                 }
                 return;

@@ -149,6 +149,12 @@ impl Replica {
         self.cell.clear_lease();
     }
 
+    /// Whether any read waits for a ReadIndex round.
+    pub(crate) fn holds_reads(&self) -> bool {
+        let in_rounds = |lead: &super::Lead| lead.rounds.iter().any(|it| !it.reads.is_empty());
+        self.has_reads() || self.lead.as_ref().is_some_and(in_rounds)
+    }
+
     /// Whether reads wait for the next round.
     pub fn has_reads(&self) -> bool {
         self.lead.as_ref().is_some_and(|l| !l.reads.is_empty())

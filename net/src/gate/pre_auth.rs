@@ -165,12 +165,12 @@ impl Ticket {
             return true;
         };
         let shared = more.saturating_sub(REQUESTS_OWN.saturating_sub(unauthenticated.requests));
-        let has_disk_space = *requests + shared <= REQUESTS_SHARED;
-        if has_disk_space {
+        let fits = *requests + shared <= REQUESTS_SHARED;
+        if fits {
             *requests += shared;
             unauthenticated.requests += more;
         }
-        has_disk_space
+        fits
     }
 
     fn leave(&self) -> Option<Unauthenticated> {

@@ -64,13 +64,13 @@ fn deal(
     memory: &Arc<MemoryWatch>,
     job_bytes: u64,
 ) {
-    let has_disk_space = |jobs: usize| memory.has_memory_for(jobs as u64 * job_bytes);
+    let fits = |jobs: usize| memory.has_memory_for(jobs as u64 * job_bytes);
     let mut added: Vec<JoinHandle<()>> = Vec::new();
     for mut job in jobs {
         while let Err(SendTimeoutError::Timeout(waiting)) = hand.send_timeout(job, TIME_BUDGET) {
             job = waiting;
             added.retain(|thread| !thread.is_finished());
-            if THREADS_MIN + added.len() < THREADS_MAX && has_disk_space(added.len() + 1) {
+            if THREADS_MIN + added.len() < THREADS_MAX && fits(added.len() + 1) {
                 let warn =
                     |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
                 added.extend(start(taker, memory, false).inspect_err(warn));

@@ -85,7 +85,7 @@ impl Syncers {
         // Several workers may submit, each in its own order.
         queue.waiting.take_if(|other| other.sequence < job.sequence);
         queue.waiting.get_or_insert(job);
-        if self.0.has_disk_space(&queue) {
+        if self.0.may_begin(&queue) {
             drop(queue);
             self.0.submitted.notify_one();
         }
@@ -111,7 +111,7 @@ impl Drop for Syncers {
 
 impl Shared {
     /// Whether another sync may begin. Quick ones take turns, and so each carries more.
-    fn has_disk_space(&self, queue: &SyncQueue) -> bool {
+    fn may_begin(&self, queue: &SyncQueue) -> bool {
         queue.running == 0 || self.mean_ns.get() > WORTH_NS
     }
 
@@ -135,8 +135,8 @@ impl Shared {
     fn run(&self, pulse: &Pulse) {
         let mut queue = self.queue.lock();
         loop {
-            let has_disk_space = self.has_disk_space(&queue);
-            let Some(job) = queue.waiting.take_if(|_| has_disk_space) else {
+            let may_begin = self.may_begin(&queue);
+            let Some(job) = queue.waiting.take_if(|_| may_begin) else {
                 if queue.closed {
                     return;
                 }

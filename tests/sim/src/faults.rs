@@ -239,12 +239,12 @@ impl Faults {
         let stores = if rng.random_bool(0.6) { 3 } else { 5 };
         let duration = rng.random_range(6 * SEC..16 * SEC);
         let mut time = |low: Time, high: Time| log_uniform(&mut rng, low, high);
-        let mut cross_range = stream(seed, "whose clock is wrong");
+        let mut own_rng = stream(seed, "whose clock is wrong");
         let kinds = [Wrong::Ahead, Wrong::Behind, Wrong::Jumping, Wrong::Drifting];
         let wrong_clock = (
-            cross_range.random_range(0..stores),
-            kinds[cross_range.random_range(0..kinds.len())],
-            log_uniform(&mut cross_range, 600_000, 36_000_000) as i64,
+            own_rng.random_range(0..stores),
+            kinds[own_rng.random_range(0..kinds.len())],
+            log_uniform(&mut own_rng, 600_000, 36_000_000) as i64,
         );
         let delay_mean = time(MS, 40 * MS);
         Faults {

@@ -335,9 +335,9 @@ impl Cluster {
                     // two see the same one.
                     (true, _) => {
                         let at = |x: usize| order.iter().position(|o| *o == x).unwrap_or(0);
-                        let cross_range = at(from).abs_diff(at(to));
+                        let distance = at(from).abs_diff(at(to));
                         from != to
-                            && cross_range.min(n - cross_range) > n / 4
+                            && distance.min(n - distance) > n / 4
                             && (n > 3
                                 || (from, to) == (order[0], order[1])
                                 || (to, from) == (order[0], order[1]))

@@ -302,9 +302,8 @@ impl Collection {
         let order = self.order(member);
         let elements = self.packed.as_mut()?;
         // In a full collection, only an existing element can get another value.
-        let has_disk_space =
-            self.meta.size < packed::ENTRIES_MAX as u64 || elements.value(member).is_some();
-        let put = if has_disk_space {
+        let fits = self.meta.size < packed::ENTRIES_MAX as u64 || elements.value(member).is_some();
+        let put = if fits {
             elements.put(order, member, value)
         } else {
             None

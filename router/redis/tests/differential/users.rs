@@ -222,8 +222,8 @@ fn random_rules_allow_the_same_commands() {
             };
             words.resize(usize::from(arity.unsigned_abs()) + more, "_");
             if *count_at > 0 {
-                let has_disk_space = words.len() > usize::from(*count_at) + 1;
-                words[usize::from(*count_at)] = if has_disk_space { "1" } else { "0" };
+                let has_key = words.len() > usize::from(*count_at) + 1;
+                words[usize::from(*count_at)] = if has_key { "1" } else { "0" };
             }
             // A malformed BITFIELD needs the right to write in Redis, and is a syntax error here.
             if *name == "bitfield" {

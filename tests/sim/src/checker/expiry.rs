@@ -384,12 +384,12 @@ mod tests {
     #[test]
     #[expect(clippy::too_many_lines, reason = "a row for each history")]
     fn what_expires_is_there_for_its_time_and_then_gone_for_good() {
-        let cross_range = |by: i64| {
+        let with_skew = |by: i64| {
             let mut clocks = WallBounds::default();
             clocks.note(0, [-by, by].into_iter());
             clocks
         };
-        let (exact, loose) = (cross_range(0), cross_range(50));
+        let (exact, loose) = (with_skew(0), with_skew(50));
         let get = |from, to, reply| op(from, to, Op::Get, reply);
         let rows: Vec<(&str, Vec<Record>, &WallBounds, bool)> = vec![
             (

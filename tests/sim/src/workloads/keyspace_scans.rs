@@ -217,9 +217,7 @@ fn judge(
     let wanted =
         |name: &Bytes| may.contains(name) && (!kept_only || name.starts_with(KEPT.as_bytes()));
     match found.iter().find(|name| !wanted(name)) {
-        Some(unauthenticated) => Err(format!(
-            "a walk found {unauthenticated:?}, which is not there"
-        )),
+        Some(unknown) => Err(format!("a walk found {unknown:?}, which is not there")),
         None => Ok(()),
     }
 }

@@ -36,6 +36,10 @@ assert first.pipeline().script_load(version).evalsha(name, 0).execute()[1].decod
 # A limit of rates names each request by its time. So no two scripts may see the same one.
 hit = "local t = redis.call('time') return redis.call('zadd', KEYS[1], t[1], t[1] .. '.' .. t[2])"
 assert sum(pool.map(lambda _: first.eval(hit, 1, "window"), range(400))) == 400
+with first.pipeline(transaction=False) as hits:
+    for n in range(200):
+        hits.eval(hit, 1, f"window{n % 8}")
+    assert sum(hits.execute()) == 200
 
 # A script counts the subscribers of other nodes.
 with second.pubsub() as listener:

@@ -106,6 +106,8 @@ pub(in crate::replica) struct Task {
     has_disk_space: bool,
     /// See [`Txn::with_subscriptions`].
     subscriptions: u32,
+    /// See [`Txn::with_micros`]. Each command counts as one more.
+    earlier: u64,
 }
 
 /// The result of a [`Task`].
@@ -171,13 +173,13 @@ impl Task {
             .with_subscriptions(self.subscriptions);
         let mut replies = Vec::with_capacity(self.commands.len());
         let (mut seeds, mut watched, mut author) = (0, Vec::new(), 0u64);
-        for command in &self.commands {
+        for (earlier, command) in (self.earlier..).zip(&self.commands) {
             let context = Context {
                 now_ms,
                 seed: context.seed.wrapping_add(SEED_STEP.wrapping_mul(seeds)),
                 ..*context
             };
-            let mut txn = all.nested().with_watches(watches);
+            let mut txn = all.nested().with_watches(watches).with_micros(earlier);
             replies.push(model.evaluate(&context, command, &mut txn));
             seeds += u64::from(txn.seeds());
             watched.append(&mut txn.take_watched());
@@ -404,6 +406,7 @@ impl Replica {
             prepare,
             has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),
             subscriptions: ctx.subscriptions(),
+            earlier: 0,
         };
         self.evaluate_participant(ctx, waiter, &*model, task);
     }
@@ -413,12 +416,14 @@ impl Replica {
         ctx: &mut Ctx<'_>,
         waiter: Waiter,
         model: &dyn Evaluator,
-        task: Task,
+        mut task: Task,
     ) {
         let latest_ms = ctx.time_ms.max(self.clock_ms);
         let seed = ctx.next().wrapping_mul(SEED_STEP);
         let lead = self.lead.as_mut().expect("only a leader votes");
         lead.memory.begin();
+        task.earlier = lead.memory.earlier_at(ctx.time_ms);
+        (1..task.commands.len()).for_each(|_| lead.memory.begin());
         let lead = self.lead.as_ref().expect("just seen");
         let descriptor = self.descriptor.as_ref();
         let descriptor = descriptor.expect("only an initialised replica leads");

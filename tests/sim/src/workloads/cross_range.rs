@@ -53,9 +53,7 @@ enum Family {
 impl Family {
     fn draw(rng: &mut SmallRng) -> Family {
         use Family::*;
-        let all = [
-            Lists, Lists, Lists, Pipeline, Pipeline, Accounts, Equals, Ring, Lease,
-        ];
+        let all = [Lists, Lists, Lists, Accounts, Equals, Ring, Lease];
         all[rng.random_range(0..all.len())]
     }
 }
@@ -148,6 +146,17 @@ impl CrossRange {
     /// The records of all keys, near which ranges are split.
     pub fn records(&self) -> impl Iterator<Item = Bytes> + '_ {
         self.names().map(|name| record_key(0, &name))
+    }
+
+    /// The family of the next commands.
+    fn family(&self, rng: &mut SmallRng, with_pipelines: bool) -> Family {
+        if with_pipelines && rng.random_bool(0.15) {
+            Family::Pipeline
+        } else if rng.random_bool(0.6) {
+            self.favourite
+        } else {
+            Family::draw(rng)
+        }
     }
 
     /// Adds a transaction to the history. Returns its commands.
@@ -286,11 +295,8 @@ impl Cluster {
         let (rng, Some(cross_range)) = (&mut connection.rng, &mut self.workload.cross_range) else {
             return;
         };
-        let family = if rng.random_bool(0.6) {
-            cross_range.favourite
-        } else {
-            Family::draw(rng)
-        };
+        // A steady load stands for job queues, which send transactions.
+        let family = cross_range.family(rng, !self.keeps_pace);
         let (what, commands) = match family {
             Family::Lists => {
                 let (txn, count) = (cross_range.history.len(), rng.random_range(1..=4));

@@ -189,6 +189,10 @@ fn large_string<'k>(
 
 pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
+    // It stands for a client's `GET`.
+    if call.is_subscribed(crate::events::Classes::MISS) {
+        call.reported_if_missing = vec![key.clone()];
+    }
     let length = match large_string(call, &key)? {
         Ok(text) => text.len(),
         Err(reply) => return Ok(reply),

@@ -126,3 +126,11 @@ fn missing_keys_are_reported_as_in_one_range() {
     }
     assert!(divided >= 15, "only {divided} commands have crossed ranges");
 }
+
+#[test]
+fn a_get_reports_its_key_as_the_door_sends_it() {
+    let mut writer = rangekv_model_redis::short_get::Writer::default();
+    let mut keyspace = Keyspace::default();
+    keyspace.evaluate(&writer.request(Protocol::Resp2, 0, b"k", [0xff; 4]).unwrap());
+    assert_eq!(keyspace.notes.len(), 1);
+}

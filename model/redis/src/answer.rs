@@ -105,11 +105,6 @@ impl Verdict {
             _ => Verdict::Value,
         }
     }
-
-    /// Whether the reply is an error.
-    pub fn is_error(self) -> bool {
-        !matches!(self, Verdict::Nothing | Verdict::Value)
-    }
 }
 
 /// Encodes a reply with messages, each of which is [encoded](Message::encode).

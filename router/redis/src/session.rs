@@ -247,10 +247,11 @@ impl Session {
             self.attach_rights(args);
             scripting::resolve(&self.door.pubsub, args);
             if spec.plan == Plan::UnknownScript {
+                // A known hash has been replaced by its script, and the command's name with it.
                 spec = spec::lookup(&args[0]).unwrap_or(spec);
-            }
-            if spec.plan == Plan::UnknownScript {
-                return self.push_reply(context, CommandError::NoScript.to_reply());
+                if spec.plan == Plan::UnknownScript {
+                    return self.push_reply(context, CommandError::NoScript.to_reply());
+                }
             }
         }
         if let Action::Multi(action) = spec.action {

@@ -16,7 +16,8 @@
 use super::large::Written;
 use super::lock_table::{Access, Who, NEW};
 use super::parked::PARKED_MAX;
-use super::slow::{self, Touching, Work};
+use super::slow::Work;
+use super::touching::{self, Touching};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
@@ -360,7 +361,7 @@ impl Replica {
         let removes_only = read_only && !writes.is_empty();
         if heeds && !(removes_only && bugs::active(Bug::ExpiryOverLocks)) {
             let mut touched = touching.into_touched(&writes);
-            slow::name(&**model, &command, Access::Read, &mut touched);
+            touching::name(&**model, &command, Access::Read, &mut touched);
             let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
             if obstacle.is_some() {
                 return self.wait_behind(ctx, waiter, touched, false);
@@ -381,7 +382,7 @@ impl Replica {
         if let Written::InChunks(chunks) = &written {
             if !read_only && self.yields(ctx.now) {
                 let mut touched = chunks.touched();
-                slow::name(&**model, &command, Access::Read, &mut touched);
+                touching::name(&**model, &command, Access::Read, &mut touched);
                 return self.wait_behind(ctx, waiter, touched, true);
             }
         }

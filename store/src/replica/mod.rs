@@ -28,6 +28,7 @@ pub mod quiesce;
 pub mod reads;
 pub mod ready;
 pub mod slow;
+pub mod touching;
 pub mod txn;
 mod unwritten;
 

@@ -30,6 +30,7 @@
 use super::evaluate::{is_read_only, Evaluation};
 use super::large::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
+use super::touching::{name, Touching};
 use super::txn::vote::{Outcome, Task};
 use super::unwritten::Unwritten;
 use super::{Ctx, Lead, Replica, Waiter};
@@ -43,11 +44,10 @@ use crate::overlay::Overlay;
 use crate::payload::{Limits, Writes};
 use crate::watch::{self, Memory};
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, Visitor, SEED_STEP};
+use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
 use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -199,106 +199,11 @@ impl SlowEvaluation {
     }
 }
 
-/// A view that notes what is read: units, by [`Evaluator::unit`], and spans over several units.
-pub struct Touching<'a> {
-    view: &'a dyn View,
-    model: &'a dyn Evaluator,
-    touched: RefCell<Touched>,
-}
-
-impl<'a> Touching<'a> {
-    /// Over `view`.
-    pub fn over(view: &'a dyn View, model: &'a dyn Evaluator) -> Self {
-        Touching {
-            view,
-            model,
-            touched: RefCell::default(),
-        }
-    }
-
-    /// What was read, and the units of `writes`.
-    pub(super) fn into_touched(self, writes: &Writes) -> Touched {
-        let mut touched = self.touched.into_inner();
-        let mut last: &[u8] = &[];
-        for key in writes.keys() {
-            let unit = self.model.unit(key);
-            if unit != last {
-                touched.add(key.slice(..unit.len()), Access::Write);
-                last = unit;
-            }
-        }
-        touched
-    }
-
-    fn note(&self, key: &[u8]) {
-        let unit = self.model.unit(key);
-        let mut touched = self.touched.borrow_mut();
-        if !touched.units.contains_key(unit) {
-            touched.add(Bytes::copy_from_slice(unit), Access::Read);
-        }
-    }
-
-    /// Scans by `scan`, and notes how far that went.
-    fn note_scan(
-        &self,
-        (start, end): (&[u8], &[u8]),
-        reverse: bool,
-        visit: Visitor<'_>,
-        scan: impl FnOnce(Visitor<'_>),
-    ) {
-        if self.model.unit(start) == self.model.unit(end) {
-            self.note(start);
-            return scan(visit);
-        }
-        let mut stopped_at = None;
-        scan(&mut |key, value| {
-            let flow = visit(key, value);
-            if flow.is_break() {
-                stopped_at = Some(Bytes::copy_from_slice(key));
-            }
-            flow
-        });
-        let bound = Bytes::copy_from_slice;
-        let span = match stopped_at {
-            Some(key) if reverse => (key, bound(end)),
-            Some(key) => (bound(start), [&key[..], &[0]].concat().into()),
-            None => (bound(start), bound(end)),
-        };
-        self.touched.borrow_mut().spans.push(span);
-    }
-}
-
-/// Units that a command names. A command that is evaluated again may find keys there that do not exist now.
-pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touched: &mut Touched) {
-    for unit in model.named(command) {
-        touched.add(unit, access);
-    }
-}
-
 pub(super) fn units_of<'a>(
     model: &'a dyn Evaluator,
     writes: &'a Writes,
 ) -> impl Iterator<Item = u64> + 'a {
     writes.keys().map(|key| watch::hash(model.unit(key)))
-}
-
-impl View for Touching<'_> {
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.note(key);
-        self.view.get(key)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.note_scan((start, end), false, visit, |visit| {
-            self.view.scan(start, end, visit)
-        });
-    }
-
-    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
-        self.note_scan((start, end), true, visit, |visit| {
-            self.view.scan_reverse(start, end, visit)
-        });
-    }
 }
 
 /// A leader's slow evaluations and large writes.

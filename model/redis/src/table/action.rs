@@ -23,9 +23,9 @@ pub enum Action {
     /// The session asks all nodes.
     Broadcast(Broadcast),
     /// The process carries the command out, with the help of other stores.
-    OnNode(OnNode),
+    Node(NodeCommand),
     /// The router scans the keyspace, range by range.
-    Visit(Visit),
+    Keyspace(KeyspaceCommand),
 }
 
 /// Commands about the connection or its door.
@@ -128,7 +128,7 @@ pub enum Broadcast {
 /// Commands that need other stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum OnNode {
+pub enum NodeCommand {
     /// `ACL SETUSER` and `ACL DELUSER`.
     ChangeUsers,
     Cluster,
@@ -144,7 +144,7 @@ pub enum OnNode {
 /// Commands about all keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // A variant has the name of its command.
-pub enum Visit {
+pub enum KeyspaceCommand {
     DbSize,
     FlushAll,
     FlushDb,
@@ -163,8 +163,8 @@ impl Action {
             | Action::Multi(_)
             | Action::Subscription(_)
             | Action::Broadcast(_) => Scope::Connection,
-            Action::OnNode(_) => Scope::Node,
-            Action::Visit(_) => Scope::Keyspace,
+            Action::Node(_) => Scope::Node,
+            Action::Keyspace(_) => Scope::Keyspace,
         }
     }
 

@@ -8,7 +8,9 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
-use super::action::{Action, Broadcast, Local, Multi, OnNode, Space, Subscription, Upkeep, Visit};
+use super::action::{
+    Action, Broadcast, KeyspaceCommand, Local, Multi, NodeCommand, Space, Subscription, Upkeep,
+};
 use super::key_specs::Movable::{
     AfterStreams, Counted, DatabaseOption, KeysOption, SameInDatabase, SortOptions, StoreOption,
 };
@@ -129,7 +131,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Zset, "5.0.0", "Removes the member with the lowest score; waits if there is none.")),
     in_router("client", -2, PARENT, NONE, Action::Local(Local::Client),
         (Connection, "2.4.0", "A container for commands about client connections.")),
-    in_router("cluster", -2, PARENT, NONE, Action::OnNode(OnNode::Cluster),
+    in_router("cluster", -2, PARENT, NONE, Action::Node(NodeCommand::Cluster),
         (Cluster, "3.0.0", "A container for commands about the cluster.")),
     in_router("command", -1, ANYTIME.and(PARENT).and(Flags::OF_CONNECTION).and(Flags::OWN_FLAGS), NONE, Action::Local(Local::Command),
         (Server, "2.8.13", "Describes the commands.")),
@@ -138,7 +140,7 @@ pub(crate) static TABLE: &[Spec] = &[
     in_range("copy", -3, GROW,
         movable(TWO, DatabaseOption, FirstThen(READS, STORES), Plan::Transfer(Copy)), keyspace::copy,
         (Generic, "6.2.0", "Copies a value and its expiry to another key.")),
-    in_router("dbsize", 1, READ_FAST.and(Flags::OF_KEYSPACE), NONE, Action::Visit(Visit::DbSize),
+    in_router("dbsize", 1, READ_FAST.and(Flags::OF_KEYSPACE), NONE, Action::Keyspace(KeyspaceCommand::DbSize),
         (Server, "1.0.0", "Counts the keys of the database.")),
     in_range("debug", -2, ADMIN_ANYTIME.and(PARENT).and(Flags::OWN_FLAGS), after_subcommand(NOT_KEY), object::debug,
         (Server, "1.0.0", "A container for commands that help to test clients.")),
@@ -187,11 +189,11 @@ pub(crate) static TABLE: &[Spec] = &[
     in_range("fcall_ro", -3, SCRIPT.and(READ),
         movable(NOWHERE, Counted(2), All(READS), Plan::Script), script::eval,
         (Scripting, "7.0.0", "Runs a function that only reads.")),
-    in_router("flushall", -1, WRITE.and(Flags::DANGEROUS).and(Flags::OF_KEYSPACE), NONE, Action::Visit(Visit::FlushAll),
+    in_router("flushall", -1, WRITE.and(Flags::DANGEROUS).and(Flags::OF_KEYSPACE), NONE, Action::Keyspace(KeyspaceCommand::FlushAll),
         (Server, "1.0.0", "Deletes the keys of all databases.")),
-    in_router("flushdb", -1, WRITE.and(Flags::DANGEROUS).and(Flags::OF_KEYSPACE), NONE, Action::Visit(Visit::FlushDb),
+    in_router("flushdb", -1, WRITE.and(Flags::DANGEROUS).and(Flags::OF_KEYSPACE), NONE, Action::Keyspace(KeyspaceCommand::FlushDb),
         (Server, "1.0.0", "Deletes the keys of the database.")),
-    in_router("function", -2, PARENT.and(Flags::NOSCRIPT), NONE, Action::OnNode(OnNode::Function),
+    in_router("function", -2, PARENT.and(Flags::NOSCRIPT), NONE, Action::Node(NodeCommand::Function),
         (Scripting, "7.0.0", "A container for commands about libraries of functions.")),
     in_range("geoadd", -5, GROW, one(UPDATES), geo::geoadd,
         (Geo, "3.2.0", "Adds members with their places, or moves them.")),
@@ -301,7 +303,7 @@ pub(crate) static TABLE: &[Spec] = &[
     in_router("info", -1, ANYTIME.and(Flags::DANGEROUS), NONE, Action::Local(Local::Info),
         (Server, "1.0.0", "Describes the server."))
         .in_scripts(InScript::AsksNodes),
-    in_router("keys", 2, READ.and(Flags::DANGEROUS), NONE, Action::Visit(Visit::Keys),
+    in_router("keys", 2, READ.and(Flags::DANGEROUS), NONE, Action::Keyspace(KeyspaceCommand::Keys),
         (Generic, "1.0.0", "Answers all keys that match a pattern.")),
     in_router("lastsave", 1, ANYTIME_FAST.and(Flags::DANGEROUS).and(Flags::OF_ADMIN), NONE, Action::Upkeep(Upkeep::LastSave),
         (Server, "1.0.0", "Answers the time up to which all writes are on disk: now.")),
@@ -346,7 +348,7 @@ pub(crate) static TABLE: &[Spec] = &[
         several(MANY, All(READS), Plan::JoinArrays), string::mget,
         (Str, "1.0.0", "Answers several strings.")),
     in_router("migrate", -6, WRITE.and(Flags::DANGEROUS),
-        movable((3, 3, 1), KeysOption, All(TAKES), Plan::BySession), Action::OnNode(OnNode::Migrate),
+        movable((3, 3, 1), KeysOption, All(TAKES), Plan::BySession), Action::Node(NodeCommand::Migrate),
         (Generic, "2.6.0", "Moves keys to another server.")),
     in_router("module", -2, PARENT, NONE, Action::Upkeep(Upkeep::Module),
         (Server, "4.0.0", "A container for commands about modules. There are none.")),
@@ -404,7 +406,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (PubSub, "2.0.0", "Ends subscriptions to patterns, or to all of them.")),
     in_router("quit", -1, HANDSHAKE, NONE, Action::Local(Local::Quit),
         (Connection, "1.0.0", "Closes the connection.")),
-    in_router("randomkey", 1, READ, NONE, Action::Visit(Visit::RandomKey),
+    in_router("randomkey", 1, READ, NONE, Action::Keyspace(KeyspaceCommand::RandomKey),
         (Generic, "1.0.0", "Answers some key of the database.")),
     in_router("readonly", 1, ANYTIME_FAST.and(Flags::OF_CONNECTION), NONE, Action::Local(Local::ClusterOption),
         (Cluster, "3.0.0", "Changes nothing: every node answers reads, and all of them linearizably.")),
@@ -441,7 +443,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Set, "1.0.0", "Adds members to a set.")),
     in_router("save", 1, ADMIN.and(Flags::NO_MULTI), NONE, Action::Upkeep(Upkeep::Save),
         (Server, "1.0.0", "Changes nothing: every answered write is on disk.")),
-    in_router("scan", -2, READ, NONE, Action::Visit(Visit::Scan),
+    in_router("scan", -2, READ, NONE, Action::Keyspace(KeyspaceCommand::Scan),
         (Generic, "2.8.0", "Iterates over the keys of the database.")),
     in_range("scard", 2, READ_FAST, one(LOOKS), set::scard,
         (Set, "1.0.0", "Answers how many members a set has.")),
@@ -467,7 +469,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Str, "1.0.0", "Sets a string if the key does not exist.")),
     in_range("setrange", 4, GROW, one(UPDATES), string_edit::setrange,
         (Str, "2.2.0", "Overwrites a part of a string, creating it if there is none.")),
-    in_router("shutdown", -1, ADMIN_ANYTIME.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY), NONE, Action::OnNode(OnNode::Shutdown),
+    in_router("shutdown", -1, ADMIN_ANYTIME.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY), NONE, Action::Node(NodeCommand::Shutdown),
         (Server, "1.0.0", "Ends this node. Other stores take over its ranges.")),
     in_range("sinter", -2, READ,
         several(MANY, All(READS), Plan::OverRecords), |c| set_algebra::evaluate(c, Intersection),
@@ -552,10 +554,10 @@ pub(crate) static TABLE: &[Spec] = &[
         (PubSub, "2.0.0", "Ends subscriptions to channels, or to all of them.")),
     in_router("unwatch", 1, BRACKET, NONE, Action::Multi(Multi::Unwatch),
         (Transactions, "2.2.0", "Forgets the watched keys.")),
-    in_router("wait", 3, Flags::BLOCKING.and(Flags::OF_CONNECTION), NONE, Action::OnNode(OnNode::Wait),
+    in_router("wait", 3, Flags::BLOCKING.and(Flags::OF_CONNECTION), NONE, Action::Node(NodeCommand::Wait),
         (Generic, "3.0.0", "Waits until so many replicas hold this connection's last write."))
         .in_scripts(InScript::Wait),
-    in_router("waitaof", 4, Flags::BLOCKING.and(Flags::OF_CONNECTION), NONE, Action::OnNode(OnNode::Wait),
+    in_router("waitaof", 4, Flags::BLOCKING.and(Flags::OF_CONNECTION), NONE, Action::Node(NodeCommand::Wait),
         (Generic, "7.2.0", "Waits until the leader's disk and so many replicas hold this connection's last write."))
         .in_scripts(InScript::Wait),
     in_range("watch", -2, BRACKET.and(Flags::ONLY_READS),

@@ -5,7 +5,7 @@
 //!
 //! Invariant: the rows are sorted by name, lower case.
 
-use super::action::{Action, Broadcast, Local, OnNode};
+use super::action::{Action, Broadcast, Local, NodeCommand};
 use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
 use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Spec};
@@ -396,7 +396,7 @@ const fn instead(name: &'static str, group: Group, action: Action) -> Spec {
 }
 
 /// The subcommands that a row of [`OTHER_ACTIONS`] is for.
-enum Which {
+enum SubcommandFilter {
     These(&'static [&'static str]),
     AllBut(&'static [&'static str]),
     /// All but this one, if it has a key and no further argument.
@@ -404,14 +404,14 @@ enum Which {
 }
 
 #[rustfmt::skip]
-static OTHER_ACTIONS: [(Spec, Which); 7] = [
-    (instead("acl", Group::Server, Action::OnNode(OnNode::ChangeUsers)), Which::These(&["setuser", "deluser"])),
-    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Clients)), Which::These(&["kill", "pause", "unblock", "unpause"])),
-    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Listen(Local::Client))), Which::These(&["tracking"])),
-    (instead("config", Group::Server, Action::OnNode(OnNode::ConfigSet)), Which::These(&["set"])),
-    (instead("debug", Group::Server, Action::OnNode(OnNode::Debug)), Which::AllButOnKey("object")),
-    (instead("function", Group::Scripting, Action::Broadcast(Broadcast::KillFunction)), Which::These(&["kill"])),
-    (instead("memory", Group::Server, Action::Local(Local::Memory)), Which::AllBut(&["usage", "help"])),
+static OTHER_ACTIONS: [(Spec, SubcommandFilter); 7] = [
+    (instead("acl", Group::Server, Action::Node(NodeCommand::ChangeUsers)), SubcommandFilter::These(&["setuser", "deluser"])),
+    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Clients)), SubcommandFilter::These(&["kill", "pause", "unblock", "unpause"])),
+    (instead("client", Group::Connection, Action::Broadcast(Broadcast::Listen(Local::Client))), SubcommandFilter::These(&["tracking"])),
+    (instead("config", Group::Server, Action::Node(NodeCommand::ConfigSet)), SubcommandFilter::These(&["set"])),
+    (instead("debug", Group::Server, Action::Node(NodeCommand::Debug)), SubcommandFilter::AllButOnKey("object")),
+    (instead("function", Group::Scripting, Action::Broadcast(Broadcast::KillFunction)), SubcommandFilter::These(&["kill"])),
+    (instead("memory", Group::Server, Action::Local(Local::Memory)), SubcommandFilter::AllBut(&["usage", "help"])),
 ];
 
 /// The row by which a command with these arguments is carried out. It is the command's own, except for some subcommands.
@@ -423,13 +423,13 @@ pub fn row(spec: &'static Spec, args: &[Bytes]) -> &'static Spec {
         args.get(1)
             .is_some_and(|sub| sub.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let applies = |which: &Which| match which {
-        Which::These(names) => names.iter().any(is),
-        Which::AllBut(names) => !names.iter().any(is),
-        Which::AllButOnKey(name) => args.len() != 3 || !is(name),
+    let applies = |filter: &SubcommandFilter| match filter {
+        SubcommandFilter::These(names) => names.iter().any(is),
+        SubcommandFilter::AllBut(names) => !names.iter().any(is),
+        SubcommandFilter::AllButOnKey(name) => args.len() != 3 || !is(name),
     };
     let mut rows = OTHER_ACTIONS.iter();
-    let found = rows.find(|(row, which)| row.name == spec.name && applies(which));
+    let found = rows.find(|(row, filter)| row.name == spec.name && applies(filter));
     found.map_or(spec, |(row, _)| row)
 }
 

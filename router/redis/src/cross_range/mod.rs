@@ -45,7 +45,7 @@ pub struct Commands {
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     commands: Vec<One>,
-    form: Form,
+    sent_as: SentAs,
     /// See [`Origin::author`].
     author: u64,
     /// It holds nothing while it reads.
@@ -87,7 +87,7 @@ pub struct Origin {
 
 /// How the client has sent the commands.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum SentAs {
     /// There is one. Its reply is the transaction's.
     Alone,
     /// Between `MULTI` and `EXEC`.
@@ -159,7 +159,7 @@ impl Commands {
             protocol,
             Vec::new(),
             vec![one],
-            Form::Alone,
+            SentAs::Alone,
             origin.author,
         )
     }
@@ -197,7 +197,7 @@ impl Commands {
             protocol,
             watched,
             commands,
-            Form::Exec,
+            SentAs::Exec,
             author,
         ))
     }
@@ -209,13 +209,13 @@ impl Commands {
             .any(|member| member.spec.plan == Plan::Script);
         let one = |it: Member| One::new(it.protocol, it.db, Some(it.spec), it.args, origin);
         let commands = members.into_iter().map(one).collect();
-        let form = Form::Batch { has_scripts };
+        let sent_as = SentAs::Batch { has_scripts };
         Commands::new(
             door,
             Protocol::Resp2,
             Vec::new(),
             commands,
-            form,
+            sent_as,
             origin.author,
         )
     }
@@ -225,22 +225,22 @@ impl Commands {
         protocol: Protocol,
         watched: Vec<(Bytes, Bytes)>,
         commands: Vec<One>,
-        form: Form,
+        sent_as: SentAs,
         author: u64,
     ) -> Self {
         Commands {
             door,
             protocol,
             watched,
-            reads: match form {
+            reads: match sent_as {
                 // A whole script may read keys that it has not declared, and that get no stamps.
-                Form::Batch { has_scripts: true } => false,
+                SentAs::Batch { has_scripts: true } => false,
                 // Consumers find their queues empty most of the time.
-                Form::Alone if commands[0].pops() => true,
+                SentAs::Alone if commands[0].pops() => true,
                 _ => commands.iter().all(One::reads),
             },
             commands,
-            form,
+            sent_as,
             author,
             looks: false,
             at: 0,
@@ -273,9 +273,9 @@ impl Commands {
 
     fn group(&mut self, unit: &Bytes, routes: &Routes) -> &mut Group {
         let range = routes.lookup(unit).map(|route| route.range.id);
-        let at = match self.form {
+        let at = match self.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
-            Form::Batch { has_scripts: true } => None,
+            SentAs::Batch { has_scripts: true } => None,
             _ => self.round.iter().position(|group| group.range == range),
         };
         let at = at.unwrap_or_else(|| {
@@ -327,7 +327,7 @@ impl Commands {
                     self.messages.append(&mut messages);
                     one.reply = Some(reply);
                 }
-                Round::Killed(reply) if self.form == Form::Exec => {
+                Round::Killed(reply) if self.sent_as == SentAs::Exec => {
                     one.killed = Some(reply);
                     return Next::Again;
                 }
@@ -489,7 +489,7 @@ impl Commands {
 
     fn own_reply(&self) -> Bytes {
         let of = |one: &One| one.reply.clone().unwrap_or_default();
-        if self.form == Form::Alone {
+        if self.sent_as == SentAs::Alone {
             return self.commands.first().map(of).unwrap_or_default();
         }
         let replies: Vec<Bytes> = self.commands.iter().map(of).collect();
@@ -549,11 +549,11 @@ impl Work for Commands {
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
-                let is_alone = self.form == Form::Alone;
+                let is_alone = self.sent_as == SentAs::Alone;
                 let execution =
                     Execution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
-                match self.form {
-                    Form::Batch { .. } if spec.plan == Plan::Script => execution.in_one_range(),
+                match self.sent_as {
+                    SentAs::Batch { .. } if spec.plan == Plan::Script => execution.in_one_range(),
                     _ => execution,
                 }
             };
@@ -604,7 +604,7 @@ impl Work for Commands {
     }
 
     fn gives_way(&self) -> bool {
-        matches!(self.form, Form::Batch { .. })
+        matches!(self.sent_as, SentAs::Batch { .. })
     }
 
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
@@ -627,7 +627,10 @@ impl Work for Commands {
     }
 
     fn without_replies(&self) -> Option<Bytes> {
-        let one = self.commands.first().filter(|_| self.form == Form::Alone)?;
+        let one = self
+            .commands
+            .first()
+            .filter(|_| self.sent_as == SentAs::Alone)?;
         let certain = || one.execution.as_ref().and_then(Execution::certain);
         one.reply.clone().or_else(certain)
     }

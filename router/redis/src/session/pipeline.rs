@@ -181,7 +181,7 @@ pub(crate) enum Access {
 }
 
 impl Pending {
-    /// The command's history, which is created if there is none.
+    /// The command's state, which is created if there is none.
     pub fn state(&mut self) -> &mut CommandState {
         self.state.get_or_insert_default()
     }

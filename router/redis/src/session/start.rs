@@ -65,9 +65,9 @@ impl Session {
             }
             Action::Subscription(action) => self.start_subscription(action, command),
             Action::Broadcast(action) => Asking::start(self, action, command, now_ms, stores),
-            Action::OnNode(action) => self.start_for_node(action, command, stores),
+            Action::Node(action) => self.start_for_node(action, command, stores),
             // Of the commands that the session answers, only an `INFO` that counts keys gets here.
-            Action::Visit(_) | Action::Local(_) | Action::Upkeep(_) => {
+            Action::Keyspace(_) | Action::Local(_) | Action::Upkeep(_) => {
                 Scanning::start(self, command, stores)
             }
         }

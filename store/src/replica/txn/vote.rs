@@ -17,7 +17,8 @@
 use super::super::evaluate::context;
 use super::super::large::{Purpose, Written};
 use super::super::lock_table::{Access, Hold, Holder, Touched, Who, NEW};
-use super::super::slow::{self, Touching, Work};
+use super::super::slow::Work;
+use super::super::touching::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
 use super::{done, encode, hold_readers, Anchor, Answer, Locked, Participant, ParticipantId};
 use crate::bugs::{self, Bug};
@@ -677,7 +678,7 @@ impl Lead {
     ) -> Option<Bytes> {
         let mut named = Touched::default();
         for command in &task.commands {
-            slow::name(model, command, Access::Write, &mut named);
+            touching::name(model, command, Access::Write, &mut named);
             if model.scans_keyspace(command) {
                 named.spans = vec![bounds.clone()];
             }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rangekv_model_redis::acl::Selector;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::{Action, OnNode};
+use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::{command_docs, spec, subcommands};
 use std::fmt::Write;
 
@@ -142,8 +142,8 @@ impl Session {
 /// Whether a command that is carried out by this [row](subcommands::row) changes the users.
 pub(crate) fn changes_users(row: &spec::Spec, args: &[Bytes]) -> bool {
     match row.action {
-        Action::OnNode(OnNode::ConfigSet) => subcommands::required_password(args).is_some(),
-        action => action == Action::OnNode(OnNode::ChangeUsers),
+        Action::Node(NodeCommand::ConfigSet) => subcommands::required_password(args).is_some(),
+        action => action == Action::Node(NodeCommand::ChangeUsers),
     }
 }
 

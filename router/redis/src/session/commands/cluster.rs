@@ -21,7 +21,7 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::OnNode;
+use rangekv_model_redis::table::action::NodeCommand;
 use rangekv_model_redis::wait::Wanted;
 use rangekv_proto::StoreId;
 use rangekv_router::stores::Stores;
@@ -164,23 +164,25 @@ impl Session {
     /// Starts a command of `Scope::Node`.
     pub(crate) fn start_for_node(
         &mut self,
-        action: OnNode,
+        action: NodeCommand,
         command: &Pending,
         stores: &dyn Stores,
     ) -> Stage {
         let (args, context) = (&command.args[..], command.context);
         let start = match action {
-            OnNode::Cluster => self.begin_cluster(args, context, stores),
-            OnNode::Function => functions::start(args, context.protocol),
-            OnNode::ConfigSet => self.begin_config_set(command, args),
-            OnNode::ChangeUsers => self.change_users(command, args).map(Start::Request),
-            OnNode::Debug => debug::start(args, context.protocol),
-            OnNode::Migrate => migrate::parse(args, context.db)
+            NodeCommand::Cluster => self.begin_cluster(args, context, stores),
+            NodeCommand::Function => functions::start(args, context.protocol),
+            NodeCommand::ConfigSet => self.begin_config_set(command, args),
+            NodeCommand::ChangeUsers => self.change_users(command, args).map(Start::Request),
+            NodeCommand::Debug => debug::start(args, context.protocol),
+            NodeCommand::Migrate => migrate::parse(args, context.db)
                 .map(|job| Start::Request(NodeRequest::Migrate(job))),
-            OnNode::Shutdown => migrate::shutdown(args).map(Start::Request),
+            NodeCommand::Shutdown => migrate::shutdown(args).map(Start::Request),
             // Earlier writes must have been answered.
-            OnNode::Wait if !self.may_start(command, WaitsFor::AllCalls) => return Stage::Waiting,
-            OnNode::Wait => self.wait(args, context.protocol).map(Start::Request),
+            NodeCommand::Wait if !self.may_start(command, WaitsFor::AllCalls) => {
+                return Stage::Waiting
+            }
+            NodeCommand::Wait => self.wait(args, context.protocol).map(Start::Request),
         };
         match start {
             Ok(Start::Reply(reply)) | Err(reply) => Stage::Done(reply),

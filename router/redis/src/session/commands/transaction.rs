@@ -34,7 +34,7 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{
-    Action, Broadcast, Local, Multi, OnNode, Space, Subscription,
+    Action, Broadcast, Local, Multi, NodeCommand, Space, Subscription,
 };
 use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
 use rangekv_model_redis::table::subcommands;
@@ -392,7 +392,7 @@ impl Session {
         let (spec, args, number) = (command.spec, &command.args, command.number);
         let is_awaited = match spec.action {
             Action::Multi(Multi::Watch)
-            | Action::OnNode(OnNode::ConfigSet | OnNode::ChangeUsers) => true,
+            | Action::Node(NodeCommand::ConfigSet | NodeCommand::ChangeUsers) => true,
             // They change the connection when they run.
             Action::Broadcast(Broadcast::Clients | Broadcast::Listen(_)) => true,
             Action::Broadcast(Broadcast::Scripts) => !args[1].eq_ignore_ascii_case(b"load"),
@@ -497,7 +497,7 @@ impl Session {
                 Some((row, Action::Subscription(action))) => {
                     Some(self.change_subscriptions(action, row, args))
                 }
-                Some((_, Action::Local(Local::Config) | Action::OnNode(OnNode::ConfigSet))) => {
+                Some((_, Action::Local(Local::Config) | Action::Node(NodeCommand::ConfigSet))) => {
                     let reply = self.queued_config(args, &mut settings);
                     executed
                         .configuring
@@ -510,16 +510,17 @@ impl Session {
                         .map_err(|asking| executed.asking.push((place, asking)))
                         .ok()
                 }
-                Some((_, Action::OnNode(OnNode::Wait))) => {
+                Some((_, Action::Node(NodeCommand::Wait))) => {
                     self.count_replicas(number, place, args, context.protocol)
                 }
                 Some((_, Action::Local(action))) => {
                     Some(self.connection_command(action, args, now_ms))
                 }
                 Some((row, Action::Upkeep(action))) => Some(self.upkeep_command(action, row, args)),
-                Some((_, Action::OnNode(_) | Action::Forward | Action::Get | Action::Visit(_))) => {
-                    Some(not_allowed())
-                }
+                Some((
+                    _,
+                    Action::Node(_) | Action::Forward | Action::Get | Action::Keyspace(_),
+                )) => Some(not_allowed()),
                 None if args[0] == REFUSED => Some(args[1].clone()),
                 None => Some(CommandError::unknown_command(args).to_reply()),
             };
@@ -563,13 +564,13 @@ fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
         Action::Local(Local::Client) if args.get(1).is_some_and(replies) => Some(not_allowed()),
         _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
-        Action::OnNode(OnNode::Wait) => None,
+        Action::Node(NodeCommand::Wait) => None,
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),
-        Action::OnNode(OnNode::ConfigSet) => None,
+        Action::Node(NodeCommand::ConfigSet) => None,
         // Their effects are not undone.
-        Action::OnNode(_) => Some(reply::error(&format!(
+        Action::Node(_) => Some(reply::error(&format!(
             "ERR '{}' can't be part of a transaction",
             spec.name
         ))),

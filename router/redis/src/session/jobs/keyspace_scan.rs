@@ -28,7 +28,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::{Action, Visit};
+use rangekv_model_redis::table::action::{Action, KeyspaceCommand};
 use rangekv_model_redis::table::spec::{Scope, Spec};
 use rangekv_proto::EvaluatorId;
 use rangekv_router::dispatch::{Call, CallId, Outcome};
@@ -111,38 +111,38 @@ impl KeyspaceScan {
         bytes_max: usize,
     ) -> Result<Self, Bytes> {
         let mut at = keys::slot_start(0);
-        let Action::Visit(action) = spec.action else {
+        let Action::Keyspace(action) = spec.action else {
             return Err(reply::error(&format!(
                 "ERR '{}' does not scan a keyspace",
                 spec.name
             )));
         };
         let kind = match action {
-            Visit::DbSize => Kind::Count { keys: 0 },
-            Visit::Keys => Kind::Keys {
+            KeyspaceCommand::DbSize => Kind::Count { keys: 0 },
+            KeyspaceCommand::Keys => Kind::Keys {
                 pattern: paging::pattern(&args[1]),
                 count: 0,
                 found: BytesMut::new(),
                 bytes_max,
             },
-            Visit::FlushDb | Visit::FlushAll => {
+            KeyspaceCommand::FlushDb | KeyspaceCommand::FlushAll => {
                 let is = |name: &[u8]| args.get(1).is_some_and(|a| a.eq_ignore_ascii_case(name));
                 if args.len() > 2 || (args.len() == 2 && !is(b"sync") && !is(b"async")) {
                     return Err(CommandError::Syntax.to_reply());
                 }
                 Kind::Flush {
-                    all: action == Visit::FlushAll,
+                    all: action == KeyspaceCommand::FlushAll,
                     names_end: false,
                 }
             }
-            Visit::RandomKey => {
+            KeyspaceCommand::RandomKey => {
                 at = keys::slot_start((seed % u64::from(keys::SLOTS)) as u16);
                 Kind::Random {
                     origin: at.clone(),
                     wrapped: false,
                 }
             }
-            Visit::Scan => {
+            KeyspaceCommand::Scan => {
                 let scan = Scan::new(args)?;
                 at = scan.start();
                 Kind::Scan(scan)

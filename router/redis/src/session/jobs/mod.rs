@@ -4,6 +4,7 @@
 //! |---|---|---|---|
 //! | [`one_range`] | `SET`, `HGET`, a script, … | calls to other ranges | nothing |
 //! | | the last `GET` received | the same | writes to its key |
+//! | | a script in an `EXEC`, of a client that tracks keys, or behind one that has needed other ranges | the same | all commands |
 //! | | a try of a blocking command | the same | all commands |
 //! | [`cross_range`] | keys in several ranges | all calls | all commands |
 //! | [`batch`] | pipelined commands for several ranges | all calls | all commands |

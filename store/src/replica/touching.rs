@@ -1,0 +1,102 @@
+//! Finds the units that an evaluation reads, writes or names: its read set and write set, for the [lock table](super::lock_table).
+
+use super::lock_table::{Access, Touched};
+use crate::payload::Writes;
+use bytes::Bytes;
+use rangekv_model::eval::{Evaluator, View, Visitor};
+use std::cell::RefCell;
+
+/// A view that notes what is read: units, by [`Evaluator::unit`], and spans over several units.
+pub struct Touching<'a> {
+    view: &'a dyn View,
+    model: &'a dyn Evaluator,
+    touched: RefCell<Touched>,
+}
+
+impl<'a> Touching<'a> {
+    /// Over `view`.
+    pub fn over(view: &'a dyn View, model: &'a dyn Evaluator) -> Self {
+        Touching {
+            view,
+            model,
+            touched: RefCell::default(),
+        }
+    }
+
+    /// What was read, and the units of `writes`.
+    pub(super) fn into_touched(self, writes: &Writes) -> Touched {
+        let mut touched = self.touched.into_inner();
+        let mut last: &[u8] = &[];
+        for key in writes.keys() {
+            let unit = self.model.unit(key);
+            if unit != last {
+                touched.add(key.slice(..unit.len()), Access::Write);
+                last = unit;
+            }
+        }
+        touched
+    }
+
+    fn note(&self, key: &[u8]) {
+        let unit = self.model.unit(key);
+        let mut touched = self.touched.borrow_mut();
+        if !touched.units.contains_key(unit) {
+            touched.add(Bytes::copy_from_slice(unit), Access::Read);
+        }
+    }
+
+    /// Scans by `scan`, and notes how far that went.
+    fn note_scan(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        reverse: bool,
+        visit: Visitor<'_>,
+        scan: impl FnOnce(Visitor<'_>),
+    ) {
+        if self.model.unit(start) == self.model.unit(end) {
+            self.note(start);
+            return scan(visit);
+        }
+        let mut stopped_at = None;
+        scan(&mut |key, value| {
+            let flow = visit(key, value);
+            if flow.is_break() {
+                stopped_at = Some(Bytes::copy_from_slice(key));
+            }
+            flow
+        });
+        let bound = Bytes::copy_from_slice;
+        let span = match stopped_at {
+            Some(key) if reverse => (key, bound(end)),
+            Some(key) => (bound(start), [&key[..], &[0]].concat().into()),
+            None => (bound(start), bound(end)),
+        };
+        self.touched.borrow_mut().spans.push(span);
+    }
+}
+
+/// Units that a command names. A command that is evaluated again may find keys there that do not exist now.
+pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touched: &mut Touched) {
+    for unit in model.named(command) {
+        touched.add(unit, access);
+    }
+}
+
+impl View for Touching<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.note(key);
+        self.view.get(key)
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.note_scan((start, end), false, visit, |visit| {
+            self.view.scan(start, end, visit)
+        });
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        self.note_scan((start, end), true, visit, |visit| {
+            self.view.scan_reverse(start, end, visit)
+        });
+    }
+}

@@ -1,4 +1,5 @@
 //! The models of transactions across ranges.
 
 mod commit;
+mod forwarding;
 mod isolation;

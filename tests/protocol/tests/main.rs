@@ -1,5 +1,6 @@
 //! The models of transactions across ranges.
 
+mod batch;
 mod commit;
 mod forwarding;
 mod isolation;

@@ -176,6 +176,10 @@ class System:
             raise Failure(f"{self.name}: rangekv bench: {done.stderr.strip()}")
         return json.loads(done.stdout)
 
+    def remote_door(self):
+        """The door for a single client."""
+        return self.doors[0]
+
     def serves(self):
         """Whether every door answers a read."""
         try:
@@ -194,7 +198,7 @@ class Store:
         lab = cluster.lab
         self.cluster, self.name, self.process = cluster, name, None
         self.dir, self.log = lab.work / f"{cluster.name}-{name}", lab.work / f"{cluster.name}-{name}.log"
-        self.grpc, self.redis, self.http = lab.address(), lab.address(), lab.address()
+        self.grpc, self.redis, self.dynamo, self.http = (lab.address() for _ in range(4))
         self.advertised = lab.relay.add(self.grpc)
 
     def start(self, *flags):
@@ -202,7 +206,7 @@ class Store:
         self.process = self.cluster.lab.spawn(self.dir.name, [
             self.cluster.binary, "start", "--id", self.name, "--data-dir", self.dir,
             "--address", self.grpc, "--advertise-address", self.advertised, "--redis-address", self.redis,
-            "--http-address", self.http, "--dynamo-address", "127.0.0.1:0", "--kv-http-address", "127.0.0.1:0",
+            "--http-address", self.http, "--dynamo-address", self.dynamo, "--kv-http-address", "127.0.0.1:0",
             "--redis-threads", self.cluster.threads, *self.cluster.flags, *flags,
         ])
 
@@ -278,6 +282,11 @@ class Cluster(System):
         """The door of the store that leads the first data range."""
         leader = self.ranges()[0]["leader"]
         return next(store["redis_address"] for store in self.ctl("store", "list") if store["id"] == leader)
+
+    def remote_door(self):
+        """The door of a store that leads the fewest data ranges, so that no layout saves a single client a round trip."""
+        led = collections.Counter(self.placement().values())
+        return min(self.ctl("store", "list"), key=lambda store: led[store["id"]])["redis_address"]
 
     def is_healthy(self):
         """Whether all ranges have a leader and all their replicas, and no replica moves."""

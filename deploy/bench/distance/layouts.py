@@ -2,8 +2,8 @@
 import concurrent.futures
 import time
 
-# A settling phase ends when the placement has been unchanged for QUIET seconds, and after SETTLE_MAX at the latest.
-QUIET, SETTLE_MAX = 15, 60
+# A settling phase ends when the placement has been unchanged for a while, and after this many seconds at the latest.
+SETTLE_MAX = 60
 # The rate at the start of a settling phase is taken over this many seconds.
 START = 3
 # A load gets this many seconds to cause the next split.
@@ -61,13 +61,13 @@ def load_until_split(cluster, command, ranges):
     return qps
 
 
-def settle(runner, cluster, workload, kind, stock):
+def settle(runner, cluster, workload, kind, stock, quiet_seconds):
     """Runs a workload until the cluster has one data range, or its placement rests. `stock` is from Runner.prepare."""
     clients, began = runner.clients[kind], time.monotonic()
     before = cluster.placement()
     # A thread watches the placement, so that the load has no gaps.
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        watcher = pool.submit(watch, cluster, before, began)
+        watcher = pool.submit(watch, cluster, before, began, quiet_seconds)
         tally = clients.run(workload, cluster.doors, START)
         first_rate = last_rate = tally.rate
         while not watcher.done() and not tally.ran_dry:
@@ -83,14 +83,25 @@ def settle(runner, cluster, workload, kind, stock):
     }
 
 
-def watch(cluster, placement, began):
+def settle_with_load(cluster, load, quiet_seconds):
+    """Runs a load of loads.py until the placement rests. Returns its errors."""
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        watcher = pool.submit(watch, cluster, cluster.placement(), time.monotonic(), quiet_seconds)
+        tally = load.run(cluster, 0.2)
+        while not watcher.done():
+            tally.extend(load.run(cluster, 1))
+        watcher.result()
+    return tally.errors
+
+
+def watch(cluster, placement, began, quiet_seconds):
     """Returns the outcome, the last placement, the seconds until the last change, and all changes."""
     changed, changes = 0, []
     while True:
         now = time.monotonic() - began
         if len(placement) == 1:
             return "one range" if changes else "was not split", placement, changed, changes
-        if now - changed >= QUIET:
+        if now - changed >= quiet_seconds:
             return "at rest" if changes else "unchanged", placement, changed, changes
         if now >= SETTLE_MAX:
             return "still changing", placement, now, changes

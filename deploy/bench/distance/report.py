@@ -4,14 +4,16 @@ import json
 import statistics
 import sys
 
+from idle import CONSUMERS, JOBS, QUEUES
+from loads import LOADS
 from workloads import WORKLOADS
 
 KINDS = {"library": "The real libraries", "fast": "Fast clients that send the same commands"}
 
 
 def markdown(results):
-    parts = [*queues(results), *settling(results), *single_keys(results), *trips(results), *notes(results)]
-    return "\n\n".join(parts) + "\n"
+    sections = (queues, settling, idle, loads, single_keys, trips, notes)
+    return "\n\n".join(part for section in sections for part in section(results)) + "\n"
 
 
 def queues(results):
@@ -46,6 +48,39 @@ def settling(results):
              f"{one['first_rate']:,.0f}", f"{one['last_rate']:,.0f}", sum(one["errors"].values())]
             for one in results["settling"]
         ])
+
+
+def idle(results):
+    if rows := results.get("idle"):
+        yield f"### {CONSUMERS} consumers that wait for {len(QUEUES)} queues"
+        yield table(["system", "share of a core while idle", f"jobs served, of {JOBS}", "after", "errors"], [
+            [one["system"], f"{one['idle_cores']:.0%}", one["served"], f"{one['seconds']:.2f} s", sum(one["errors"].values())]
+            for one in rows
+        ])
+
+
+def loads(results):
+    if not (runs := results.get("loads")):
+        return
+
+    def cell(runs):
+        ranges, leaders = (span([run[field] for run in runs if field in run]) for field in ("ranges", "leader_stores"))
+        return (rate(runs) if runs else "") + (f" [{ranges}, {leaders}]" if ranges else "")
+
+    systems, names = distinct(runs, "system"), distinct(runs, "load")
+    pairs = [(system, "one") for system in systems if system not in ("redis", "one", "unordered")] + [("sixteen", "unordered")]
+    pairs = [pair for pair in pairs if set(pair) <= set(systems)]
+    rows = [
+        [LOADS[name].title, *(cell(select(runs, load=name, system=system)) for system in systems),
+         *(ratio(select(runs, load=name), *pair) for pair in pairs)]
+        for name in names
+    ]
+    for name in ("scripts", "scripts2"):
+        if {name, "incrs"} <= set(names):
+            shares = (ratio(select(runs, system=system), name, "incrs", field="load") for system in systems)
+            rows.append([f"*`{name}` / `incrs`*", *shares, *[""] * len(pairs)])
+    yield "### Pipelines and hot items: commands per second [data ranges, stores that lead them]"
+    yield table(["", *systems, *map(" / ".join, pairs)], rows)
 
 
 def single_keys(results):
@@ -92,8 +127,8 @@ def notes(results):
             how = "no further load"
         lines.append(f"- Layout `{one['system']}`: {one['ranges']} ranges after {one['seconds']:.0f} s, by {how}.")
     errors = collections.Counter()
-    for part in ("layouts", "warm_up", "settling", "runs", "single_keys"):
-        for one in results[part]:
+    for part in ("layouts", "warm_up", "settling", "runs", "idle", "loads", "single_keys"):
+        for one in results.get(part, []):
             errors.update({(one["system"], kind): count for kind, count in one.get("errors", {}).items()})
     lines += [f"- **{count} errors** on `{system}`: {kind}" for (system, kind), count in errors.items()]
     lines += [f"- **Wrong**: {one}" for one in results["wrong"]]
@@ -107,10 +142,10 @@ def rate(runs):
     return f"{statistics.median(run['rate'] for run in runs):,.0f}" + (f" (**{errors} errors**)" if errors else "")
 
 
-def ratio(runs, ours, theirs):
+def ratio(runs, ours, theirs, field="system"):
     """Compares runs of the same round. They were close in time, so the machine's noise hit both alike."""
-    base = {run["round"]: run["rate"] for run in select(runs, system=theirs)}
-    ratios = [run["rate"] / base[run["round"]] for run in select(runs, system=ours) if base.get(run["round"])]
+    base = {run["round"]: run["rate"] for run in select(runs, **{field: theirs})}
+    ratios = [run["rate"] / base[run["round"]] for run in select(runs, **{field: ours}) if base.get(run["round"])]
     return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})" if ratios else "—"
 
 

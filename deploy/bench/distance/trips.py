@@ -24,6 +24,7 @@ KINDS = {
     "COPY": lambda a, b: [("COPY", a, b, "REPLACE")],
     "a script of 3 calls": lambda a, b: [("EVAL", CALLS, 2, a, b, 3)],
     "a script of 8 calls": lambda a, b: [("EVAL", CALLS, 2, a, b, 8)],
+    "a script of 100 calls": lambda a, b: [("EVAL", CALLS, 2, a, b, 100)],
 }
 SINGLE_KEY = ("GET", "SET, INCR, LPUSH")
 

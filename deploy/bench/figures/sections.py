@@ -105,7 +105,7 @@ def on_loopback(systems, loads):
 
 
 def with_delay(systems, *flags):
-    return ["--rtt", "1ms", "--systems", systems, *flags]
+    return ["--rtt", "1ms", "--systems", systems, "--loads", "", *flags]
 
 
 RANGEKV, SIXTEEN = ("RangeKV", chart.BLUE), ("RangeKV, 16 ranges", chart.SKY)

@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Shuts down the connections that others have made to the node's port for stores. Returns how many there were.
-fn break_links(node: &mut Node) -> rustix::io::Result<usize> {
+pub(super) fn break_links(node: &mut Node) -> rustix::io::Result<usize> {
     let pid = node.process().pid();
     let process = pidfd_open(Pid::from_raw(pid as i32).unwrap(), PidfdFlags::empty())?;
     let mut broken = 0;

@@ -12,3 +12,4 @@ mod memory;
 mod pausing;
 mod power;
 mod quarantine;
+mod queues;

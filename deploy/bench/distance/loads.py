@@ -20,8 +20,6 @@ DEPTH = 100
 ONE_KEY = "return redis.call('INCR', KEYS[1])"
 TWO_KEYS = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])"
 DYNAMO_CLIENTS = 16
-# The catalog counts ids from here: a table, then its indexes.
-FIRST_TABLE_ID = 100_000
 # In `sixteen`, the table of the transactions is cut into this many ranges.
 TABLE_RANGES = 8
 
@@ -106,15 +104,23 @@ def create_tables(cluster, is_split):
         dynamo.ask("CreateTable", TableName=name, KeySchema=schema("pk"), AttributeDefinitions=definitions,
                    BillingMode="PAY_PER_REQUEST", **more)
 
+    def split(key):
+        """Returns the ids that the new range and its replicas got."""
+        right = cluster.ctl("range", "split", "--raw-key", key)["right"]
+        return [right["id"], *(replica["id"] for replica in right["replicas"])]
+
+    # Tables, indexes, ranges and replicas take their ids from one counter. So two splits show the ids of the tables.
+    first_id = max(split("4000000001")) + 1 if is_split else None
     with Dynamo(cluster.stores[0].dynamo) as dynamo:
         create("ledger", "pk")
         index = {"IndexName": "by_label", "KeySchema": schema("label"), "Projection": {"ProjectionType": "ALL"}}
         create("indexed", "pk", "label", GlobalSecondaryIndexes=[index])
     if is_split:
         # model/dynamo/src/keys.rs has the layout: 0x40, the id of the table or index, a hash of two bytes.
-        cuts = [f"40{FIRST_TABLE_ID:08x}{(n << 16) // TABLE_RANGES:04x}" for n in range(1, TABLE_RANGES)]
-        for cut in [*cuts, f"40{FIRST_TABLE_ID + 2:08x}"]:
-            cluster.ctl("range", "split", "--raw-key", cut)
+        if (next_id := min(split(f"40{first_id + 2:08x}"))) != first_id + 3:
+            raise Failure(f"{cluster.name}: the tables' ids are unknown: three of {first_id} to {next_id - 1}")
+        for n in range(1, TABLE_RANGES):
+            split(f"40{first_id:08x}{(n << 16) // TABLE_RANGES:04x}")
 
 
 def increment(table, key, label=None):

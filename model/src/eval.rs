@@ -179,6 +179,9 @@ pub enum Parking {
         waited_ms: u64,
         /// Whom a write answers together with it.
         line: Line,
+        /// The units that have something to take already, each with how much. The request waits only if all that is meant for
+        /// clients which were there before.
+        found: Vec<(Bytes, u64)>,
     },
     /// The wait of this name has ended.
     Leave(Bytes),

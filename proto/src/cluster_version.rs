@@ -27,6 +27,8 @@ impl ClusterVersion {
     pub const PIECES: ClusterVersion = ClusterVersion(9);
     /// Leaders keep the order of requests with a [`LaneTag`](crate::LaneTag).
     pub const LANES: ClusterVersion = ClusterVersion(9);
+    /// Leaders know trials and receipts, and each node is a home for transactions.
+    pub const BATCHES: ClusterVersion = ClusterVersion(9);
 }
 
 impl Default for ClusterVersion {

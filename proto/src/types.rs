@@ -317,6 +317,8 @@ pub enum PeerCall {
     Heartbeat(Bytes),
     /// A message to the router of the other node, in the router's Pub/Sub encoding.
     PubSub(Bytes),
+    /// A transaction for the other node's home: `internal::HomeRequest`, encoded.
+    Home(Bytes),
 }
 
 impl PeerCall {
@@ -325,6 +327,7 @@ impl PeerCall {
         match self {
             PeerCall::Range(request) => request.is_harmless(),
             PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => true,
+            PeerCall::Home(_) => false,
         }
     }
 }
@@ -358,6 +361,10 @@ pub trait ReplySink: Send + Sync {
     /// Wakes the receiver of the deposited responses.
     fn nudge(&self) {}
 }
+
+/// The keys of all [receipts](crate::internal::Receipt) begin with this. They lie behind all Redis keys, and each is a unit in
+/// every model.
+pub const RECEIPTS: &[u8] = b"\x20\xFFreceipt:";
 
 /// The reason in a [`RequestError::Busy`] from a leader where a command has waited too long for a transaction.
 pub const HELD: &str = "a transaction holds a key of the command";

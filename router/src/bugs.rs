@@ -20,13 +20,19 @@ pub enum Bug {
     SingleWriteRepeated,
     /// Pipelined commands that a split has refused are sent to their new ranges all at once.
     OrderLostInSplit,
+    /// A batch commits what its members have made of guessed replies.
+    GuessTrusted,
+    /// A member of a batch that one range has refused keeps its writes in the others.
+    RefusedMemberWrites,
+    /// A door that has lost its home runs the transaction itself, without a fence.
+    ForwardedTwice,
     /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
     FalseAssertion,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 8] = [
+    pub const ALL: [Bug; 11] = [
         Bug::RangeCacheNeverInvalidated,
         Bug::PopsRepeated,
         Bug::DeliveriesRepeated,
@@ -34,6 +40,9 @@ impl Bug {
         Bug::WritesRepeated,
         Bug::SingleWriteRepeated,
         Bug::OrderLostInSplit,
+        Bug::GuessTrusted,
+        Bug::RefusedMemberWrites,
+        Bug::ForwardedTwice,
         Bug::FalseAssertion,
     ];
 
@@ -41,7 +50,12 @@ impl Bug {
     pub const OF_QUEUES: [Bug; 2] = [Bug::PopsRepeated, Bug::DeliveriesRepeated];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 2] = [Bug::ScriptGoesOn, Bug::OrderLostInSplit];
+    pub const OF_TRANSACTIONS: [Bug; 4] = [
+        Bug::ScriptGoesOn,
+        Bug::OrderLostInSplit,
+        Bug::GuessTrusted,
+        Bug::ForwardedTwice,
+    ];
 
     /// The bug's name in snake case.
     pub fn name(self) -> &'static str {
@@ -53,6 +67,9 @@ impl Bug {
             Bug::WritesRepeated => "writes_repeated",
             Bug::SingleWriteRepeated => "single_write_repeated",
             Bug::OrderLostInSplit => "order_lost_in_split",
+            Bug::GuessTrusted => "guess_trusted",
+            Bug::RefusedMemberWrites => "refused_member_writes",
+            Bug::ForwardedTwice => "forwarded_twice",
             Bug::FalseAssertion => "false_assertion",
         }
     }

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use rangekv_model::memory::Guard;
 use rangekv_proto::{
-    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
+    StoreId,
 };
 use std::sync::Arc;
 
@@ -21,6 +22,11 @@ pub trait Stores: Send + Sync {
         Vec::new()
     }
 
+    /// The version that all nodes understand. An implementation that knows no other nodes says the oldest.
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::default()
+    }
+
     /// Sends `request` to `store`. Requests of one caller to one store arrive in order. `sink` gets
     /// exactly one response. If the connection breaks, the response is `OutcomeUnknown` for a write
     /// that may have been sent, and `Unavailable` otherwise.
@@ -31,7 +37,7 @@ pub trait Stores: Send + Sync {
     fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
         match call {
             PeerCall::Range(request) => self.send(store, request, sink, token),
-            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => {
+            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) | PeerCall::Home(_) => {
                 let why = format!("the node of store {store} can't be reached");
                 sink.complete(token, Err(RequestError::Unavailable(why)));
             }

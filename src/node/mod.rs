@@ -6,6 +6,7 @@
 //! requests to any store, and [`calls`] does so with retries. [`transactions`] lie across ranges. [`prepare`] puts all of that together, and
 //! [`running`] is the result.
 
+mod home;
 pub mod memory;
 pub mod options;
 

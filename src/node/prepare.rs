@@ -3,6 +3,7 @@
 
 use super::calls::Calls;
 use super::credentials::Credentials;
+use super::home;
 use super::identity::book::AddressBook;
 use super::identity::bootstrap;
 use super::identity::join;
@@ -167,10 +168,13 @@ pub async fn prepare(
         stores,
         reports,
         places,
+        home_mail,
     } = ways(options, &ports, &mailbox, reader, &shared, transport_of)?;
     let cache = Arc::new(SharedCache::new());
     let (transactions, orphanage) =
         transactions::start(opened.boot_id, started, &stores, &cache, background);
+    home::start(transactions.clone(), stores.clone(), home_mail, started)
+        .context("the thread of the home")?;
     let calls_by = |stores| {
         let names = transactions.names.clone();
         Calls::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
@@ -331,6 +335,8 @@ fn publish(
 
 /// The ways to all stores.
 struct Ways {
+    /// What arrives for the home.
+    home_mail: crossbeam::channel::Receiver<home::Mail>,
     /// Of the worker and the process's own calls.
     stores: Arc<NodeStores>,
     /// Of heartbeats.
@@ -367,8 +373,10 @@ fn ways(
     let evaluations = Evaluations::start(memory.clone(), job_bytes);
     let transport = transport(readers, memory.clone());
     let me = transport.me();
+    let (home, home_mail) = home::HomeMailbox::new();
     let stores = NodeStores {
         me,
+        home,
         memory,
         disk_waits: Arc::default(),
         way: MAIN,
@@ -393,6 +401,7 @@ fn ways(
         reports: by(REPORTS),
         places: ports.into_iter().enumerate().map(place).collect(),
         stores: Arc::new(stores),
+        home_mail,
     })
 }
 

@@ -1,5 +1,6 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
+use super::home::HomeMailbox;
 use super::memory::{is_refusable, MemoryWatch};
 use super::placement::Placement;
 use super::transport::{Transport, Way};
@@ -11,7 +12,8 @@ use bytes::Bytes;
 use rangekv_model::memory::Guard;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
-    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route, StoreId,
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
+    StoreId,
 };
 use rangekv_router::stores::{SentCall, Stores};
 use rangekv_store::event::Now;
@@ -45,6 +47,8 @@ pub struct NodeStores {
     pub routes_wanted: Arc<Notify>,
     /// For what takes long.
     pub evaluations: Evaluations,
+    /// Takes in the transactions that doors forward to this node.
+    pub home: HomeMailbox,
 }
 
 impl Stores for NodeStores {
@@ -54,6 +58,10 @@ impl Stores for NodeStores {
 
     fn others(&self) -> Vec<StoreId> {
         self.transport.others()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.shared.cluster_version()
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
@@ -131,6 +139,12 @@ impl Stores for NodeStores {
 }
 
 impl NodeStores {
+    /// Microseconds since the Unix epoch. What `EXPIREAT` is given by this clock expires when it shows that.
+    pub fn unix_micros(&self) -> u64 {
+        let now = clock::now();
+        self.shared.time_ms(now) * 1_000 + now.mono_ns / 1_000 % 1_000
+    }
+
     /// Calls of this process to any store, in order.
     fn pass_on(&self, store: StoreId, calls: impl Iterator<Item = SentCall>) {
         if store == self.me {
@@ -147,7 +161,11 @@ impl NodeStores {
     /// Answers the requests of clients: memory is short. Returns the other calls, which the cluster needs.
     #[cold]
     fn refuse(&self, calls: impl Iterator<Item = SentCall>) -> Vec<SentCall> {
-        let is_client = |call: &PeerCall| matches!(call, PeerCall::Range(r) if is_refusable(r));
+        let is_client = |call: &PeerCall| match call {
+            PeerCall::Range(request) => is_refusable(request),
+            PeerCall::Home(_) => true,
+            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => false,
+        };
         let (refused, others): (Vec<_>, Vec<_>) = calls.partition(|call| is_client(&call.0));
         for (_, sink, token) in refused {
             self.memory.refuse(&self.shared.metrics, &*sink, token);
@@ -174,6 +192,10 @@ impl NodeStores {
             }
             PeerCall::Heartbeat(heartbeat) => {
                 self.placement.answer(heartbeat, sink, token);
+                None
+            }
+            PeerCall::Home(request) => {
+                self.home.request(request, sink, token);
                 None
             }
             // Messages of other nodes leave the link before this, and a node sends none to itself.

@@ -80,6 +80,12 @@ pub enum Bug {
     ProbeWithoutFence,
     /// Others create keys where a transaction has scanned, before it is over.
     GapsOpen,
+    /// A trial leaves the writes of the commands that it replaces.
+    TrialKeepsWrites,
+    /// A `WATCH` in a batch does not see the writes of earlier members.
+    WatchMissesMembers,
+    /// A home's receipt is written over a fence.
+    ReceiptNotCompared,
     /// Later commands of a connection pass one that waits at the leader.
     LaneOvertaken,
     /// The commands behind a script take effect, although the script is handed back to its door.
@@ -100,7 +106,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 44] = [
+    pub const ALL: [Bug; 47] = [
         Bug::ReplyBeforeCommit,
         Bug::ReplyBeforeSync,
         Bug::VoteNotSynced,
@@ -137,6 +143,9 @@ impl Bug {
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
         Bug::GapsOpen,
+        Bug::TrialKeepsWrites,
+        Bug::WatchMissesMembers,
+        Bug::ReceiptNotCompared,
         Bug::LaneOvertaken,
         Bug::LaneNotBroken,
         Bug::ClearedTooEarly,
@@ -148,7 +157,7 @@ impl Bug {
     ];
 
     /// Those that only transactions across ranges can show.
-    pub const OF_TRANSACTIONS: [Bug; 13] = [
+    pub const OF_TRANSACTIONS: [Bug; 16] = [
         Bug::LocksNotRead,
         Bug::LocksNotSent,
         Bug::LocksNotDeleted,
@@ -160,6 +169,9 @@ impl Bug {
         Bug::ProbeOfUnapplied,
         Bug::ProbeWithoutFence,
         Bug::GapsOpen,
+        Bug::TrialKeepsWrites,
+        Bug::WatchMissesMembers,
+        Bug::ReceiptNotCompared,
         Bug::LaneOvertaken,
         Bug::LaneNotBroken,
     ];
@@ -203,6 +215,9 @@ impl Bug {
             Bug::ProbeOfUnapplied => "probe_of_unapplied",
             Bug::ProbeWithoutFence => "probe_without_fence",
             Bug::GapsOpen => "gaps_open",
+            Bug::TrialKeepsWrites => "trial_keeps_writes",
+            Bug::WatchMissesMembers => "watch_misses_members",
+            Bug::ReceiptNotCompared => "receipt_not_compared",
             Bug::LaneOvertaken => "lane_overtaken",
             Bug::LaneNotBroken => "lane_not_broken",
             Bug::ClearedTooEarly => "cleared_too_early",

@@ -69,7 +69,8 @@ impl TransactionCounters {
         self.parts.requests.fetch_add(1, Relaxed);
         if anchors.len() > 1 {
             self.cross_range.fetch_add(1, Relaxed);
-            let keyspaces = anchors.filter_map(|anchor| Keyspace::of(anchor));
+            let of_clients = anchors.filter(|anchor| !anchor.starts_with(rangekv_proto::RECEIPTS));
+            let keyspaces = of_clients.filter_map(|anchor| Keyspace::of(anchor));
             self.keyspaces.lock().extend(keyspaces);
         }
     }

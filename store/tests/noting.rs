@@ -212,7 +212,7 @@ fn writes_of_a_transaction_have_their_author() {
         anchor: anchor.clone(),
         head: Some(address.clone()),
         participants: vec![address],
-        steps: 0,
+        ..Prepare::default()
     };
     store.tell(term, Kind::Prepare(prepare));
     let mut named = notices::Named::default();

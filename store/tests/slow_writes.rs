@@ -296,6 +296,7 @@ fn prepared_after(store: &mut Store, steps: u32, line: &str) -> txn::Kind {
         head: Some(address),
         steps,
         anchor: anchor.clone(),
+        ..txn::Prepare::default()
     }));
     let units = Vec::new();
     txn::Kind::Commit(txn::Commit { anchor, units })

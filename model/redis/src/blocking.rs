@@ -28,6 +28,14 @@ pub fn wait_name(kind: Kind, id: &[u8]) -> Bytes {
     [kind.name().as_bytes(), id].concat().into()
 }
 
+/// As [`wait_name`], for a client that has not tried its command yet. A key of another type ends this wait at once.
+pub fn first_wait_name(kind: Kind, id: &[u8]) -> Bytes {
+    [kind.name().as_bytes(), FIRST, id].concat().into()
+}
+
+/// No id begins with this.
+const FIRST: &[u8] = b"\xff";
+
 /// The command that [waits](Internal::Await) for a write to one of these record keys.
 pub fn await_command(name: &Bytes, waited_ms: u64, keys: impl Iterator<Item = Bytes>) -> Bytes {
     let head = [
@@ -130,8 +138,8 @@ pub(crate) fn zpop(call: &mut Call<'_, '_>, highest: bool) -> Outcome {
     Ok(reply::nil_array(call.protocol))
 }
 
-/// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for. Otherwise the
-/// leader answers later, see [`Parking::Wait`]. Without keys, it ends the wait of this name.
+/// `\0AWAIT name waited-ms record-key …`: 1 if one of the keys has the type that the [name](wait_name) asks for, and more
+/// than earlier clients will take. Otherwise the leader answers later, see [`Parking::Wait`]. Without keys, it ends the wait of this name.
 pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     let [_, name, _, keys @ ..] = call.args else {
         return Err(CommandError::Syntax);
@@ -142,18 +150,28 @@ pub(crate) fn wait(call: &mut Call<'_, '_>) -> Outcome {
     }
     let is_named = |kind: &Kind| name.starts_with(kind.name().as_bytes());
     let wanted = [Kind::List, Kind::SortedSet].into_iter().find(is_named);
+    let is_first = wanted.is_none_or(|kind| name[kind.name().len()..].starts_with(FIRST));
+    let mut found = Vec::new();
     for key in keys {
-        let found = call.read(key).map(|value| value.kind);
-        if found.is_some() && (found == wanted || wanted.is_none()) {
-            return Ok(reply::int(1));
+        match call.read(key).map(|value| value.kind) {
+            Some(kind) if Some(kind) == wanted => {
+                let size = call.open(key, kind)?.map_or(0, |it| it.meta.size);
+                found.push((key.clone(), size));
+            }
+            Some(_) if is_first => return Ok(reply::int(1)),
+            _ => {}
         }
     }
     // A client that waits for a sorted set must not use up the turn of one that waits for a list.
-    park(call, Line::One((wanted == Some(Kind::SortedSet)).into()))
+    park(
+        call,
+        Line::One((wanted == Some(Kind::SortedSet)).into()),
+        found,
+    )
 }
 
 /// Lets the leader answer later. The first arguments are the wait's name, and for how long its client has waited before.
-pub(super) fn park(call: &mut Call<'_, '_>, line: Line) -> Outcome {
+pub(super) fn park(call: &mut Call<'_, '_>, line: Line, found: Vec<(Bytes, u64)>) -> Outcome {
     let [_, name, waited_ms, ..] = call.args else {
         return Err(CommandError::Syntax);
     };
@@ -163,12 +181,14 @@ pub(super) fn park(call: &mut Call<'_, '_>, line: Line) -> Outcome {
         // An expired record goes first.
         return Ok(WOKEN);
     }
+    let reply = reply::int((!found.is_empty()).into());
     call.txn.park(Parking::Wait {
         name: name.clone(),
         waited_ms,
         line,
+        found,
     });
-    Ok(reply::int(0))
+    Ok(reply)
 }
 
 #[cfg(test)]

@@ -217,7 +217,7 @@ pub fn decode_command(bytes: &Bytes) -> Result<Command, CodecError> {
 
 /// The database, the number of arguments with the name, the name, and the argument behind it, which is empty if there is
 /// none. `None` if the command is malformed there. Much cheaper than [`decode_command`].
-pub(super) fn beginning(bytes: &[u8]) -> Option<(u8, usize, &[u8], &[u8])> {
+pub fn beginning(bytes: &[u8]) -> Option<(u8, usize, &[u8], &[u8])> {
     let [2 | 3, db, ..] = *bytes else {
         return None;
     };

@@ -3,6 +3,8 @@
 //! A try with *remote effects* has two rounds. In a step, the leaders of the items evaluate the operations and answer their
 //! effects in other ranges. The commit brings the effects there. A try without remote effects is only a commit, which
 //! leaders refuse if it has such effects. Each kind of try is followed by the other when it turns out to be the wrong one.
+//!
+//! As a member of a [batch](rangekv_router::txn::batch), a transaction always has the two rounds. Nothing is guessed.
 
 use super::backend::Backend;
 use super::error::{DynamoError, Exception};
@@ -15,9 +17,12 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::Shard;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Next, Vote, Work, LOOKS_MAX};
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Next, Vote, Work, LOOKS_MAX};
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
+
+/// A transaction with a longer encoding is not forwarded to a home.
+const FORWARDED_BYTES_MAX: usize = 1 << 20;
 
 /// Carries out a transaction whose items lie in several ranges.
 pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, DynamoError> {
@@ -69,6 +74,8 @@ pub struct Items {
     // Of the current try:
     has_remote_effects: bool,
     looks: bool,
+    /// It is a member of a batch, where it hears the votes of all ranges on its step.
+    is_member: bool,
     /// The operations that each range has got, in the request's order.
     groups: Vec<(Option<RangeId>, Vec<usize>)>,
     ended: Option<Reply>,
@@ -85,9 +92,26 @@ impl Items {
             independent: false,
             has_remote_effects: false,
             looks: false,
+            is_member: false,
             groups: Vec::new(),
             ended: None,
         }
+    }
+
+    /// The [decoder](rangekv_router::txn::home::Decoder) of DynamoDB's transactions.
+    pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn Member>> {
+        let with = |token, beside| Some(Memory { token, beside });
+        let (operations, memory, independent) = match Command::decode(encoded)? {
+            Command::Each(operations) => (operations, None, true),
+            Command::All(operations) => (operations, None, false),
+            Command::Once(operations, token) => (operations, with(token, true), false),
+            Command::Claim(operations, token) => (operations, with(token, false), false),
+            _ => return None,
+        };
+        Some(Box::new(Items {
+            independent,
+            ..Items::new(operations, memory, false)
+        }))
     }
 
     /// Says whether the first try has remote effects.
@@ -274,7 +298,7 @@ impl Work for Items {
 
     /// That the transaction was carried out before outweighs what else is wrong: the first time has changed the items.
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
-        if self.has_remote_effects {
+        if self.has_remote_effects && !self.is_member {
             return self.refused_with_remote_effects(votes);
         }
         let mut has_remote_effects = false;
@@ -290,7 +314,9 @@ impl Work for Items {
                 Vote::Missing => None,
             };
             all.push(match reply {
-                Some(Reply::Ended(ended) | Reply::Cancelled(ended)) => Some(ended),
+                Some(
+                    Reply::Ended(ended) | Reply::Cancelled(ended) | Reply::WithEffects(ended, _),
+                ) => Some(ended),
                 Some(Reply::OutsideRange) => return Next::Again,
                 Some(reply @ (Reply::Repeated | Reply::OtherContent)) => {
                     return Next::Reply(reply.encode());
@@ -331,6 +357,27 @@ impl Work for Items {
 
     fn wants_all_votes(&self) -> bool {
         true
+    }
+
+    fn for_home(&self) -> Option<Forwarded> {
+        let operations = (!self.read_only).then(|| self.operations.clone())?;
+        let command = match &self.memory {
+            Some(memory) if memory.beside => Command::Once(operations, memory.token.clone()),
+            Some(memory) => Command::Claim(operations, memory.token.clone()),
+            None if self.independent => Command::Each(operations),
+            None => Command::All(operations),
+        };
+        Some(Forwarded {
+            encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
+            units: self.keys.clone(),
+        })
+    }
+}
+
+impl Member for Items {
+    fn begin_in_batch(&mut self) {
+        self.begin(LOOKS_MAX);
+        (self.has_remote_effects, self.is_member) = (true, true);
     }
 }
 

@@ -93,7 +93,7 @@ pub struct Session {
     tracking: Tracking,
     invalidations: Invalidations,
     /// A key of the last write that was started, for `WAIT`.
-    last_write: Option<Bytes>,
+    last_write: Option<LastWrite>,
 
     short_gets: short_get::Writer,
     seed: u64,
@@ -109,6 +109,14 @@ struct Telemetry {
     audited: VecDeque<Audited>,
     /// For the slow log: when the last command was answered, if it was answered at once and in this turn.
     lap_us: Option<u64>,
+}
+
+/// The last command of a connection that may have written.
+pub(crate) struct LastWrite {
+    /// Its first record key.
+    key: Bytes,
+    /// It is a blocking command, so it has most likely added nothing there.
+    may_block: bool,
 }
 
 impl Session {
@@ -337,15 +345,16 @@ impl Session {
         began_us: Option<u64>,
         now_ms: u64,
     ) {
+        let is_skipped = context.muted && !self.state.muted;
         let reply = self.connection_command(action, args, now_ms);
         self.end_lap(began_us, args);
         // `RESET` and `CLIENT REPLY` also decide whether their own reply is sent.
-        let decides = action == Local::Reset
-            || (action == Local::Client && args[1].eq_ignore_ascii_case(b"reply"));
-        let muted = if decides {
-            self.state.muted || self.state.skip_one
-        } else {
-            context.muted
+        let muted = match action {
+            Local::Reset => is_skipped,
+            Local::Client if args[1].eq_ignore_ascii_case(b"reply") => {
+                self.state.muted || self.state.skip_one
+            }
+            _ => context.muted,
         };
         self.push_reply(Context { muted, ..context }, reply);
     }

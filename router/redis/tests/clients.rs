@@ -233,6 +233,8 @@ fn replies_are_left_out_when_the_client_says_so() {
         "CLIENT REPLY ON",
         "CLIENT REPLY SKIP",
         "SET k w",
+        "CLIENT REPLY SKIP",
+        "RESET",
         "GET k",
         "QUIT",
         "PING",

@@ -4,6 +4,9 @@
 //! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
 //! Both doors of a process share one [`Transactions`].
 //!
+//! For speed, a [`batch`] runs several transactions as one, and guesses replies instead of waiting for each. Doors forward
+//! transactions that conflict to one [`home`], which makes batches of them. [`receipts`] keep those from taking effect twice.
+//!
 //! Invariants:
 //! - No attempt's id is used twice: it names the process, and counts.
 //! - A `Prepare` is sent once, to a leader and term that were fixed before anything left (address-fixed-first). So it does
@@ -13,8 +16,11 @@
 //!
 //! Sans-IO like everything here: time is an argument in milliseconds, and effects go through `&dyn Stores`.
 
-pub mod conflicts;
+pub mod batch;
 pub mod finisher;
+pub mod home;
+pub mod receipts;
+pub mod recent;
 pub mod run;
 pub mod wire;
 pub mod work;
@@ -26,11 +32,16 @@ pub use wire::AttemptId;
 use crate::cache::SharedCache;
 use crate::doubt::WriteNames;
 use crate::retry::Policy;
-use conflicts::Conflicts;
+use batch::Guesses;
 use finisher::Finisher;
 use rangekv_proto::{ReplySink, StoreId};
+use receipts::Receipts;
+use recent::Recent;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+
+/// How long a process remembers what has slowed a transaction down, in milliseconds.
+const HINTS_MS: u64 = 1_000;
 
 /// What all transactions of a process share.
 pub struct Transactions {
@@ -42,8 +53,15 @@ pub struct Transactions {
     tokens: AtomicU64,
     cache: Arc<SharedCache>,
     policy: Policy,
-    /// The units at which transactions have met lately.
-    pub conflicts: Conflicts,
+    /// The units at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
+    /// don't try their luck.
+    pub conflicts: Recent,
+    /// The names of transactions whose batches have lately not settled. The next ones go step by step.
+    pub unguessable: Recent,
+    /// The replies that batches have seen.
+    pub guesses: Guesses,
+    /// For the transactions that are forwarded to a home.
+    pub receipts: Receipts,
     /// Ends the transactions that have an outcome.
     pub finisher: Finisher,
     /// Counters.
@@ -65,6 +83,18 @@ pub struct Metrics {
     pub reads_repeated: AtomicU64,
     /// Transactions whose client was not told the outcome in time.
     pub unknown: AtomicU64,
+    /// Transactions that were sent to a home.
+    pub forwarded: AtomicU64,
+    /// Of these, those that the home gave back without an effect.
+    pub returned: AtomicU64,
+    /// Of these, those whose home did not answer, so that their receipts were read.
+    pub fenced: AtomicU64,
+    /// Batches that this process has begun as a home.
+    pub batches: AtomicU64,
+    /// The transactions in these batches.
+    pub members: AtomicU64,
+    /// Rounds of trials, at this process's doors and home.
+    pub trials: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64) {
@@ -90,7 +120,10 @@ impl Transactions {
             finisher: Finisher::new(cache.clone(), policy, sink),
             cache,
             policy,
-            conflicts: Conflicts::default(),
+            conflicts: Recent::new(HINTS_MS),
+            unguessable: Recent::new(HINTS_MS),
+            guesses: Guesses::default(),
+            receipts: Receipts::default(),
             metrics: Metrics::default(),
         }
     }

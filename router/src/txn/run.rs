@@ -11,28 +11,35 @@
 //!   [`finisher`](super::finisher) takes over what it has begun.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
+//! [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
+mod forwarding;
 mod nodes;
 mod offload;
 mod participants;
 mod reply_memory;
 mod setbacks;
+mod trials;
 
 use self::offload::{Computed, Held};
 use self::reply_memory::ReplyMemory;
+use self::trials::TriedCommand;
 use super::finisher::{AttemptOutcome, FINISHERS};
+use super::receipts::Slot;
 use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
-use super::work::{Next, Vote, Work};
+use super::work::{Ask, Next, Vote, Work};
 use super::{count, Transactions};
 use crate::cache::{SentTo, Snapshot};
 use crate::retry::DoorError;
 use crate::stores::{Reservation, Stores};
 use crate::trace;
 use bytes::Bytes;
-use rangekv_proto::internal::txn_request::{Kind, Reserve, Step};
+use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, Step};
 use rangekv_proto::{Body, Mark, ReplySink, RequestError, Response, Route, StoreId};
+use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
 /// The highest bits of the tokens of a run's requests. Other requests of a session have others.
@@ -85,6 +92,10 @@ pub struct Run {
     tries_until_ms: u64,
     mark: Mark,
     asked: trace::Asked,
+    /// It has not been to a home yet.
+    may_forward: bool,
+    /// If it runs [for others](Self::for_others): for so long they have queued.
+    queued_ms: Option<u64>,
     /// Tries that ended with an error, in all and since the last pause.
     disturbed: u32,
     at_once: u32,
@@ -96,7 +107,7 @@ pub struct Run {
     fruitless: u32,
     /// Tries that the work wanted to be repeated.
     repeats: u32,
-    /// The units that the work has named in any try, and whether it may write them.
+    /// The units that the work has named in any try, and whether it may write them. Of trials only the contended ones count.
     units: BTreeMap<Bytes, bool>,
     keys_reservation: Option<Reservation>,
     why: Failure,
@@ -129,6 +140,8 @@ struct Participant {
     /// The first of its units.
     anchor: Bytes,
     steps: u32,
+    /// Its commands after the last trial.
+    tried: Vec<TriedCommand>,
     state: ParticipantState,
 }
 
@@ -176,7 +189,12 @@ enum Stage {
     },
     Looking,
     Stepping,
+    Trying,
     Voting,
+    /// This home has the transaction.
+    Forwarded(Slot, SentTo),
+    /// The home is lost, and this run asks the receipt.
+    Fencing(Slot, Box<Run>),
     /// The finisher asks what has become of the participants.
     Settling,
     /// Another thread has the work.
@@ -213,6 +231,8 @@ impl Run {
             tries_until_ms: deadline_ms,
             mark: Mark::NONE,
             asked: trace::Asked::default(),
+            may_forward: true,
+            queued_ms: None,
             disturbed: 0,
             at_once: 0,
             busy: 0,
@@ -238,6 +258,18 @@ impl Run {
         }
     }
 
+    /// Says that the run serves transactions which their doors have forwarded, and which have queued for `queued_ms` in all. The doors
+    /// count them. It expects its units to be free.
+    pub(super) fn for_others(mut self, queued_ms: u64) -> Self {
+        (self.may_forward, self.queued_ms) = (false, Some(queued_ms));
+        self
+    }
+
+    /// The work, if it is of this type.
+    pub(super) fn work<W: Work>(&self) -> Option<&W> {
+        (&*self.work as &dyn Any).downcast_ref()
+    }
+
     /// The requests carry this mark from now on.
     pub fn trace(&mut self, mark: Mark) {
         self.mark = mark;
@@ -256,8 +288,18 @@ impl Run {
 
     /// Takes in the response to a request with one of the run's [`TOKENS`].
     pub fn on_response(&mut self, token: u64, response: Response, io: Io<'_>) -> Option<Ended> {
-        if matches!(self.stage, Stage::Computing(_)) {
-            return self.on_computed(token, io);
+        match &mut self.stage {
+            Stage::Computing(_) => return self.on_computed(token, io),
+            Stage::Forwarded(..) if token == self.first_token => {
+                let flow = self.home_answered(response, io);
+                return self.follow(flow, io);
+            }
+            Stage::Fencing(_, fence) => {
+                let ended = fence.on_response(token, response, io);
+                let flow = self.fenced(ended);
+                return self.follow(flow, io);
+            }
+            _ => {}
         }
         let index = usize::try_from(token.checked_sub(self.first_token)?).ok()?;
         if matches!(self.stage, Stage::Inquiring(_)) {
@@ -287,9 +329,10 @@ impl Run {
 
     /// When [`on_timer`](Self::on_timer) has something to do.
     pub fn next_timer(&self) -> u64 {
-        match self.id {
-            Some(_) => self.timer_ms.min(self.stay_ms),
-            None => self.timer_ms,
+        match (&self.stage, self.id) {
+            (Stage::Fencing(_, fence), _) => fence.next_timer(),
+            (_, Some(_)) => self.timer_ms.min(self.stay_ms),
+            (_, None) => self.timer_ms,
         }
     }
 
@@ -299,12 +342,19 @@ impl Run {
             self.stay_ms = io.now_ms + STAY_MS;
             self.stay(io);
         }
-        if io.now_ms < self.timer_ms {
+        if io.now_ms < self.next_timer() {
             return None;
         }
-        let flow = match &self.stage {
+        let flow = match &mut self.stage {
             Stage::Paused => return self.begin(io),
-            Stage::Seeking { .. } | Stage::Looking | Stage::Stepping => self.silent(io),
+            Stage::Seeking { .. } | Stage::Looking | Stage::Stepping | Stage::Trying => {
+                self.silent(io)
+            }
+            Stage::Forwarded(..) => self.fence(io),
+            Stage::Fencing(_, fence) => {
+                let ended = fence.on_timer(io);
+                self.fenced(ended)
+            }
             Stage::Reserving { .. } => {
                 let waits = self.waits_for.clone();
                 Flow::End(Err(Failure::Conflict(waits)))
@@ -328,6 +378,7 @@ impl Run {
         loop {
             let pause_ms = match flow {
                 Flow::Wait => return None,
+                Flow::End(ended) if self.fall_back(&ended, io) => 0,
                 Flow::End(ended) => {
                     self.abandon(io);
                     return Some(ended);
@@ -350,7 +401,12 @@ impl Run {
             }
             self.shared.cache.refresh(&mut self.routes);
             self.work.begin(self.repeats);
-            flow = self.compute(Vec::new(), io);
+            let is_contended = self
+                .work
+                .name()
+                .is_some_and(|it| self.is_contended(&it, io));
+            let forwarded = is_contended.then(|| self.forward(io)).flatten();
+            flow = forwarded.unwrap_or_else(|| self.compute(Vec::new(), io));
         }
     }
 
@@ -380,13 +436,37 @@ impl Run {
                 }
                 true
             }
+            // Each range that is reserved first costs a round trip, and most of these units follow from guesses.
+            Next::Trial { asks, .. } if self.id.is_none() => {
+                for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
+                    if self.is_contended(unit, io) {
+                        *self.units.entry(unit.clone()).or_default() |= write;
+                    }
+                }
+                true
+            }
+            Next::Trial { .. } | Next::CommitTrial(_) => true,
         };
-        let contended = |unit: &Bytes| self.shared.conflicts.is_contended(unit, io.now_ms);
+        let contended = |unit: &Bytes| self.is_contended(unit, io);
         let may_wait = holds && self.id.is_none() && !self.work.gives_way();
         if may_wait && (self.conflicts > 0 || self.units.keys().any(contended)) {
-            return self.begin_reserving(next, io);
+            return self
+                .forward(io)
+                .unwrap_or_else(|| self.begin_reserving(next, io));
         }
         self.ask(next, io)
+    }
+
+    /// Whether a try that waits for nothing would probably be refused this unit, or because of this name.
+    fn is_contended(&self, unit: &[u8], io: Io<'_>) -> bool {
+        self.queued_ms.is_none() && self.shared.conflicts.has(unit, io.now_ms)
+    }
+
+    /// Counts a transaction of this process's clients.
+    fn count_own(&self, counter: &AtomicU64) {
+        if self.queued_ms.is_none() {
+            count(counter);
+        }
     }
 
     /// Sends the commands of the next stage.
@@ -394,7 +474,14 @@ impl Run {
         let (asks, stage) = match next {
             Next::Look(asks) => (asks, Stage::Looking),
             Next::Step(asks) => (asks, Stage::Stepping),
-            Next::Commit(asks) => (asks, Stage::Voting),
+            Next::Commit(asks) => {
+                let fill = |run: &Run, of: &[usize], prepare: &mut Prepare| {
+                    prepare.commands = run.commands(&asks, of);
+                };
+                return self.vote(&asks, io, fill);
+            }
+            Next::Trial { asks, dry } => return self.trial(&asks, &dry, io),
+            Next::CommitTrial(receipts) => return self.commit_trial(&receipts, io),
             Next::Reply(_)
             | Next::GiveUp(_)
             | Next::GiveWay
@@ -407,15 +494,33 @@ impl Run {
             Err(unknown) => return self.seek(unknown, io),
         };
         self.replies = vec![Vote::Missing; asks.len()];
-        let (sends, until_ms) = match stage {
-            Stage::Looking => (self.looks(&asks, shares), self.deadline_ms),
-            Stage::Stepping => (self.steps(&asks, shares), self.deadline_ms),
-            _ => {
-                self.votes_until_ms = self.deadline_ms.max(io.now_ms + VOTES_MS);
-                self.asked_ms = io.now_ms;
-                (self.prepares(&asks, shares), self.votes_until_ms)
-            }
+        let sends = match stage {
+            Stage::Looking => self.looks(&asks, shares),
+            _ => self.steps(&asks, shares),
         };
+        self.enter(stage, sends, self.deadline_ms, io)
+    }
+
+    /// Prepares all participants. `fill` adds a participant's share of `asks` to its `Prepare`.
+    fn vote(
+        &mut self,
+        asks: &[Ask],
+        io: Io<'_>,
+        fill: impl Fn(&Run, &[usize], &mut Prepare),
+    ) -> Flow {
+        let shares = match self.share(asks, false) {
+            Ok(shares) => shares,
+            Err(unknown) => return self.seek(unknown, io),
+        };
+        self.replies = vec![Vote::Missing; asks.len()];
+        self.votes_until_ms = self.deadline_ms.max(io.now_ms + VOTES_MS);
+        self.asked_ms = io.now_ms;
+        let sends = self.prepares(shares, fill);
+        self.enter(Stage::Voting, sends, self.votes_until_ms, io)
+    }
+
+    /// Sends the messages of a stage, which may last until this time.
+    fn enter(&mut self, stage: Stage, sends: Vec<Letter>, until_ms: u64, io: Io<'_>) -> Flow {
         self.stage = stage;
         self.timer_ms = until_ms.min(io.now_ms + self.shared.policy.read_try_ms);
         if sends.is_empty() {
@@ -518,6 +623,7 @@ impl Run {
             number: self.participants[participant].steps,
             reserve: group,
             wait: true,
+            trial: None,
         };
         self.participants[participant].steps += 1;
         let id = self.id();
@@ -572,6 +678,13 @@ impl Run {
                 }
                 answer => self.not_taken(asked, answer, io),
             },
+            Stage::Trying => match wire::answer(response) {
+                Ok(Answer::Tried(answer)) if answer.replies.len() == of.len() => {
+                    self.note_trial(participant, &of, answer);
+                    self.go_on_after_trial(io)
+                }
+                answer => self.not_taken(asked, answer, io),
+            },
             Stage::Voting => match wire::answer(response) {
                 Ok(Answer::Yes(answer)) => {
                     self.participants[participant].state = ParticipantState::Yes;
@@ -598,6 +711,8 @@ impl Run {
                 }
             },
             Stage::Paused
+            | Stage::Forwarded(..)
+            | Stage::Fencing(..)
             | Stage::Settling
             | Stage::Computing(_)
             | Stage::Inquiring(_)
@@ -679,7 +794,7 @@ impl Run {
 
     /// Answers the client: the transaction has taken effect.
     fn committed(&mut self, io: Io<'_>) -> Flow {
-        count(&self.shared.metrics.committed);
+        self.count_own(&self.shared.metrics.committed);
         self.participants.clear();
         let replies = self.take_replies();
         let is_lost = replies.is_none() && !self.reply_memory.is_exceeded();
@@ -702,7 +817,7 @@ impl Run {
         let votes = std::mem::take(&mut self.replies);
         let next = self.work.refused(votes);
         if matches!(next, Next::Reply(_)) {
-            count(&self.shared.metrics.refused);
+            self.count_own(&self.shared.metrics.refused);
         }
         self.carry_out(next, io)
     }
@@ -756,7 +871,7 @@ impl Run {
     /// Counts a write whose outcome is unknown. A read is tried again instead.
     fn count_unknown(&self) {
         if !self.work.is_read_only() {
-            count(&self.shared.metrics.unknown);
+            self.count_own(&self.shared.metrics.unknown);
         }
     }
 

@@ -2,7 +2,9 @@
 
 use crate::cache::Routes;
 use bytes::Bytes;
+use rangekv_proto::internal::Receipt;
 use rangekv_proto::EvaluatorId;
+use std::any::Any;
 
 /// How often what is read may turn out not to be of one moment, before it is locked.
 pub const LOOKS_MAX: u32 = 2;
@@ -17,7 +19,7 @@ pub struct Ask {
 }
 
 /// How a transaction goes on.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Next {
     /// Read, without holding anything.
     Look(Vec<Ask>),
@@ -25,6 +27,15 @@ pub enum Next {
     Step(Vec<Ask>),
     /// Evaluate these commands as well, and make everything permanent if all ranges agree.
     Commit(Vec<Ask>),
+    /// These are all the transaction's commands now, in the place of those of its last trial. [`Work::tried`] gets the votes.
+    Trial {
+        /// The commands.
+        asks: Vec<Ask>,
+        /// For each command: it is evaluated only for its reply, and what it writes is dropped.
+        dry: Vec<bool>,
+    },
+    /// Make the last trial permanent, if there was one, together with these receipts. There is a vote for each receipt.
+    CommitTrial(Vec<Receipt>),
     /// The transaction is over, and the client gets this. Only after a commit, or if there was no step.
     Reply(Bytes),
     /// The transaction must not take effect, whatever it has done so far. The client gets this.
@@ -51,8 +62,42 @@ pub enum Vote {
     Missing,
 }
 
+/// See [`Work::name`].
+pub type Name = [u8; 8];
+
+/// A transaction on its way to a home.
+pub struct Forwarded {
+    /// The home's [decoder](super::home::Decoder) makes a [`Member`] of this.
+    pub encoded: Bytes,
+    /// The units that it names.
+    pub units: Vec<Bytes>,
+}
+
+/// Work that can be part of a [batch](super::batch).
+pub trait Member: Work {
+    /// As [`Work::begin`], for a run in a batch. Replies may be guesses then, so the run must have no effect but its answers, and
+    /// must be short. It [gives way](Next::GiveWay) if it needs more than steps and a commit.
+    fn begin_in_batch(&mut self);
+
+    /// Hashes that a command of the last step shares with commands whose replies are like its own: first a close likeness, then a
+    /// loose one. `None`: its reply is not guessed.
+    fn shapes(&self, _ask: &Ask) -> Option<[u64; 2]> {
+        None
+    }
+
+    /// The reply that probably follows these two, to commands of one shape.
+    fn extrapolate(&self, _before: &Bytes, last: &Bytes) -> Bytes {
+        last.clone()
+    }
+
+    /// Whether it can run by itself, step by step, if no batch settles.
+    fn runs_alone(&self) -> bool {
+        true
+    }
+}
+
 /// See the module's documentation. All methods are pure functions of the arguments so far.
-pub trait Work: Send {
+pub trait Work: Any + Send {
     /// The model that evaluates the commands.
     fn evaluator(&self) -> EvaluatorId;
 
@@ -67,6 +112,25 @@ pub trait Work: Send {
     /// What the client gets when the model has refused the transaction, or [`Next::Again`]. `votes` are those on the
     /// commands of the commit or step.
     fn refused(&mut self, votes: Vec<Vote>) -> Next;
+
+    /// Takes in the votes on all commands of a [trial](Next::Trial). [`next`](Self::next) follows, without replies.
+    fn tried(&mut self, _votes: Vec<Vote>) {}
+
+    /// What the transaction shares with others that probably use the same units, if it does not name them all: for example its
+    /// script.
+    fn name(&self) -> Option<Name> {
+        None
+    }
+
+    /// What a [home](super::home) needs to run it; `None` if only this door can.
+    fn for_home(&self) -> Option<Forwarded> {
+        None
+    }
+
+    /// A slower way to do the same, after the transaction has failed without an effect.
+    fn fallback(&mut self) -> Option<Box<dyn Work>> {
+        None
+    }
 
     /// Whether it is known that the transaction writes nothing.
     fn is_read_only(&self) -> bool {

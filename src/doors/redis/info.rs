@@ -1,6 +1,5 @@
 //! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
-use crate::clock;
 use crate::doors::redis::node_requests::{self, Responder};
 use crate::node::running::Running;
 use crate::procfs;
@@ -70,10 +69,7 @@ impl Node for NodeInfo {
     }
 
     fn unix_micros(&self) -> u64 {
-        // What `EXPIREAT` is given by this clock expires when it shows that.
-        let now = clock::now();
-        let micros = now.mono_ns / 1_000 % 1_000;
-        self.node.shared.time_ms(now) * 1_000 + micros
+        self.node.stores.unix_micros()
     }
 
     fn info(&self, section: &str, lines: &mut Vec<(String, String)>) {

@@ -15,7 +15,7 @@
 
 use super::large::Written;
 use super::lock_table::{Access, Who, NEW};
-use super::parked::PARKED_MAX;
+use super::parked::{Wait, PARKED_MAX};
 use super::slow::Work;
 use super::touching::{self, Touching};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
@@ -27,7 +27,7 @@ use crate::notices::NOTES;
 use crate::payload::{self, Limits};
 use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Parking, Txn, View, SEED_STEP};
+use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, View, SEED_STEP};
 use rangekv_model::memory::briefly;
 use rangekv_proto::{Body, EvaluatorId, RangeDescriptor, ReplySink, RequestError, StoreId};
 use std::collections::BTreeSet;
@@ -90,6 +90,10 @@ impl Replica {
         }
         if let Body::Outcome { id, term } = waiter.request.body {
             return self.tell_outcome(ctx, waiter, id, term);
+        }
+        // A batch's first step follows the `Commit` of the batch before it. Requests that have waited for that one go in between.
+        if matches!(waiter.request.body, Body::Txn(_)) && self.has_turns() {
+            self.take_turns(ctx);
         }
         self.admit(ctx, waiter, false);
     }
@@ -373,10 +377,9 @@ impl Replica {
         if !cleared.is_empty() {
             return self.propose_clear(ctx, waiter, reply, &cleared, latest_ms);
         }
-        match parking.filter(|_| writes.is_empty()) {
-            Some(Parking::Leave(name)) => lead.parked.leave(&name),
-            Some(wait) => return self.park(ctx, waiter, wait, &model.named(&command)),
-            None => {}
+        let parking = parking.filter(|_| writes.is_empty());
+        if let Some(wait) = parking.and_then(|it| lead.parked.decide(it)) {
+            return self.park(ctx, waiter, wait, &model.named(&command));
         }
         let written = Written::new(writes, &**model, Limits::of(ctx.config));
         if let Written::InChunks(chunks) = &written {
@@ -401,22 +404,13 @@ impl Replica {
     }
 
     /// Lets a request that has found nothing wait for a write to one of `units`.
-    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Parking, units: &[Bytes]) {
-        let Parking::Wait {
-            name,
-            waited_ms,
-            line,
-        } = wait
-        else {
-            unreachable!("a request that leaves is answered");
-        };
+    fn park(&mut self, ctx: &Ctx<'_>, waiter: Waiter, wait: Wait, units: &[Bytes]) {
         let lead = self.lead.as_mut().expect("only a leader evaluates");
         if lead.parked.len() >= PARKED_MAX {
             return self.refuse_crowded(waiter, PARKED_MAX);
         }
         let units = units.iter().map(|unit| watch::hash(unit));
-        lead.parked
-            .wait(waiter, (name, waited_ms, line), units, ctx.now.mono_ns);
+        lead.parked.wait(waiter, wait, units, ctx.now.mono_ns);
     }
 
     /// Refuses a request whose evaluation `does` something to `what`, outside this range. Nothing of it takes effect.

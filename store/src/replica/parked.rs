@@ -5,6 +5,9 @@
 //! waited longest for the unit. If that takes an element and leaves others, its own write wakes the next one. Requests may
 //! stand in several [lines](Line) for a unit, as consumers of different groups of a stream do. Then one is woken in each.
 //!
+//! A woken client needs a round trip to take its element. Meanwhile the element is *promised*: a new request waits behind it, and is
+//! woken by that client's write. So a client that pushes an element and then waits does not take it from those who were there before.
+//!
 //! A client may wait in several ranges. When one of them has woken it, its door [leaves](Parked::leave) the others. If one of
 //! those has just woken it as well, it wakes the next client instead.
 //!
@@ -12,18 +15,25 @@
 //! another range.
 
 use super::{Lead, Waiter};
+use crate::watch;
 use bytes::Bytes;
-use rangekv_model::eval::{Line, WOKEN};
+use rangekv_model::eval::{Line, Parking, WOKEN};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A request waits so long, ns.
 const WAITS_NS: u64 = 1_000_000_000;
+
+/// All promises end once in so many ns. Their clients may be gone.
+const PROMISES_NS: u64 = 500_000_000;
 
 /// Requests that wait in one range, at most.
 pub(super) const PARKED_MAX: usize = 1 << 16;
 
 /// When the client began to wait, in ns, and a number that no other request has.
 type Turn = (u64, u64);
+
+/// A wait's name, for how many milliseconds its client has waited before, and its line.
+pub(super) type Wait = (Bytes, u64, Line);
 
 /// A request that waits.
 struct Sleeper {
@@ -47,14 +57,45 @@ pub(super) struct Parked {
     since_ns: VecDeque<(u64, Turn)>,
     /// `woken.1` has those of the second before.
     woken: (Woken, Woken),
+    /// How many of the last writes in a row have woken somebody, by the unit's hash and the line. A promise ends with a write that
+    /// wakes nobody, or after [`PROMISES_NS`].
+    promises: BTreeMap<(u64, Line), u64>,
+    promised_ns: u64,
     turned_ns: u64,
     last: u64,
 }
 
 impl Parked {
-    /// Whether nobody waits.
+    /// Whether nobody waits, and nothing is promised.
     pub fn is_empty(&self) -> bool {
-        self.waiters.is_empty()
+        self.waiters.is_empty() && self.promises.is_empty()
+    }
+
+    /// Takes in what an evaluation has asked for. Returns the wait, unless the request is to be answered now.
+    pub fn decide(&mut self, parking: Parking) -> Option<Wait> {
+        match parking {
+            Parking::Leave(name) => {
+                self.leave(&name);
+                None
+            }
+            Parking::Wait {
+                name,
+                waited_ms,
+                line,
+                found,
+            } => self
+                .are_promised(&found, line)
+                .then_some((name, waited_ms, line)),
+        }
+    }
+
+    /// Whether clients of this line that have come before will take so many elements of these units.
+    fn are_promised(&self, found: &[(Bytes, u64)], line: Line) -> bool {
+        found.iter().all(|(unit, size)| {
+            let place = (watch::hash(unit), line);
+            let promised = self.promises.get(&place);
+            promised.is_some_and(|count| count >= size || self.units.contains_key(&place))
+        })
     }
 
     /// How many requests wait.
@@ -66,7 +107,7 @@ impl Parked {
     pub fn wait(
         &mut self,
         waiter: Waiter,
-        (name, waited_ms, line): (Bytes, u64, Line),
+        (name, waited_ms, line): Wait,
         units: impl Iterator<Item = u64>,
         now_ns: u64,
     ) {
@@ -107,7 +148,9 @@ impl Parked {
     pub fn wake(&mut self, units: impl Iterator<Item = u64>) {
         for unit in units {
             let lines = (unit, Line::All)..=(unit, Line::One(u64::MAX));
-            let lines: Vec<_> = self.units.range(lines).map(|(line, _)| *line).collect();
+            let promised = self.promises.range(lines.clone()).map(|(line, _)| *line);
+            let waiting = self.units.range(lines).map(|(line, _)| *line);
+            let lines: BTreeSet<_> = waiting.chain(promised).collect();
             lines.into_iter().for_each(|line| self.wake_line(line));
         }
         if self.waiters.is_empty() {
@@ -127,6 +170,11 @@ impl Parked {
         let most = if line == Line::All { usize::MAX } else { 1 };
         let queue = self.units.get(&place).into_iter().flatten();
         let turns: Vec<Turn> = queue.take(most).copied().collect();
+        if turns.is_empty() {
+            self.promises.remove(&place);
+        } else if line != Line::All {
+            *self.promises.entry(place).or_default() += 1;
+        }
         for turn in turns {
             let Some(sleeper) = self.take(turn) else {
                 continue;
@@ -160,6 +208,13 @@ impl Parked {
             if let Some(sleeper) = self.take(turn) {
                 sleeper.waiter.complete(Ok(Bytes::from_static(b":0\r\n")));
             }
+        }
+        if now_ns >= self.promised_ns + PROMISES_NS || self.promises.is_empty() {
+            self.promised_ns = now_ns;
+            // Those who have waited behind a promise find out whether it was kept.
+            let promised = std::mem::take(&mut self.promises).into_keys();
+            promised.for_each(|place| self.wake_line(place));
+            self.promises.clear();
         }
         if now_ns >= self.turned_ns + WAITS_NS {
             self.turned_ns = now_ns;
@@ -266,6 +321,7 @@ mod tests {
         assert_eq!(world.answers(), []);
         world.parked.wake([7].into_iter());
         assert_eq!(world.answers(), [(1, 1), (6, 1)]);
+        world.parked.wake([7].into_iter());
         assert!(world.parked.is_empty() && world.parked.units.is_empty());
         assert!(world.parked.names.is_empty());
     }
@@ -284,6 +340,28 @@ mod tests {
         assert_eq!(world.answers(), [(3, 1)], "the element is still there");
         world.parked.leave(&name(1));
         assert_eq!(world.answers(), []);
+    }
+
+    #[test]
+    fn a_new_client_waits_behind_those_who_were_woken() {
+        let (mut world, unit) = (world(), Bytes::from("q"));
+        let hash = watch::hash(&unit);
+        let waits = |world: &World, size| world.parked.are_promised(&[(unit.clone(), size)], TAKES);
+        assert!(!waits(&world, 1));
+        world.wait(1, 0, TAKES, &[hash], 0);
+        world.wait(2, 0, TAKES, &[hash], 0);
+        world.parked.wake([hash].into_iter());
+        assert!(
+            waits(&world, 1) && waits(&world, 5),
+            "the second is before it"
+        );
+        world.parked.wake([hash].into_iter());
+        assert!(waits(&world, 2) && !waits(&world, 3));
+        world.wait(3, 0, TAKES, &[hash], 0);
+        // Neither takes its element.
+        world.parked.tick(PROMISES_NS);
+        assert_eq!(world.answers(), [(1, 1), (2, 1), (3, 1)]);
+        assert!(!waits(&world, 1));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! ahead T1 a term            addresses the participant to the next term; also version
 //! prepare T1 a: set a 1, get b
 //! step T1 a: get a           the next step of the participant
+//! trial T1 a 1: get a, ?incr b   a trial that keeps one earlier command; `?` = dry
 //! reserve T1 a: a! b         a step without commands; `!` = to write
 //! queue T1 a: a!             the same, and waits
 //! commit T1 a                also abort, probe, forget, release; to the present leader
@@ -51,6 +52,8 @@ pub fn show(reply: Bytes) -> String {
     match reply.kind.expect("an answer") {
         Answer::Yes(r) => format!("yes {}", list(&r.replies)),
         Answer::No(r) => format!("no {}", list(&r.replies)),
+        Answer::Tried(r) if r.refused.is_empty() => format!("tried {}", list(&r.replies)),
+        Answer::Tried(r) => format!("tried {}, refused {:?}", list(&r.replies), r.refused),
         Answer::Locked(unit) => format!("locked: {}", text(&unit)),
         Answer::Gone(why) => format!("gone: {why}"),
         Answer::Done(remote_units) if remote_units.units.is_empty() => "done".into(),
@@ -157,18 +160,19 @@ impl Cluster {
         let (address, store, steps) = txn.participants.get_mut(anchor).expect("one of its parts");
         let commands = txn::Commands {
             evaluator: EvaluatorId::REDIS.0.into(),
-            commands: rest.iter().map(|c| c.to_string().into()).collect(),
+            commands: rest.iter().map(|c| c.replace('?', "").into()).collect(),
         };
         let units: Vec<Bytes> = rest.iter().map(|unit| unit.to_string().into()).collect();
         let anchor = address.anchor.clone();
         let number_of_step = *steps;
-        *steps += u32::from(matches!(verb, "step" | "reserve" | "queue"));
+        *steps += u32::from(matches!(verb, "step" | "trial" | "reserve" | "queue"));
         let step = |commands, reserve, wait| {
             Kind::Step(txn::Step {
                 commands,
                 number: number_of_step,
                 reserve,
                 wait,
+                trial: None,
             })
         };
         let reserve = || {
@@ -190,8 +194,15 @@ impl Cluster {
                 head: Some(all[0].clone()),
                 steps: number_of_step,
                 anchor,
+                ..txn::Prepare::default()
             }),
             "step" => step(Some(commands), Vec::new(), false),
+            "trial" => Kind::Step(txn::Step {
+                commands: Some(commands),
+                number: number_of_step,
+                trial: Some(trial(words[3], &rest)),
+                ..txn::Step::default()
+            }),
             "reserve" => step(None, reserve(), false),
             "queue" => step(None, reserve(), true),
             "release" => Kind::Release(txn::Release {}),
@@ -240,10 +251,21 @@ impl Cluster {
     }
 }
 
+fn trial(keep: &str, commands: &[&str]) -> txn::Trial {
+    let dry = (0..)
+        .zip(commands)
+        .filter(|(_, command)| command.starts_with('?'));
+    txn::Trial {
+        keep: keep.parse().expect("a number of commands"),
+        dry: dry.map(|(index, _)| index).collect(),
+    }
+}
+
 /// Whether a line of a script is about a transaction.
 pub fn is_verb(word: &str) -> bool {
     let verbs = [
-        "prepare", "step", "reserve", "queue", "release", "commit", "abort", "probe", "forget",
+        "prepare", "step", "trial", "reserve", "queue", "release", "commit", "abort", "probe",
+        "forget",
     ];
     verbs.contains(&word)
 }

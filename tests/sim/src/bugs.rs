@@ -11,7 +11,8 @@ thread_local! {
 
 /// Bugs that only runs with items ([`crate::workloads::items`]) can find.
 #[cfg(feature = "planted-bugs")]
-pub const OF_ITEMS: [&str; 3] = [
+pub const OF_ITEMS: [&str; 4] = [
+    "refused_member_writes",
     "condition_below_overlay",
     "token_forgotten",
     "single_write_repeated",

@@ -184,6 +184,14 @@ pub struct Counts {
     pub merges: u64,
     /// Ranges absorbed by merges, counted on each store.
     pub absorbed: u64,
+    /// Transactions that doors have sent to homes.
+    pub forwarded: u64,
+    /// Of these, those whose receipts were asked.
+    pub fenced: u64,
+    /// Batches of homes,
+    pub batches: u64,
+    /// and their members.
+    pub members: u64,
     /// Writes that had taken effect although their leader was lost, and whose replies were found out.
     pub found_done: u64,
     /// Writes that were sent again because they had not taken effect.
@@ -284,6 +292,8 @@ pub struct Cluster {
     pub(crate) changed: Vec<Changed>,
     /// Heartbeats that have arrived and wait for a reply: node, token and content.
     pub(crate) heartbeats_due: Vec<(usize, u64, Bytes)>,
+    /// The same of transactions for homes.
+    pub(crate) forwarded_due: Vec<(usize, u64, Bytes)>,
 }
 
 /// The front door's settings. In one seed of three, even the shortest values are treated as large.
@@ -396,6 +406,7 @@ impl Cluster {
             trace,
             changed: Vec::new(),
             heartbeats_due: Vec::new(),
+            forwarded_due: Vec::new(),
             rng: stream(seed, "happenings"),
             faults,
         };
@@ -498,6 +509,7 @@ impl Cluster {
                     self.heartbeat(node, token, heartbeat)?;
                 }
             }
+            self.take_in_forwarded()?;
         }
         Ok(())
     }
@@ -577,7 +589,7 @@ impl Cluster {
                 ..
             } => self.doorbell(connection, generation)?,
             Event::Stream { from, to, stream } => self.turn(from, to, stream),
-            Event::Look { node, incarnation } => self.look(node, incarnation),
+            Event::Look { node, incarnation } => self.look(node, incarnation)?,
             Event::Timer { client } => {
                 if let Some(step) = self.clients[client].on_timer(now) {
                     self.step(client, step)?;

@@ -8,6 +8,7 @@ use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::finisher::{answered, asked};
 use crate::placement::NO_CONNECTION;
 use crate::workloads::once::{Doing, NO_SESSION};
+use crate::world::home::{self, HOME};
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ use rangekv_router::cache::SharedCache;
 use rangekv_router::doubt::WriteNames;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::finisher::Finisher;
+use rangekv_router::txn::home::Home;
 use rangekv_router::txn::run::Io;
 use rangekv_router::txn::{is_finishers, Transactions};
 use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
@@ -49,6 +51,9 @@ pub(crate) struct DoorCall {
     pub stream: u64,
 }
 
+/// A call that a process makes: to which store, and under which token.
+pub(crate) type Sent = (StoreId, PeerCall, u64);
+
 /// Connects the sessions of a store with all stores.
 pub struct Gateway {
     me: StoreId,
@@ -61,7 +66,7 @@ pub struct Gateway {
 #[derive(Default)]
 struct GatewayState {
     now: Now,
-    sent: Vec<(StoreId, Request, u64)>,
+    sent: Vec<Sent>,
     route_wanted: bool,
     local_reads: u64,
     uploaded_chunks: u64,
@@ -82,7 +87,18 @@ impl Stores for Gateway {
                 state.downloads += u64::from(command.args[0][..] == *Internal::Seal.name());
             }
         }
-        state.sent.push((store, request, token));
+        state.sent.push((store, request.into(), token));
+    }
+
+    fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
+        match call {
+            PeerCall::Range(request) => self.send(store, request, sink, token),
+            call => self.state.lock().sent.push((store, call, token)),
+        }
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.shared.cluster_version()
     }
 
     fn read_local(
@@ -151,6 +167,9 @@ pub struct Front {
     pub cache: Arc<SharedCache>,
     /// Requests that clients have left to this process.
     pub(crate) doing: Vec<Doing>,
+    home: Home,
+    /// What the home has answered.
+    pub(crate) home_answers: Arc<home::Answers>,
     gateway: Arc<Gateway>,
     routes_generation: Option<u64>,
 }
@@ -172,6 +191,8 @@ impl Front {
         let door = Door::new(config, cache.clone(), transactions.clone(), process);
         Front {
             door: Arc::new(door),
+            home: home::new(transactions.clone()),
+            home_answers: Arc::default(),
             transactions,
             cache,
             doing: Vec::new(),
@@ -208,7 +229,7 @@ impl Front {
         &mut self,
         now: Now,
         input: impl FnOnce(&mut Vec<Doing>, Io<'_>),
-    ) -> Vec<(StoreId, Request, u64)> {
+    ) -> Vec<Sent> {
         let sink: Arc<dyn ReplySink> = Arc::new(Nobody);
         self.gateway.state.lock().now = now;
         let io = Io {
@@ -220,12 +241,26 @@ impl Front {
         std::mem::take(&mut self.gateway.state.lock().sent)
     }
 
+    /// Passes an input to the home, and lets it do what is due. Returns the requests that it sends.
+    pub(crate) fn at_home(&mut self, now: Now, input: impl FnOnce(&mut Home, Io<'_>)) -> Vec<Sent> {
+        let sink: Arc<dyn ReplySink> = Arc::new(Nobody);
+        self.gateway.state.lock().now = now;
+        let io = Io {
+            now_ms: now.mono_ns / MS,
+            stores: &*self.gateway,
+            sink: &sink,
+        };
+        input(&mut self.home, io);
+        self.home.on_timer(io);
+        std::mem::take(&mut self.gateway.state.lock().sent)
+    }
+
     /// Passes an input to the part of transactions that belongs to no session. Returns the requests that it sends.
     pub(crate) fn finish(
         &self,
         now: Now,
         input: impl FnOnce(&Finisher, u64, &dyn Stores),
-    ) -> Vec<(StoreId, Request, u64)> {
+    ) -> Vec<Sent> {
         let gateway = &*self.gateway;
         gateway.state.lock().now = now;
         input(&self.transactions.finisher, now.mono_ns / MS, gateway);
@@ -290,6 +325,12 @@ impl Cluster {
             return;
         };
         let names = process.front.transactions.names.clone();
+        let metrics = &process.front.transactions.metrics;
+        let counts = &mut self.counts;
+        counts.forwarded += metrics.forwarded.load(Ordering::Relaxed);
+        counts.fenced += metrics.fenced.load(Ordering::Relaxed);
+        counts.batches += metrics.batches.load(Ordering::Relaxed);
+        counts.members += metrics.members.load(Ordering::Relaxed);
         self.count_found(&names);
     }
 
@@ -314,7 +355,7 @@ impl Cluster {
         })
     }
 
-    fn send_for_session(&mut self, connection: usize, store: StoreId, request: Request, own: u64) {
+    fn send_for_session(&mut self, connection: usize, store: StoreId, request: PeerCall, own: u64) {
         let c = &self.connections[connection];
         if is_finishers(own) {
             return self.send_for_finisher(c.node, store, request, own);
@@ -329,14 +370,11 @@ impl Cluster {
         };
         trace!(
             self,
-            "connection {connection} at n{} asks s{store} ({own}) range {} version {} term {} {}",
+            "connection {connection} at n{} asks s{store} ({own}) {}",
             call.node,
-            request.range,
-            request.version,
-            request.term,
-            asked(&request.body)
+            asked(&request)
         );
-        self.send_from(call, store, request.into());
+        self.send_from(call, store, request);
     }
 
     /// Sends what a store asks: to itself, or onto a stream.
@@ -382,6 +420,9 @@ impl Cluster {
         if call.connection == NO_CONNECTION {
             return self.placement_hears(call, response);
         }
+        if call.connection == HOME {
+            return self.home_hears(call, &response);
+        }
         if call.connection == NO_SESSION {
             self.door_hears(call, response);
             return Ok(());
@@ -403,9 +444,9 @@ impl Cluster {
     }
 
     /// A store checks for changes of its own routes, and for routes that a session needs.
-    pub(crate) fn look(&mut self, node: usize, incarnation: u64) {
+    pub(crate) fn look(&mut self, node: usize, incarnation: u64) -> Result<(), String> {
         let Some(process) = self.running(node, incarnation) else {
-            return;
+            return Ok(());
         };
         let front = &mut process.front;
         let generation = front.gateway.shared.routes_generation();
@@ -429,6 +470,7 @@ impl Cluster {
         self.finish_transactions(node);
         self.look_at_transactions(node);
         self.schedule.after(LOOK, Event::Look { node, incarnation });
+        self.at_home(node, |_, _| {})
     }
 
     /// Takes over the routes of all stores that can be reached.

@@ -2,11 +2,11 @@
 //! simulation.
 
 use crate::cluster::{trace, Cluster};
-use crate::door::DoorCall;
+use crate::door::{DoorCall, Sent};
 use crate::placement::NO_CONNECTION;
 use prost::Message;
-use rangekv_proto::internal::{TxnReply, TxnRequest};
-use rangekv_proto::{Body, Orphan, Request, Response, StoreId};
+use rangekv_proto::internal::{HomeRequest, TxnReply, TxnRequest};
+use rangekv_proto::{Body, Orphan, PeerCall, Response, StoreId};
 
 impl Cluster {
     /// Lets a store's finisher do what is due.
@@ -51,7 +51,7 @@ impl Cluster {
         self.send_all_for_finisher(node, sent);
     }
 
-    fn send_all_for_finisher(&mut self, node: usize, sent: Vec<(StoreId, Request, u64)>) {
+    fn send_all_for_finisher(&mut self, node: usize, sent: Vec<Sent>) {
         for (store, request, token) in sent {
             self.send_for_finisher(node, store, request, token);
         }
@@ -62,15 +62,13 @@ impl Cluster {
         &mut self,
         node: usize,
         store: StoreId,
-        request: Request,
+        request: PeerCall,
         token: u64,
     ) {
         trace!(
             self,
-            "finisher of n{node} asks s{store} ({token}) range {} version {}: {}",
-            request.range,
-            request.version,
-            asked(&request.body)
+            "finisher of n{node} asks s{store} ({token}) {}",
+            asked(&request)
         );
         let call = DoorCall {
             node,
@@ -80,12 +78,27 @@ impl Cluster {
             at: node,
             stream: 0,
         };
-        self.send_from(call, store, request.into());
+        self.send_from(call, store, request);
     }
 }
 
-/// A message about a transaction or a named write, for a trace; empty for other requests.
-pub(crate) fn asked(body: &Body) -> String {
+/// A call, for a trace.
+pub(crate) fn asked(call: &PeerCall) -> String {
+    match call {
+        PeerCall::Range(request) => {
+            let (range, version, term) = (request.range, request.version, request.term);
+            format!(
+                "range {range} version {version} term {term} {}",
+                about(&request.body)
+            )
+        }
+        PeerCall::Home(request) => format!("{:?}", HomeRequest::decode(request.clone())),
+        PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => String::new(),
+    }
+}
+
+/// A message about a transaction or a named write; empty for other requests.
+fn about(body: &Body) -> String {
     match body {
         Body::Txn(message) => TxnRequest::decode(message.clone())
             .map(|request| format!("{:?} {:?}", request.attempt, request.kind))

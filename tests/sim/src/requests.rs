@@ -119,6 +119,7 @@ impl Cluster {
                 self.arm(node);
             }
             PeerCall::Heartbeat(heartbeat) => self.heartbeats_due.push((node, token, heartbeat)),
+            PeerCall::Home(request) => self.forwarded_due.push((node, token, request)),
             PeerCall::PubSub(_) => unreachable!("sessions of the simulation know no other nodes"),
         }
     }

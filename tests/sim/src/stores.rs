@@ -27,8 +27,7 @@ impl Cluster {
         let incarnation = self.nodes[node].incarnation;
         self.note(3, node, incarnation);
         self.arm(node);
-        self.look(node, incarnation);
-        Ok(())
+        self.look(node, incarnation)
     }
 
     /// Adds an event to a store's mailbox, if its process runs.

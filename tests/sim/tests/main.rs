@@ -209,6 +209,13 @@ fn a_hundred_seeds_of_cross_range_keys() {
             sum(|r| r.counts.orphans),
             50,
         ),
+        ("transactions for homes", sum(|r| r.counts.forwarded), 2_000),
+        (
+            "members that shared a batch",
+            sum(|r| r.counts.members - r.counts.batches),
+            300,
+        ),
+        ("receipts that were asked", sum(|r| r.counts.fenced), 30),
         ("crashes", sum(|r| r.counts.crashes), 100),
         ("splits", sum(|r| r.counts.splits), 30),
         ("merges", sum(|r| r.counts.merges), 30),

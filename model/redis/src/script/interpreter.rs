@@ -120,6 +120,8 @@ struct Now {
     loading: Cell<Option<(u64, u64)>>,
     /// See [`Start::slow`].
     slow: Cell<Option<Since>>,
+    /// See [`Start::is_speculative`].
+    is_speculative: Cell<bool>,
     resp3: Cell<bool>,
     /// State of the random numbers, 48 bits.
     random: Cell<u64>,
@@ -221,8 +223,10 @@ pub fn wait<T>(pause: impl FnOnce() -> T) -> T {
     let now = NOW.with(Rc::clone);
     let (steps, resp3, random) = (now.steps.get(), now.resp3.get(), now.random.get());
     let (slow, worked) = (now.slow.get(), now.worked.get());
+    let is_speculative = now.is_speculative.get();
     let result = pause();
     now.begin(steps, slow);
+    now.is_speculative.set(is_speculative);
     now.worked.set(worked);
     now.resp3.set(resp3);
     now.random.set(random);
@@ -250,6 +254,8 @@ pub struct Start<'a> {
     /// Since when `SCRIPT KILL` ends the script; `None` = it is short, and is left alone.
     pub slow: Option<Since>,
     pub seed: u64,
+    /// Its replies may be guesses. It is [given up](give_up) before it writes to the node's log.
+    pub is_speculative: bool,
 }
 
 /// Runs a script or function on this thread's interpreter.
@@ -363,6 +369,7 @@ impl Now {
         self.stopwatch.take();
         self.loading.set(None);
         self.slow.set(slow);
+        self.is_speculative.set(false);
         self.resp3.set(false);
     }
 }
@@ -529,6 +536,7 @@ impl Interpreter {
         host: &mut dyn Host,
     ) -> mlua::Result<Bytes> {
         self.begin(start.steps, start.slow)?;
+        self.now.is_speculative.set(start.is_speculative);
         let script = match code.function {
             None => self.compile(code.source),
             Some(name) => self.function(code, name, host)?,
@@ -721,7 +729,12 @@ fn natives(lua: &Lua, now: &Rc<Now>, json: &Rc<Cell<json::Settings>>) -> mlua::R
         }
     };
     natives.raw_set("error_text", lua.create_function(error_text)?)?;
-    let log = |_: &Lua, (level, text): (f64, LuaString)| {
+    let of = now.clone();
+    let log = move |_: &Lua, (level, text): (f64, LuaString)| {
+        let is_written = level >= 2.0 || tracing::enabled!(tracing::Level::DEBUG);
+        if is_written && of.is_speculative.get() {
+            give_up();
+        }
         let text = text.as_bytes();
         let text = String::from_utf8_lossy(&text[..text.len().min(LOGGED_MAX)]);
         // A line end would let a script write what looks like a line of the node.

@@ -602,6 +602,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         steps,
         slow: slow.as_ref().map(|slow| slow.0),
         seed: context.seed,
+        is_speculative: false,
     };
     let code = asked.code(call.name.ends_with("_ro"));
     let ended = on_own_stack(|| interpreter::run(code, start, &mut host));
@@ -654,6 +655,7 @@ pub struct Rerun {
     now_us: u64,
     seed: u64,
     is_monitored: bool,
+    is_speculative: bool,
 }
 
 /// One try of a [`Rerun`]: the replies to the commands that the script has called so far.
@@ -716,6 +718,16 @@ impl Rerun {
             now_us,
             seed,
             is_monitored: false,
+            is_speculative: false,
+        }
+    }
+
+    /// Says whether the replies may be guesses. Then they come at once, and the script's steps are bounded for its whole run. It
+    /// [is slow](Progress::IsSlow) instead of writing to the node's log.
+    pub fn speculative(self, is_speculative: bool) -> Self {
+        Rerun {
+            is_speculative,
+            ..self
         }
     }
 
@@ -755,7 +767,7 @@ impl Rerun {
             ));
         }
         // Many scripts may queue for the keys of their first command. They would take all places.
-        if all.is_empty() {
+        if all.is_empty() && !self.is_speculative {
             return self.run(all, is_offloaded, slow, None);
         }
         let script = || {
@@ -803,7 +815,7 @@ impl Rerun {
             ),
             replies: replies.iter(),
             pause,
-            steps,
+            steps: (!self.is_speculative).then_some(steps),
             next: None,
         };
         let start = Start {
@@ -813,6 +825,7 @@ impl Rerun {
             steps,
             slow,
             seed: self.seed,
+            is_speculative: self.is_speculative,
         };
         let code = asked.code(self.is_read_only);
         let run = || rangekv_model::eval::attempt(|| interpreter::run(code, start, &mut host));
@@ -839,8 +852,8 @@ struct Replayed<'a> {
     own: Own,
     replies: std::slice::Iter<'a, Bytes>,
     pause: Option<&'a Pause>,
-    /// What the script may take between two commands on keys.
-    steps: u64,
+    /// What the script may take between two commands on keys; `None` = it gets no more than it began with.
+    steps: Option<u64>,
     next: Option<Progress>,
 }
 
@@ -850,7 +863,7 @@ impl Host for Replayed<'_> {
         if let Ok(reply) = self.own.answer(&args, protocol) {
             return reply;
         }
-        interpreter::allow(self.steps);
+        self.steps.into_iter().for_each(interpreter::allow);
         if let Some(reply) = self.replies.next() {
             return reply.clone();
         }

@@ -205,7 +205,7 @@ pub fn read_keys(spec: &Spec, db: u8, args: &[Bytes]) -> Vec<Bytes> {
     }
     let is_read = |n: usize| match use_of(spec, args, n) {
         LOOKS => !spec.flags.contains(Flags::CONTAINER),
-        other => matches!(other, READS | CACHES),
+        other => matches!(other, READS | CACHES | MERGES),
     };
     let keys = spec::record_keys(spec, db, args).into_iter().enumerate();
     let mut keys: Vec<Bytes> = keys

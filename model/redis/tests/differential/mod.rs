@@ -226,7 +226,7 @@ fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Opti
         let same = same_reply(command, &ours, &theirs)
             && (!is_ordered || same_order(&ours, &theirs))
             || sorted() && same_but_for_zeros(command, &ours, &theirs);
-        if !same && is_later_by_the_clock(command, &commands[..index], &theirs) {
+        if !same && is_later_by_the_clock(command, &commands[..index], [&ours, &theirs]) {
             return None;
         }
         if !same {
@@ -241,16 +241,21 @@ fn compare(server: &mut Server, setting: &Setting, commands: &[Command]) -> Opti
     compare_what_is_left(server, &mut model, sorted)
 }
 
-/// Whether Redis may have taken an `EXPIRE … GT` only because its clock has moved since an earlier command set the same time.
-fn is_later_by_the_clock(command: &[Bytes], earlier: &[Command], theirs: &[u8]) -> bool {
+/// Whether Redis or the model may have taken an `EXPIRE … GT` only because its clock has moved since an earlier command set the
+/// same time, in either unit.
+fn is_later_by_the_clock(command: &[Bytes], earlier: &[Command], replies: [&[u8]; 2]) -> bool {
     let [name, _, time, options @ ..] = command else {
         return false;
     };
     let is = |word: &Bytes, wanted: &str| word.eq_ignore_ascii_case(wanted.as_bytes());
+    let is_same = |word: &Bytes| {
+        let is_in_ms = |ms: &Bytes, seconds: &Bytes| ms.strip_suffix(b"000") == Some(seconds);
+        word == time || is_in_ms(word, time) || is_in_ms(time, word)
+    };
     (is(name, "expire") || is(name, "pexpire"))
         && options.iter().any(|option| is(option, "gt"))
-        && theirs == b":1\r\n"
-        && earlier.iter().any(|command| command.contains(time))
+        && matches!(replies, [b":0\r\n", b":1\r\n"] | [b":1\r\n", b":0\r\n"])
+        && earlier.iter().flatten().any(is_same)
 }
 
 /// Compares all keys and what they hold.

@@ -92,6 +92,8 @@ pub struct Execution {
     unreported: Vec<Bytes>,
     /// It is not part of an `EXEC`.
     is_alone: bool,
+    /// The replies to its pieces may be guesses.
+    is_speculative: bool,
     /// What follows the replies to the pieces.
     pub(super) then: Then,
     gather: Option<Box<Gather>>,
@@ -144,6 +146,7 @@ impl Execution {
             },
             args,
             is_alone,
+            is_speculative: false,
             then: Execution::begin,
             gather: None,
             fetched: BTreeMap::new(),
@@ -157,6 +160,12 @@ impl Execution {
     /// Sends the command whole to the range of its first key, whatever its plan is.
     pub(super) fn in_one_range(mut self) -> Self {
         self.then = |this, _, _| this.whole();
+        self
+    }
+
+    /// Says that the replies to its pieces may be guesses.
+    pub(super) fn speculative(mut self) -> Self {
+        self.is_speculative = true;
         self
     }
 
@@ -287,7 +296,10 @@ impl Execution {
 
     fn done(&mut self, replies: Vec<Bytes>, _: &Routes) -> Round {
         let error = replies.into_iter().find(|reply| parse::is_error(reply));
-        debug_assert!(error.is_none(), "in the last round: {error:?}");
+        debug_assert!(
+            error.is_none() || self.is_speculative,
+            "in the last round: {error:?}"
+        );
         Round::Reply(error.or(self.reply.take()).unwrap_or_else(unreadable))
     }
 
@@ -312,7 +324,9 @@ impl Execution {
         let Origin { unix_us, seed, .. } = self.origin;
         let args = self.args.clone();
         let rerun = Rerun::new(self.protocol, self.db, args, unix_us, seed);
-        let rerun = rerun.monitored(self.origin.is_monitored);
+        let rerun = rerun
+            .monitored(self.origin.is_monitored)
+            .speculative(self.is_speculative);
         self.script = Some(Box::new(Script {
             rerun,
             replies: Replies::default(),
@@ -366,7 +380,10 @@ impl Execution {
                 (script.inquires, script.is_offloaded) = (true, false);
                 return Round::Inquire(protocol, args);
             }
-            script.current = Some(Execution::new(protocol, db, spec, args, false, self.origin));
+            script.current = Some(Execution {
+                is_speculative: self.is_speculative,
+                ..Execution::new(protocol, db, spec, args, false, self.origin)
+            });
         }
     }
 

@@ -7,9 +7,12 @@
 //! Commands that only read hold nothing. Each range answers with a stamp, as for `WATCH`. Then all ranges say whether their
 //! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
 //! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
+//!
+//! [`member`] has what the commands need to be part of a batch, at their own door or at a home.
 
 mod ends;
 pub mod execution;
+pub mod member;
 mod streams;
 mod wait;
 mod watch;
@@ -23,6 +26,7 @@ use crate::session::commands::scripting::Inquiry;
 use crate::session::Door;
 use bytes::Bytes;
 use execution::{Execution, Piece, Round};
+use rangekv_model::eval::SEED_STEP;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, with_author, Command, Protocol};
 use rangekv_model_redis::exec;
@@ -33,14 +37,14 @@ use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Next, Vote, Work, LOOKS_MAX};
+use rangekv_router::txn::work::{Ask, Forwarded, Name, Next, Vote, Work, LOOKS_MAX};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// See the module's documentation.
 pub struct Commands {
-    /// Answers what scripts ask about this node.
-    door: Arc<Door>,
+    /// Answers what scripts ask about this node. A home has none.
+    door: Option<Arc<Door>>,
     protocol: Protocol,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
@@ -52,6 +56,8 @@ pub struct Commands {
     reads: bool,
     // Of the current try:
     looks: bool,
+    /// It runs as a [member](member) of a batch.
+    is_member: bool,
     /// The first command that has not sent its last pieces.
     at: usize,
     /// Commands with pieces in the current round.
@@ -92,13 +98,23 @@ enum SentAs {
     Alone,
     /// Between `MULTI` and `EXEC`.
     Exec,
-    /// As a pipeline. They run together only for speed, so the transaction [gives way](Work::gives_way) to all obstacles. Scripts
-    /// run whole in the range of their declared keys.
-    Batch { has_scripts: bool },
+    /// As a pipeline. They run together only for speed, so none of them may fail for another.
+    Pipeline(Scripts),
 }
 
-/// A command of a [batch](Commands::batch).
-pub struct Member {
+/// Where the scripts of a [pipeline](Commands::pipeline) run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scripts {
+    /// There are none. The transaction [gives way](Work::gives_way) to all obstacles.
+    None,
+    /// Whole, in the ranges of their declared keys. The transaction gives way as well.
+    InRanges,
+    /// At the coordinator, on guessed replies. The commands must be the member of a batch.
+    Guessed,
+}
+
+/// A command of a [pipeline](Commands::pipeline).
+pub struct Pipelined {
     /// The connection's protocol when the command was read.
     pub protocol: Protocol,
     /// Its database.
@@ -111,6 +127,8 @@ pub struct Member {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// A member asks first whether its watched keys are unchanged.
+    Watching,
     Commands,
     Confirming,
     Committing,
@@ -155,7 +173,7 @@ impl Commands {
     ) -> Self {
         let one = One::new(protocol, db, Some(spec), args, origin);
         Commands::new(
-            door,
+            Some(door),
             protocol,
             Vec::new(),
             vec![one],
@@ -193,7 +211,7 @@ impl Commands {
         let commands = exec::commands(args)?.into_iter().map(one).collect();
         let author = origin.author;
         Some(Commands::new(
-            door,
+            Some(door),
             protocol,
             watched,
             commands,
@@ -203,25 +221,36 @@ impl Commands {
     }
 
     /// Pipelined commands, which take effect in their order. The reply is an array of theirs.
-    pub fn batch(door: Arc<Door>, members: Vec<Member>, origin: Origin) -> Self {
-        let has_scripts = members
-            .iter()
-            .any(|member| member.spec.plan == Plan::Script);
-        let one = |it: Member| One::new(it.protocol, it.db, Some(it.spec), it.args, origin);
-        let commands = members.into_iter().map(one).collect();
-        let sent_as = SentAs::Batch { has_scripts };
+    pub fn pipeline(
+        door: Arc<Door>,
+        commands: Vec<Pipelined>,
+        scripts: Scripts,
+        origin: Origin,
+    ) -> Self {
+        let one = |(count, it): (u64, Pipelined)| {
+            let seed = origin.seed.wrapping_add(count.wrapping_mul(SEED_STEP));
+            One::new(
+                it.protocol,
+                it.db,
+                Some(it.spec),
+                it.args,
+                Origin { seed, ..origin },
+            )
+        };
+        let (commands, sent_as) = ((0..).zip(commands).map(one), SentAs::Pipeline(scripts));
+        let (door, protocol) = (Some(door), Protocol::Resp2);
         Commands::new(
             door,
-            Protocol::Resp2,
+            protocol,
             Vec::new(),
-            commands,
+            commands.collect(),
             sent_as,
             origin.author,
         )
     }
 
     fn new(
-        door: Arc<Door>,
+        door: Option<Arc<Door>>,
         protocol: Protocol,
         watched: Vec<(Bytes, Bytes)>,
         commands: Vec<One>,
@@ -234,7 +263,7 @@ impl Commands {
             watched,
             reads: match sent_as {
                 // A whole script may read keys that it has not declared, and that get no stamps.
-                SentAs::Batch { has_scripts: true } => false,
+                SentAs::Pipeline(Scripts::InRanges) => false,
                 // Consumers find their queues empty most of the time.
                 SentAs::Alone if commands[0].pops() => true,
                 _ => commands.iter().all(One::reads),
@@ -243,6 +272,7 @@ impl Commands {
             sent_as,
             author,
             looks: false,
+            is_member: false,
             at: 0,
             asked: Vec::new(),
             round: Vec::new(),
@@ -253,6 +283,50 @@ impl Commands {
             inquiry: None,
             messages: Vec::new(),
         }
+    }
+
+    /// Begins a try.
+    fn reset(&mut self, looks: bool, is_member: bool) {
+        for one in &mut self.commands {
+            let execution = |spec| {
+                let args = one.args.clone();
+                let is_alone = self.sent_as == SentAs::Alone && !is_member;
+                let execution =
+                    Execution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
+                match self.sent_as {
+                    SentAs::Pipeline(Scripts::InRanges) if spec.plan == Plan::Script => {
+                        execution.in_one_range()
+                    }
+                    _ if is_member => execution.speculative(),
+                    _ => execution,
+                }
+            };
+            let before = one.execution.take();
+            one.execution = one.spec.map(execution);
+            if let (true, Some(execution), Some(before)) = (
+                bugs::active(Bug::ScriptGoesOn) && !is_member,
+                &mut one.execution,
+                before,
+            ) {
+                execution.go_on_as(before);
+            }
+            one.pieces.clear();
+            one.reply = None;
+        }
+        (self.looks, self.is_member) = (looks, is_member);
+        self.at = 0;
+        self.asked.clear();
+        self.round.clear();
+        self.seen.clear();
+        self.has_begun = false;
+        self.stage = if is_member && !self.watched.is_empty() {
+            Stage::Watching
+        } else {
+            Stage::Commands
+        };
+        self.resumes = false;
+        self.inquiry = None;
+        self.messages.clear();
     }
 
     /// Adds pieces of a command to the round.
@@ -275,7 +349,9 @@ impl Commands {
         let range = routes.lookup(unit).map(|route| route.range.id);
         let at = match self.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
-            SentAs::Batch { has_scripts: true } => None,
+            SentAs::Pipeline(Scripts::InRanges) => None,
+            // Each piece gets its own guess.
+            _ if self.is_member => None,
             _ => self.round.iter().position(|group| group.range == range),
         };
         let at = at.unwrap_or_else(|| {
@@ -337,7 +413,10 @@ impl Commands {
                     return Next::Offload;
                 }
                 Round::Inquire(protocol, args) => {
-                    let inquiry = Inquiry::new(&self.door, &args, protocol);
+                    let Some(door) = self.door.as_ref().filter(|_| !self.is_member) else {
+                        return Next::GiveWay;
+                    };
+                    let inquiry = Inquiry::new(door, &args, protocol);
                     return Next::Inquire(self.inquiry.insert(inquiry).question());
                 }
                 Round::Last(pieces) if self.looks && pieces.iter().any(Piece::writes) => {
@@ -345,13 +424,9 @@ impl Commands {
                     return Next::Again;
                 }
                 Round::Last(pieces) => self.add(at, pieces, routes),
-                Round::More(_)
-                    if self.looks
-                        && one
-                            .execution
-                            .as_ref()
-                            .is_some_and(Execution::scans_keyspace) =>
-                {
+                // What a scan finds can't be guessed.
+                Round::More(_) if self.is_member && one.scans_keyspace() => return Next::GiveWay,
+                Round::More(_) if self.looks && one.scans_keyspace() => {
                     self.reads = false;
                     return Next::Again;
                 }
@@ -368,7 +443,7 @@ impl Commands {
     /// Sends the round. With `all`, nothing follows it.
     fn send(&mut self, all: bool, routes: &Routes) -> Next {
         let checks = if self.looks { !self.has_begun } else { all };
-        if checks {
+        if checks && !self.is_member {
             for (key, stamp) in self.watched.clone() {
                 let group = self.group(&key, routes);
                 group.units.entry(key.clone()).or_default();
@@ -383,16 +458,18 @@ impl Commands {
         }
         self.has_begun = true;
         let asks = self.round.iter_mut().map(|group| {
-            let commands = std::mem::take(&mut group.commands);
+            let mut commands = std::mem::take(&mut group.commands);
             let mut watched = std::mem::take(&mut group.watched);
-            let args = if self.looks {
+            let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, 0, &args);
+            let command = if self.is_member {
+                commands.swap_remove(0)
+            } else if self.looks {
                 let units = group.units.keys();
                 watched.extend(units.map(|unit| (unit.clone(), Bytes::new())));
-                exec::look_arguments(&watched, commands)
+                encode(exec::look_arguments(&watched, commands))
             } else {
-                exec::arguments(&watched, commands)
+                encode(exec::arguments(&watched, commands))
             };
-            let command = encode_command(Protocol::Resp2, 0, &args);
             Ask {
                 units: group
                     .units
@@ -451,7 +528,11 @@ impl Commands {
                 self.seen.entry(range).or_default().extend(units);
                 replies = inner.clone();
             }
-            let each = parse::array(&replies).filter(|each| each.len() == group.of.len());
+            let each = if self.is_member {
+                Some(vec![replies.clone()])
+            } else {
+                parse::array(&replies).filter(|each| each.len() == group.of.len())
+            };
             let Some(each) = each else {
                 return Err(self.refusal(replies));
             };
@@ -514,6 +595,12 @@ impl One {
         matches!(plan, Some(Plan::FirstList | Plan::FirstSortedSet))
     }
 
+    fn scans_keyspace(&self) -> bool {
+        self.execution
+            .as_ref()
+            .is_some_and(Execution::scans_keyspace)
+    }
+
     /// Whether it writes nothing in a range.
     fn reads(&self) -> bool {
         self.spec.is_none_or(Spec::is_readonly)
@@ -546,40 +633,14 @@ impl Work for Commands {
     }
 
     fn begin(&mut self, repeats: u32) {
-        for one in &mut self.commands {
-            let execution = |spec| {
-                let args = one.args.clone();
-                let is_alone = self.sent_as == SentAs::Alone;
-                let execution =
-                    Execution::new(one.protocol, one.db, spec, args, is_alone, one.origin);
-                match self.sent_as {
-                    SentAs::Batch { .. } if spec.plan == Plan::Script => execution.in_one_range(),
-                    _ => execution,
-                }
-            };
-            let before = one.execution.take();
-            one.execution = one.spec.map(execution);
-            if let (true, Some(execution), Some(before)) =
-                (bugs::active(Bug::ScriptGoesOn), &mut one.execution, before)
-            {
-                execution.go_on_as(before);
-            }
-            one.pieces.clear();
-            one.reply = None;
-        }
-        self.looks = self.reads && repeats < LOOKS_MAX;
-        self.at = 0;
-        self.asked.clear();
-        self.round.clear();
-        self.seen.clear();
-        self.has_begun = false;
-        self.stage = Stage::Commands;
-        self.resumes = false;
-        self.inquiry = None;
-        self.messages.clear();
+        self.reset(self.reads && repeats < LOOKS_MAX, false);
     }
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
+        if self.stage == Stage::Watching {
+            (self.stage, self.has_begun) = (Stage::Commands, true);
+            return Next::Step(self.watches(routes));
+        }
         if self.stage == Stage::Confirming {
             let is_same =
                 |reply: &Bytes| parse::array(reply).is_some_and(|replies| replies.is_empty());
@@ -604,11 +665,24 @@ impl Work for Commands {
     }
 
     fn gives_way(&self) -> bool {
-        matches!(self.sent_as, SentAs::Batch { .. })
+        matches!(
+            self.sent_as,
+            SentAs::Pipeline(Scripts::None | Scripts::InRanges)
+        )
+    }
+
+    fn name(&self) -> Option<Name> {
+        self.commands
+            .iter()
+            .find_map(|one| member::name(one.spec?, &one.args))
+    }
+
+    fn for_home(&self) -> Option<Forwarded> {
+        self.forwarded()
     }
 
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
-        if self.gives_way() {
+        if matches!(self.sent_as, SentAs::Pipeline(_)) {
             return Next::GiveWay;
         }
         let reply = votes.into_iter().find_map(|vote| match vote {

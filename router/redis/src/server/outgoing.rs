@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::memory::Guard;
-use rangekv_proto::{EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId};
+use rangekv_proto::{
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
+};
 use rangekv_router::stores::{Reservation, SentCall, Stores};
 use std::sync::Arc;
 
@@ -50,6 +52,10 @@ impl Stores for Outgoing {
 
     fn others(&self) -> Vec<StoreId> {
         self.stores.others()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.stores.cluster_version()
     }
 
     fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {

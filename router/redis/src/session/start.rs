@@ -5,16 +5,17 @@
 use super::commands::pubsub::Asking;
 use super::commands::transaction;
 use super::jobs::batch::Batch;
+use super::jobs::blocking::Blocked;
 use super::jobs::cross_range::{self, CrossRange};
 use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
 use super::jobs::{follow, gather};
 use super::pipeline::{Entry, Pending, Stage, WaitsFor};
-use super::Session;
+use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::spec::Spec;
+use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
@@ -101,12 +102,18 @@ impl Session {
             if !self.pipeline.may_write(command, &record_keys) {
                 return Stage::Waiting;
             }
-            self.last_write = Some(first_key.clone());
+            if Blocked::waits_first(self, command) {
+                if !self.may_start(command, WaitsFor::AllCalls) {
+                    return Stage::Waiting;
+                }
+                return Blocked::start(command, &self.client, false, now_ms);
+            }
+            self.last_write = Some(LastWrite {
+                key: first_key.clone(),
+                may_block: spec.flags.contains(Flags::BLOCKING),
+            });
         }
-        let needs_coordinator = command
-            .state
-            .as_ref()
-            .is_some_and(|it| it.needs_other_ranges)
+        let needs_coordinator = cross_range::reaches_out(self, command, now_ms)
             || self.transaction.has_turns(command.number)
             || follow::has_open_end(spec, args);
         let (key, route) = match placed {

@@ -7,8 +7,8 @@ use prost::Message;
 use rangekv_model::eval::{Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
-use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Units};
-use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Step};
+use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, Units};
+use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Step, Trial};
 use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::{Body, Fate, RangeId, Request, Response, WriteId};
 use std::cell::RefCell;
@@ -56,6 +56,8 @@ struct Steps {
     count: u32,
     reserved: BTreeMap<Bytes, bool>,
     writes: Writes,
+    /// What each command of its trials has written.
+    tried: Vec<Writes>,
 }
 
 /// Notes the units that are read.
@@ -268,6 +270,41 @@ impl Inner {
         Ok((steps, replies))
     }
 
+    /// Replaces commands of the attempt's trials.
+    fn trial(&mut self, id: Id, range: RangeId, trial: &Trial, commands: Commands) -> Answer {
+        let mut answer = Tried::default();
+        let mut steps = self.memory(range).steps[&id].clone();
+        steps.tried.truncate(trial.keep as usize);
+        for (index, command) in (0..).zip(commands.commands) {
+            steps.writes = steps.tried.iter().flat_map(Writes::clone).collect();
+            self.memory(range).steps.insert(id, steps.clone());
+            let one = Commands {
+                commands: vec![command],
+                ..commands
+            };
+            let mut writes = Writes::new();
+            match self.run(id, range, Some(one)) {
+                Ok((after, replies)) => {
+                    answer.replies.extend(replies);
+                    steps.reserved = after.reserved;
+                    writes = after.writes;
+                }
+                Err(Answer::No(refusal)) => {
+                    answer.replies.extend(refusal.replies);
+                    answer.refused.push(index);
+                }
+                Err(other) => return other,
+            }
+            writes.retain(|key, value| {
+                !trial.dry.contains(&index) && steps.writes.get(key) != Some(value)
+            });
+            steps.tried.push(writes);
+        }
+        steps.writes = steps.tried.iter().flat_map(Writes::clone).collect();
+        self.memory(range).steps.insert(id, steps);
+        Answer::Tried(answer)
+    }
+
     fn prepare(&mut self, id: Id, range: RangeId, prepare: Prepare) -> Answer {
         let memory = self.memory(range);
         let steps = memory.steps.get(&id).map_or(0, |steps| steps.count);
@@ -275,10 +312,12 @@ impl Inner {
             memory.steps.remove(&id);
             return Answer::Gone("fenced, or steps are lost".into());
         }
-        let (steps, replies) = match self.run(id, range, prepare.commands) {
+        let (steps, mut replies) = match self.run(id, range, prepare.commands) {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
+        // No home is lost here, so nobody reads receipts.
+        replies.extend(prepare.receipts.iter().map(|_| Bytes::new()));
         let mut units = steps.reserved;
         units.entry(prepare.anchor.clone()).or_default();
         for (unit, write) in &units {
@@ -332,6 +371,9 @@ impl Inner {
         steps.count += 1;
         steps.since_ms = self.now;
         self.memory(range).steps.insert(id, steps);
+        if let Some(trial) = &step.trial {
+            return Some(self.trial(id, range, trial, step.commands.clone().unwrap()));
+        }
         Some(match self.run(id, range, step.commands.clone()) {
             Ok((steps, replies)) => {
                 self.memory(range).steps.insert(id, steps);

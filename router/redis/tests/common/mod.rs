@@ -302,6 +302,13 @@ impl Fake {
         (inner.committed.len(), inner.aborted.len())
     }
 
+    /// How many attempts have been prepared. Each is one log entry in each of its ranges before the client is answered.
+    pub fn prepared(&self) -> usize {
+        let inner = self.0.lock();
+        let attempts = inner.prepared.iter().map(|(id, _)| id);
+        attempts.collect::<std::collections::BTreeSet<_>>().len()
+    }
+
     /// As [`step`](Self::step), and hands the responses to their receivers.
     pub fn deliver(&self) {
         for ((sink, token), response) in self.steps() {

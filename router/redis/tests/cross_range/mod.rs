@@ -7,6 +7,7 @@ use crate::reference::grammar;
 use crate::reference::streams;
 
 mod bank;
+mod batches;
 mod misses;
 mod same;
 

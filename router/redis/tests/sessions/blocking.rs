@@ -173,3 +173,22 @@ fn another_client_can_end_the_wait() {
         assert!(!ask_another(&world, "CLIENT LIST").contains(" flags=b "));
     }
 }
+
+#[test]
+fn a_pop_behind_its_own_write_answers_as_any_other() {
+    let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
+    for (writes, asks, expected) in [
+        ("RPUSH q a", "BLPOP q 0", "*2\r\n$1\r\nq\r\n$1\r\na\r\n"),
+        ("RPUSH q a", "BLPOP q 0.001", "*2\r\n$1\r\nq\r\n$1\r\na\r\n"),
+        ("RPUSH q a", "BLPOP q -1", "-ERR timeout is negative\r\n"),
+        ("RPUSH q a", "BZPOPMIN q 0", wrong),
+        ("SET q a", "BLPOP r q 0", wrong),
+        ("DEL q", "BLPOP q 0.05", "*-1\r\n"),
+    ] {
+        let mut world = World::new(43, 3, Faults::default());
+        world.send(writes);
+        world.send(asks);
+        world.settle();
+        assert_eq!(text(&world.replies()[1]), expected, "{writes}, {asks}");
+    }
+}

@@ -32,7 +32,7 @@ impl Run {
         }
     }
 
-    fn commands(&self, asks: &[Ask], of: &[usize]) -> Option<Commands> {
+    pub(super) fn commands(&self, asks: &[Ask], of: &[usize]) -> Option<Commands> {
         let commands = of.iter().map(|index| asks[*index].command.clone());
         Some(Commands {
             evaluator: u32::from(self.work.evaluator().0),
@@ -61,7 +61,7 @@ impl Run {
                 commands: self.commands(asks, &of),
                 number: self.participants[participant].steps,
                 reserve: reserve(units.map(|(unit, write)| (unit, *write))),
-                wait: false,
+                ..Step::default()
             };
             self.participants[participant].steps += 1;
             sends.push((participant, of, wire::body(id, Kind::Step(step))));
@@ -71,8 +71,10 @@ impl Run {
 
     /// Lets the leaders keep what they have reserved, while the transaction waits for something else.
     pub(super) fn stay(&mut self, io: Io<'_>) {
-        let (Some(id), Stage::Stepping | Stage::Reserving { .. } | Stage::Computing(_)) =
-            (self.id, &self.stage)
+        let (
+            Some(id),
+            Stage::Stepping | Stage::Trying | Stage::Reserving { .. } | Stage::Computing(_),
+        ) = (self.id, &self.stage)
         else {
             return;
         };
@@ -83,10 +85,8 @@ impl Run {
                 continue;
             }
             let step = Step {
-                commands: None,
                 number: participant.steps,
-                reserve: Vec::new(),
-                wait: false,
+                ..Step::default()
             };
             participant.steps += 1;
             // Nobody waits for the response: if the reservations are lost, `Prepare` hears of it.
@@ -98,8 +98,12 @@ impl Run {
         }
     }
 
-    /// A `Prepare` for each participant, also for those without further commands.
-    pub(super) fn prepares(&mut self, asks: &[Ask], mut shares: Vec<Share>) -> Vec<Letter> {
+    /// A `Prepare` for each participant, also for those without further commands. `fill` adds a participant's share to it.
+    pub(super) fn prepares(
+        &mut self,
+        mut shares: Vec<Share>,
+        fill: impl Fn(&Run, &[usize], &mut Prepare),
+    ) -> Vec<Letter> {
         let id = self.id();
         // The head is the participant whose anchor is the first of all.
         let mut addresses = self.addresses(|_| true);
@@ -109,13 +113,12 @@ impl Run {
         for participant in 0..self.participants.len() {
             let at = shares.iter().position(|(other, _)| *other == participant);
             let of = at.map_or(Vec::new(), |at| shares.swap_remove(at).1);
-            let commands = self.commands(asks, &of);
-            let participant_of = &mut self.participants[participant];
+            let participant_of = &self.participants[participant];
             let is_head = head
                 .as_ref()
                 .is_some_and(|h| h.anchor == participant_of.anchor);
-            let prepare = Prepare {
-                commands,
+            let mut prepare = Prepare {
+                commands: self.commands(&[], &[]),
                 anchor: participant_of.anchor.clone(),
                 head: head.clone(),
                 participants: if is_head {
@@ -124,8 +127,11 @@ impl Run {
                     Vec::new()
                 },
                 steps: participant_of.steps,
+                receipts: Vec::new(),
+                queued_ms: self.queued_ms.filter(|_| is_head).unwrap_or(0),
             };
-            participant_of.state = ParticipantState::Asked;
+            fill(self, &of, &mut prepare);
+            self.participants[participant].state = ParticipantState::Asked;
             sends.push((participant, of, wire::body(id, Kind::Prepare(prepare))));
         }
         sends
@@ -162,6 +168,7 @@ impl Run {
             },
             anchor: first.clone(),
             steps: 0,
+            tried: Vec::new(),
             state: ParticipantState::Begun,
         });
         Ok(self.participants.len() - 1)
@@ -169,7 +176,7 @@ impl Run {
 }
 
 /// What a step reserves, in key order and each unit once.
-fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
+pub(super) fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
     let mut all: BTreeMap<&Bytes, bool> = BTreeMap::new();
     for (unit, write) in units {
         *all.entry(unit).or_default() |= write;

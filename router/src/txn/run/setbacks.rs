@@ -1,6 +1,7 @@
 //! Handles a failed try of a transaction.
 
-use super::{candidate, Failure, Flow, Io, Run, Stage, Unknown};
+use super::offload::Held;
+use super::{candidate, Ended, Failure, Flow, Io, Run, Stage, Unknown};
 use crate::cache::SentTo;
 use crate::dispatch::PROBE_TERM;
 use crate::retry::{Action, Attempt, DoorError};
@@ -77,7 +78,7 @@ impl Run {
         match answer {
             Ok(Answer::Locked(unit)) => {
                 count(&self.shared.metrics.conflicts);
-                self.shared.conflicts.note(&unit, io.now_ms);
+                self.note_conflict(&unit, io.now_ms);
                 if self.work.gives_way() {
                     return Flow::End(Err(Failure::Conflict(unit)));
                 }
@@ -105,6 +106,33 @@ impl Run {
             )))),
             Err(error) => self.failed(asked, error, io),
         }
+    }
+
+    /// Remembers that the transaction has met another one at this unit.
+    pub(super) fn note_conflict(&self, unit: &[u8], now_ms: u64) {
+        self.shared.conflicts.note(unit, now_ms);
+        if let Some(name) = self.work.name() {
+            self.shared.conflicts.note(&name, now_ms);
+        }
+    }
+
+    /// Goes on in the work's [slower way](crate::txn::work::Work::fallback), if it has one and has failed without an effect.
+    pub(super) fn fall_back(&mut self, ended: &Ended, io: Io<'_>) -> bool {
+        let failure = match ended {
+            Err(Failure::Door(error)) if error.may_have_effect() => return false,
+            Err(failure) if io.now_ms < self.deadline_ms => failure,
+            _ => return false,
+        };
+        let name = self.work.name();
+        let Some(slower) = self.work.fallback() else {
+            return false;
+        };
+        if let Some(name) = name {
+            self.shared.unguessable.note(&name, io.now_ms);
+        }
+        self.work = Held(Some(slower));
+        (self.why, self.may_forward) = (failure.clone(), false);
+        true
     }
 
     /// A request came back with an error, and nothing of it was done.

@@ -11,8 +11,8 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         "rangekv_door_transactions_total",
         Kind::Counter,
         Unit::Count,
-        "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold; \
-         unknown: a range did not answer in time.",
+        "Transactions of this node's clients that locked keys in several ranges, by outcome. refused: a condition did not hold, \
+         outside a batch; unknown: a range did not answer in time.",
     );
     let mut repeated = Family::new(
         "rangekv_door_transaction_repeats_total",
@@ -38,7 +38,48 @@ pub(super) fn of(metrics: &Metrics) -> Vec<Family> {
         let count = Value::Whole(counter.load(Ordering::Relaxed));
         repeated.add([("reason", label.into())], count);
     }
-    vec![ended, repeated]
+    [ended, repeated]
+        .into_iter()
+        .chain(of_batches(metrics))
+        .collect()
+}
+
+fn of_batches(metrics: &Metrics) -> [Family; 6] {
+    [
+        (
+            "rangekv_door_transactions_forwarded_total",
+            "Transactions of this node's clients that were sent to the home, because others wanted their keys too.",
+            &metrics.forwarded,
+        ),
+        (
+            "rangekv_door_transactions_returned_total",
+            "Forwarded transactions that the home gave back without an effect, so that this node ran them.",
+            &metrics.returned,
+        ),
+        (
+            "rangekv_door_transactions_fenced_total",
+            "Forwarded transactions whose home was lost, so that this node asked their receipts.",
+            &metrics.fenced,
+        ),
+        (
+            "rangekv_door_trials_total",
+            "Round trips in which this node tried the commands of a batch or a script. One for each means that all guesses were right.",
+            &metrics.trials,
+        ),
+        (
+            "rangekv_home_batches_total",
+            "Batches that this node has begun as the home.",
+            &metrics.batches,
+        ),
+        (
+            "rangekv_home_members_total",
+            "Transactions in the batches that this node has begun as the home.",
+            &metrics.members,
+        ),
+    ]
+    .map(|(name, help, counter)| {
+        Family::number(Kind::Counter, Unit::Count, name, help, counter.load(Ordering::Relaxed))
+    })
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.

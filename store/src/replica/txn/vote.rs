@@ -20,7 +20,10 @@ use super::super::lock_table::{Access, Hold, Holder, Touched, Who, NEW};
 use super::super::slow::Work;
 use super::super::touching::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
-use super::{done, encode, hold_readers, Anchor, Answer, Locked, Participant, ParticipantId};
+use super::trial::Effect;
+use super::{
+    done, encode, hold_readers, receipts, Anchor, Answer, Locked, Participant, ParticipantId,
+};
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
 use crate::meta::USER_END;
@@ -33,9 +36,9 @@ use rangekv_model::eval::{
 };
 use rangekv_model::memory::briefly;
 use rangekv_proto::internal::lock_record;
-use rangekv_proto::internal::txn_reply::Replies;
-use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve};
-use rangekv_proto::{EvaluatorId, RequestError};
+use rangekv_proto::internal::txn_reply::{Replies, Tried};
+use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, Step, Trial};
+use rangekv_proto::{EvaluatorId, RequestError, RECEIPTS};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering as AtomicOrdering;
 use std::sync::Arc;
@@ -58,9 +61,11 @@ pub(in crate::replica) struct Steps {
     units: Arc<BTreeMap<Bytes, Access>>,
     /// The spans that it has scanned.
     closed: Vec<(Bytes, Bytes)>,
-    writes: Arc<Writes>,
+    pub(super) writes: Arc<Writes>,
+    /// The same writes by command, if its steps are trials.
+    pub(super) effects: Arc<[Arc<Effect>]>,
     /// [`Context::now_ms`] of its first command.
-    now_ms: Option<u64>,
+    pub(super) now_ms: Option<u64>,
 }
 
 impl Steps {
@@ -90,7 +95,7 @@ pub(super) struct Workspace {
     pub is_evaluated: bool,
     /// What its commands have noted for others.
     notes: Vec<u8>,
-    /// See [`Txn::author`]. All commands of an attempt are those of one client.
+    /// See [`Txn::author`]. A client that has one shares no attempt with others.
     author: u64,
 }
 
@@ -99,35 +104,37 @@ pub(super) struct Workspace {
 pub(in crate::replica) struct Task {
     pub attempt: Attempt,
     pub evaluator: EvaluatorId,
-    commands: Vec<Bytes>,
-    before: Steps,
+    pub(super) commands: Vec<Bytes>,
+    pub(super) before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
+    /// The step is a trial.
+    trial: Option<Trial>,
     /// Whether the disk has space, see [`Txn::with_disk_space`].
-    has_disk_space: bool,
+    pub(super) has_disk_space: bool,
     /// See [`Txn::with_subscriptions`].
-    subscriptions: u32,
+    pub(super) subscriptions: u32,
     /// See [`Txn::with_micros`]. Each command counts as one more.
-    earlier: u64,
+    pub(super) earlier: u64,
 }
 
 /// The result of a [`Task`].
 pub(in crate::replica) struct Outcome {
-    replies: Vec<Bytes>,
+    pub(super) replies: Vec<Bytes>,
     pub touched: Touched,
     pub watched: Vec<Bytes>,
-    lookups: Lookups,
+    pub(super) lookups: Lookups,
     /// The [steps](Txn::with_steps) that the evaluation took.
-    steps: u64,
+    pub(super) steps: u64,
     /// How many seeds were taken.
-    seeds: u64,
-    notes: Vec<u8>,
-    author: u64,
-    now_ms: u64,
-    change: Change,
+    pub(super) seeds: u64,
+    pub(super) notes: Vec<u8>,
+    pub(super) author: u64,
+    pub(super) now_ms: u64,
+    pub(super) change: Change,
 }
 
-enum Change {
+pub(super) enum Change {
     /// The model refuses the transaction.
     Refused,
     /// The commands can't be part of a transaction, for this reason.
@@ -139,11 +146,39 @@ enum Change {
         /// Size of this step's own writes.
         bytes: usize,
     },
+    Trial {
+        /// Of all commands that the attempt has here now.
+        effects: Vec<Arc<Effect>>,
+        writes: Writes,
+        /// Indexes of this trial's commands that the model has refused.
+        refused: Vec<u32>,
+    },
     Prepare(Box<Locks>),
 }
 
+impl Change {
+    /// The refusal of a transaction if one of these ascending units lies outside the range. A range has no locks of other
+    /// ranges' units (locks-travel-with-data).
+    pub(super) fn outside<'a>(
+        mut units: impl DoubleEndedIterator<Item = &'a Bytes>,
+        context: &Context<'_>,
+    ) -> Option<Change> {
+        let is_outside = |unit: &&Bytes| {
+            let is_below = context.end.is_empty() || &unit[..] < context.end;
+            !is_below || &unit[..] < context.start || &unit[..] >= USER_END
+        };
+        let unit = units
+            .next()
+            .into_iter()
+            .chain(units.next_back())
+            .find(is_outside)?;
+        let why = format!("the transaction uses {unit:?}, which lies outside its range");
+        Some(Change::Impossible(why))
+    }
+}
+
 /// The locks of a participant, before they are logged.
-struct Locks {
+pub(super) struct Locks {
     units: BTreeMap<Bytes, Locked>,
     closed: Vec<(Bytes, Bytes)>,
     records: Written,
@@ -162,8 +197,11 @@ impl Task {
         steps_max: u64,
         limits: Limits,
     ) -> Outcome {
-        if self.prepare.is_some() && self.before.exceed(steps_max) {
+        if (self.prepare.is_some() || self.trial.is_some()) && self.before.exceed(steps_max) {
             give_up();
+        }
+        if let Some(trial) = &self.trial {
+            return self.run_trial(trial, context, (view, watches), model, steps_max);
         }
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let touching = Touching::over(view, model);
@@ -191,6 +229,9 @@ impl Task {
                 break;
             }
         }
+        for receipt in self.prepare.iter().flat_map(|prepare| &prepare.receipts) {
+            replies.push(receipts::write(receipt, &mut all));
+        }
         let (is_refused, lookups) = (all.is_refused(), all.lookups());
         let (notes, steps) = (all.take_notes(), steps_max - all.steps_left());
         let writes = all.into_writes();
@@ -206,7 +247,7 @@ impl Task {
             watched,
             lookups,
             steps,
-            seeds: seeds.max(1),
+            seeds,
             notes,
             author,
             now_ms,
@@ -234,16 +275,8 @@ impl Task {
             let anchor = prepare.anchor.clone();
             units.entry(anchor).or_insert(Access::Read);
         }
-        // locks-travel-with-data: a range has no locks of other ranges' units.
-        let is_outside = |unit: &&Bytes| {
-            let is_below = context.end.is_empty() || &unit[..] < context.end;
-            !is_below || &unit[..] < context.start || &unit[..] >= USER_END
-        };
-        let first = units.first_key_value();
-        let mut ends = first.into_iter().chain(units.last_key_value());
-        if let Some((unit, _)) = ends.find(|(unit, _)| is_outside(unit)) {
-            let why = format!("the transaction uses {unit:?}, which lies outside its range");
-            return Change::Impossible(why);
+        if let Some(impossible) = Change::outside(units.keys(), context) {
+            return impossible;
         }
         let Some(prepare) = &self.prepare else {
             let (is_all, bytes) = (writes.len() > STEP_RECORDS_MAX, payload::size(&writes));
@@ -320,6 +353,22 @@ impl Task {
     }
 }
 
+/// A `Prepare` is a last step, and more.
+fn as_step(kind: Kind) -> (Step, Option<Prepare>) {
+    match kind {
+        Kind::Step(step) => (step, None),
+        Kind::Prepare(mut prepare) => {
+            let step = Step {
+                commands: prepare.commands.take(),
+                number: prepare.steps,
+                ..Step::default()
+            };
+            (step, Some(prepare))
+        }
+        _ => unreachable!("nothing else is voted on"),
+    }
+}
+
 fn span((start, end): (Bytes, Bytes)) -> lock_record::Span {
     lock_record::Span { start, end }
 }
@@ -327,18 +376,13 @@ fn span((start, end): (Bytes, Bytes)) -> lock_record::Span {
 impl Replica {
     /// Handles a `Step` or `Prepare`.
     pub(super) fn vote(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, kind: Kind) {
-        if waiter.request.term == 0 {
-            // Several leaders could accept it.
+        let (step, prepare) = as_step(kind);
+        let (number, reserve, waits) = (step.number, step.reserve, step.wait);
+        let mut receipts = prepare.iter().flat_map(|prepare| &prepare.receipts);
+        // Without a term, several leaders could accept it.
+        if waiter.request.term == 0 || receipts.any(|it| !it.key.starts_with(RECEIPTS)) {
             return self.refuse_malformed(waiter);
         }
-        let (commands, number, reserve, waits, prepare) = match kind {
-            Kind::Step(step) => (step.commands, step.number, step.reserve, step.wait, None),
-            Kind::Prepare(mut prepare) => {
-                let commands = prepare.commands.take();
-                (commands, prepare.steps, Vec::new(), false, Some(prepare))
-            }
-            _ => unreachable!("nothing else is voted on"),
-        };
         let lead = self.lead.as_mut().expect("only a leader votes");
         let txns = &lead.txns;
         let workspace = txns.workspaces.get(&attempt);
@@ -375,9 +419,9 @@ impl Replica {
             }
             lead.reserve(attempt, &wanted, ctx.now.mono_ns);
         }
-        let commands = commands.unwrap_or_default();
+        let commands = step.commands.unwrap_or_default();
         let evaluator = EvaluatorId(commands.evaluator as u8);
-        if prepare.is_none() && commands.commands.is_empty() {
+        if prepare.is_none() && step.trial.is_none() && commands.commands.is_empty() {
             let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
             workspace.steps.count += 1;
             return self.answer_now(ctx, waiter, Answer::Yes(Replies::default()));
@@ -405,6 +449,7 @@ impl Replica {
             commands: commands.commands,
             before: workspace.map_or_else(Steps::default, |workspace| workspace.steps.clone()),
             prepare,
+            trial: step.trial,
             has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),
             subscriptions: ctx.subscriptions(),
             earlier: 0,
@@ -438,7 +483,7 @@ impl Replica {
         });
         match outcome {
             Some(outcome) => {
-                *ctx.counter += outcome.seeds - 1;
+                *ctx.counter += outcome.seeds.saturating_sub(1);
                 self.take_outcome(ctx, waiter, task, outcome, latest_ms);
             }
             None => self.offload_evaluation(ctx, waiter, Work::Participant(Box::new(task))),
@@ -484,7 +529,19 @@ impl Replica {
             // Bounds do not change while something is closed.
             return self.turn_away(waiter, attempt);
         }
-        let lead = self.lead.as_mut().expect("just seen");
+        self.take_change(ctx, waiter, (attempt, prepare), outcome, latest_ms);
+    }
+
+    /// Carries out what a `Step` or `Prepare` has found. All its units are free.
+    fn take_change(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        waiter: Waiter,
+        (attempt, prepare): (Attempt, Option<Prepare>),
+        outcome: Outcome,
+        latest_ms: u64,
+    ) {
+        let lead = self.lead.as_mut().expect("only a leader votes");
         lead.memory.end(std::iter::empty(), outcome.watched);
         let replies = Replies {
             replies: outcome.replies,
@@ -505,13 +562,8 @@ impl Replica {
                 is_all,
                 bytes,
             } => {
-                let now_ns = ctx.now.mono_ns;
-                lead.reserve(attempt, &outcome.touched, now_ns);
                 lead.txns.step_bytes += bytes;
-                let workspace = lead.txns.workspace(attempt, now_ns);
-                workspace.is_evaluated = false;
-                workspace.steps.count += 1;
-                workspace.steps.now_ms = Some(outcome.now_ms);
+                let workspace = lead.count_step(attempt, &outcome.touched, outcome.now_ms, ctx);
                 workspace.bytes += bytes;
                 workspace.notes.extend(outcome.notes);
                 workspace.author = workspace.author.max(outcome.author);
@@ -527,15 +579,31 @@ impl Replica {
                 // stands, they do.
                 self.answer_now(ctx, waiter, Answer::Yes(replies));
             }
+            Change::Trial {
+                effects,
+                writes,
+                refused,
+            } => {
+                self.clock_ms = latest_ms;
+                let bytes = payload::size(&writes);
+                let workspace = lead.count_step(attempt, &outcome.touched, outcome.now_ms, ctx);
+                let bytes_before = std::mem::replace(&mut workspace.bytes, bytes);
+                workspace.notes = effects.iter().flat_map(|it| &it.notes).copied().collect();
+                workspace.author = workspace.author.max(outcome.author);
+                (workspace.steps.effects, workspace.steps.writes) = (effects.into(), writes.into());
+                lead.txns.step_bytes = lead.txns.step_bytes - bytes_before + bytes;
+                let replies = replies.replies;
+                self.answer_now(ctx, waiter, Answer::Tried(Tried { replies, refused }));
+            }
             Change::Prepare(locks) => {
                 self.clock_ms = latest_ms;
-                let Prepare {
-                    anchor,
-                    participants,
-                    ..
-                } = prepare.expect("it was asked for");
-                let anchors = participants.iter().map(|participant| &participant.anchor);
+                let prepare = prepare.expect("it was asked for");
+                let anchor = prepare.anchor;
+                let anchors = prepare.participants.iter().map(|it| &it.anchor);
                 self.cell.transactions.prepared(anchors);
+                self.cell
+                    .transactions
+                    .waited(prepare.queued_ms.saturating_mul(1_000_000));
                 if !outcome.notes.is_empty() || outcome.author != 0 {
                     let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
                     workspace.notes.extend(outcome.notes);
@@ -690,6 +758,22 @@ impl Lead {
         self.reserve(task.attempt, &named, now_ns);
         self.txns.workspace(task.attempt, now_ns).is_evaluated = true;
         None
+    }
+
+    /// Takes in that a step was evaluated at `now_ms`, and has touched this.
+    fn count_step(
+        &mut self,
+        attempt: Attempt,
+        touched: &Touched,
+        now_ms: u64,
+        ctx: &Ctx<'_>,
+    ) -> &mut Workspace {
+        self.reserve(attempt, touched, ctx.now.mono_ns);
+        let workspace = self.txns.workspace(attempt, ctx.now.mono_ns);
+        workspace.is_evaluated = false;
+        workspace.steps.count += 1;
+        workspace.steps.now_ms = Some(now_ms);
+        workspace
     }
 
     /// Keeps units for an attempt. They are free for it.

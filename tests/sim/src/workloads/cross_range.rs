@@ -6,12 +6,14 @@
 //! - **Equals** are set together. Whoever reads all at once must find one value.
 //! - **A ring** of keys holds one token, which `RENAME` moves. It must be in one place.
 //! - **A [lease]** expires unless a transaction keeps it. Once gone, it must stay so.
+//! - **[Jobs](jobs)** pass through a queue that scripts keep.
 //!
 //! Some transactions over lists and accounts are scripts. Some scripts make the names of their keys themselves.
 //! Some transactions over lists also count all keys, which must not change their place in a pipeline.
 //!
 //! Each seed favours one [`Family`]. A fault that needs two commands of a family to meet is rare in an even mix.
 
+use super::jobs::{self, Jobs};
 use super::lease::{self, Lease};
 use super::transactions::{queue, words};
 use crate::checker::order::{check, Ended, Step, Txn};
@@ -48,12 +50,15 @@ enum Family {
     Equals,
     Ring,
     Lease,
+    Jobs,
 }
 
 impl Family {
     fn draw(rng: &mut SmallRng) -> Family {
         use Family::*;
-        let all = [Lists, Lists, Lists, Accounts, Equals, Ring, Lease];
+        let all = [
+            Lists, Lists, Lists, Accounts, Equals, Ring, Lease, Jobs, Jobs,
+        ];
         all[rng.random_range(0..all.len())]
     }
 }
@@ -68,6 +73,7 @@ pub struct CrossRange {
     equals: Vec<Bytes>,
     ring: Vec<Bytes>,
     lease: Lease,
+    jobs: Jobs,
     /// Whether the ring's token was sent, and whether it has arrived. If that stays unknown, the ring is not used.
     token: (bool, bool),
     numbers: u32,
@@ -102,6 +108,8 @@ pub enum Asked {
     Found,
     /// A command about the lease.
     Lease(lease::Asked),
+    /// A command about jobs.
+    Jobs(jobs::Asked),
     /// A list after the end.
     Last(u8),
 }
@@ -127,6 +135,7 @@ impl CrossRange {
             equals: names("equal", 2, 4),
             ring: names("ring", 2, 4),
             lease: Lease::new(format!("lease-{}", rng.random_range(0..1_000)).into()),
+            jobs: Jobs::new(format!("jobs-{}:", rng.random_range(0..1_000))),
             favourite: Family::draw(&mut rng),
             scripts: [0.25, 0.75][rng.random_range(0..2)],
             token: (false, false),
@@ -140,7 +149,10 @@ impl CrossRange {
     pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
         let names = self.lists.iter().chain(&self.accounts);
         let names = names.chain(&self.equals).chain(&self.ring);
-        names.chain([&self.lease.name]).cloned()
+        names
+            .chain([&self.lease.name])
+            .cloned()
+            .chain(self.jobs.names())
     }
 
     /// The records of all keys, near which ranges are split.
@@ -211,6 +223,36 @@ impl CrossRange {
             pipeline.push((Asked::Lists { txn, multi, counts }, commands.remove(0)));
         }
         pipeline
+    }
+
+    /// The next commands about the ring. Its token is not on its way.
+    fn on_ring(&mut self, rng: &mut SmallRng) -> (Asked, Vec<Vec<Bytes>>) {
+        if !std::mem::replace(&mut self.token.0, true) {
+            let set = vec!["SET".into(), self.ring[0].clone(), "token".into()];
+            (Asked::Token, vec![set])
+        } else if rng.random_bool(0.5) {
+            let two = self.ring.iter().cloned().choose_multiple(rng, 2);
+            (Asked::Write, vec![with("RENAME", &two)])
+        } else if rng.random_bool(0.5) {
+            (Asked::Ring, vec![with("EXISTS", &self.ring)])
+        } else {
+            (
+                Asked::Found,
+                vec![words("KEYS ring-*"), words("KEYS *"), words("KEYS *")],
+            )
+        }
+    }
+
+    /// Takes in that a command has had no effect.
+    fn failed(&mut self, asked: &Asked, reply: &Bytes) -> Result<(), String> {
+        match asked {
+            Asked::Lists { txn, .. } => self.history[*txn].outcome = Ended::No,
+            Asked::Token => self.token.0 = false,
+            Asked::Jobs(asked) => self.jobs.failed(asked)?,
+            Asked::Last(_) => return Err(format!("a last read fails: {}", reply.escape_ascii())),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Takes in the replies to a transaction's commands.
@@ -313,10 +355,13 @@ impl Cluster {
                 (Asked::Lists { txn, multi, counts }, commands)
             }
             Family::Pipeline => {
-                for (asked, command) in cross_range.pipeline(rng, began, of) {
-                    self.owe(c, Expected::CrossRange(asked), &command);
-                }
-                return;
+                let pipeline = cross_range.pipeline(rng, began, of).into_iter();
+                let sends = pipeline.map(|(asked, command)| (Expected::CrossRange(asked), command));
+                return self.owe_all(c, sends.collect());
+            }
+            Family::Jobs => {
+                let sends = cross_range.jobs.draw(rng);
+                return self.owe_all(c, sends);
             }
             Family::Accounts if rng.random_bool(0.6) => {
                 let two = cross_range.accounts.iter().cloned().choose_multiple(rng, 2);
@@ -355,34 +400,21 @@ impl Cluster {
                     cross_range.lease.draw(rng, began, &cross_range.accounts[0]);
                 (Asked::Lease(asked), commands)
             }
-            Family::Ring => match cross_range.token {
-                (false, _) => {
-                    cross_range.token.0 = true;
-                    let set = vec!["SET".into(), cross_range.ring[0].clone(), "token".into()];
-                    (Asked::Token, vec![set])
-                }
-                (true, false) => return,
-                (true, true) if rng.random_bool(0.5) => {
-                    let two = cross_range.ring.iter().cloned().choose_multiple(rng, 2);
-                    (Asked::Write, vec![with("RENAME", &two)])
-                }
-                (true, true) if rng.random_bool(0.5) => {
-                    (Asked::Ring, vec![with("EXISTS", &cross_range.ring)])
-                }
-                (true, true) => (
-                    Asked::Found,
-                    vec![words("KEYS ring-*"), words("KEYS *"), words("KEYS *")],
-                ),
-            },
+            Family::Ring if cross_range.token == (true, false) => return,
+            Family::Ring => cross_range.on_ring(rng),
         };
         let multi = commands.len() > 1 || matches!(what, Asked::Lists { multi: true, .. });
         if !multi {
             return self.owe(c, Expected::CrossRange(what), &commands[0]);
         }
-        for (expected, args) in queue(commands) {
+        self.owe_all(c, queue(commands));
+        self.owe(c, Expected::CrossRange(what), &words("EXEC"));
+    }
+
+    fn owe_all(&mut self, c: usize, sends: Vec<(Expected, Vec<Bytes>)>) {
+        for (expected, args) in sends {
             self.owe(c, expected, &args);
         }
-        self.owe(c, Expected::CrossRange(what), &words("EXEC"));
     }
 
     /// Takes in the reply to a command of this module.
@@ -403,15 +435,7 @@ impl Cluster {
             }
         };
         if failed {
-            match asked {
-                Asked::Lists { txn, .. } => cross_range.history[*txn].outcome = Ended::No,
-                Asked::Token => cross_range.token.0 = false,
-                Asked::Last(_) => {
-                    return Err(format!("a last read fails: {}", reply.escape_ascii()))
-                }
-                _ => {}
-            }
-            return Ok(());
+            return cross_range.failed(asked, reply);
         }
         let nonsense = || format!("{asked:?} is answered {}", reply.escape_ascii());
         match asked {
@@ -474,6 +498,7 @@ impl Cluster {
                 }
             }
             Asked::Lease(asked) => cross_range.lease.replied(asked, reply, at)?,
+            Asked::Jobs(asked) => cross_range.jobs.replied(asked, reply)?,
             Asked::Last(list) => {
                 let numbers = numbers(reply).ok_or_else(nonsense)?;
                 let known = cross_range
@@ -490,7 +515,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Reads all lists through a connection, after the end of all others.
+    /// Reads all lists and jobs through a connection, after the end of all others.
     pub(crate) fn read_lists(&mut self, c: usize) {
         let lists = self
             .workload
@@ -502,5 +527,7 @@ impl Cluster {
             let read = vec!["LRANGE".into(), name, "0".into(), "-1".into()];
             self.owe(c, Expected::CrossRange(Asked::Last(list as u8)), &read);
         }
+        let audit = self.workload.cross_range.iter().map(|it| it.jobs.audit());
+        self.owe_all(c, audit.collect());
     }
 }

@@ -3,6 +3,7 @@
 pub mod cross_range;
 pub mod groups;
 pub mod items;
+pub mod jobs;
 pub mod keyspace_scans;
 pub mod lease;
 pub(crate) mod once;

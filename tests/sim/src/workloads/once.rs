@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rand::seq::IndexedRandom;
 use rand::Rng;
 use rangekv_proto::{
-    EvaluatorId, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
+    EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Response, Route, StoreId,
 };
 use rangekv_router::dispatch::{RangeCommand, SingleCall};
 use rangekv_router::retry::DoorError;
@@ -213,16 +213,14 @@ impl Cluster {
         }
     }
 
-    fn send_for_door(&mut self, node: usize, store: StoreId, request: Request, token: u64) {
+    fn send_for_door(&mut self, node: usize, store: StoreId, request: PeerCall, token: u64) {
         if is_finishers(token) {
             return self.send_for_finisher(node, store, request, token);
         }
         trace!(
             self,
-            "the door of n{node} asks s{store} ({token}) range {} version {}: {}",
-            request.range,
-            request.version,
-            asked(&request.body)
+            "the door of n{node} asks s{store} ({token}) {}",
+            asked(&request)
         );
         let call = DoorCall {
             node,
@@ -232,7 +230,7 @@ impl Cluster {
             at: node,
             stream: 0,
         };
-        self.send_from(call, store, request.into());
+        self.send_from(call, store, request);
     }
 }
 

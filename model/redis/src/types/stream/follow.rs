@@ -158,5 +158,5 @@ pub(crate) fn follow(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     let line = name.map_or(Line::All, |name| Line::One(keys::member_hash(&name)));
-    blocking::park(call, line)
+    blocking::park(call, line, Vec::new())
 }

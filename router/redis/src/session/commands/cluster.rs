@@ -347,7 +347,7 @@ impl Session {
             timeout_ms,
         } = Wanted::parse(args).map_err(|error| error.to_reply())?;
         Ok(NodeRequest::Wait {
-            key: self.last_write.clone(),
+            key: self.last_write.as_ref().map(|it| it.key.clone()),
             replicas,
             local,
             timeout_ms,

@@ -513,6 +513,11 @@ impl Session {
                 Some((_, Action::Node(NodeCommand::Wait))) => {
                     self.count_replicas(number, place, args, context.protocol)
                 }
+                // An earlier command of the transaction may have subscribed.
+                Some((row, Action::Local(Local::Ping))) => Some(
+                    self.in_subscriber_mode(row, args)
+                        .unwrap_or_else(|| self.connection_command(Local::Ping, args, now_ms)),
+                ),
                 Some((_, Action::Local(action))) => {
                     Some(self.connection_command(action, args, now_ms))
                 }

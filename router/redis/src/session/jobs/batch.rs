@@ -8,12 +8,15 @@
 //! - If another transaction holds a key, the batch has no effect. The door remembers the key as contended, and forms batches without
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
+//!
+//! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on guessed
+//! replies](rangekv_router::txn::batch), and may be forwarded to a home. It waits for keys as each of its scripts would.
 
-use super::cross_range::origin;
+use super::cross_range::{may_guess, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};
-use crate::cross_range::{Commands, Member};
+use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::Session;
+use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::internal::Internal;
@@ -23,11 +26,12 @@ use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags};
 use rangekv_proto::RangeId;
 use rangekv_router::txn::run::Ended;
-use rangekv_router::txn::{Failure, Run};
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::{self, Failure, Run};
 
-/// The most members of a batch, and the most bytes of their arguments.
+/// The most members of a batch, and of one whose scripts run on guesses.
 const MEMBERS_MAX: usize = 256;
-const BYTES_MAX: usize = 1 << 20;
+const GUESSED_MEMBERS_MAX: usize = 64;
 /// Commands that change their range less often are cheaper one range after the other.
 const RANGE_CHANGES_MIN: usize = 2;
 
@@ -35,8 +39,10 @@ const RANGE_CHANGES_MIN: usize = 2;
 pub(crate) struct Batch {
     run: Run,
     members: usize,
-    /// The record keys that the members name.
+    /// The record keys that the members name, if a later batch can do without one of them.
     keys: Vec<Bytes>,
+    /// The first member's script, if it runs on guesses.
+    script: Option<txn::work::Name>,
 }
 
 impl Batch {
@@ -44,46 +50,55 @@ impl Batch {
     pub(crate) fn start(session: &mut Session, first: u64, now_ms: u64) -> Option<Stage> {
         let may_batch = session.door.config.orders_pipelines
             && session.calls.is_idle()
-            && session.pipeline.may_be_grouped(first)
+            && session.pipeline.waiting_from(first).nth(1).is_some()
             && first >= session.login.outdated_below
             && !session.door.pubsub.pause.is_on();
         if !may_batch {
             return None;
         }
         session.calls.refresh();
-        let (mut keys, mut bytes, mut commands) = (Vec::new(), 0, Vec::new());
-        let (mut last_range, mut range_changes, mut last_write) = (None, 0, None);
-        for command in session.pipeline.waiting_from(first).take(MEMBERS_MAX) {
-            bytes += command.args.iter().map(Bytes::len).sum::<usize>();
-            let placed = (bytes <= BYTES_MAX).then(|| place(session, command, now_ms));
-            let Some((range, own_keys)) = placed.flatten() else {
-                break;
-            };
-            range_changes += usize::from(last_range.replace(range).is_some_and(|it| it != range));
-            if !command.spec.is_readonly() {
-                last_write = own_keys.first().cloned();
-            }
-            keys.extend(own_keys);
-            commands.push(command);
-        }
-        if range_changes < RANGE_CHANGES_MIN {
-            return None;
-        }
-        let member = |command: &&Pending| Member {
+        let (members, keys, scripts) = with_guesses(session, first, now_ms)
+            .map(|members| (members, Vec::new(), Scripts::Guessed))
+            .or_else(|| in_their_ranges(session, first, now_ms))?;
+        let commands = || session.pipeline.waiting_from(first).take(members);
+        let pipelined = |command: &Pending| Pipelined {
             protocol: command.context.protocol,
             db: command.context.db,
             spec: command.spec,
             args: command.args.clone(),
         };
-        let (door, members) = (&session.door, commands.len());
-        let origin = origin(session, first);
-        let work = Commands::batch(door.clone(), commands.iter().map(member).collect(), origin);
+        let last_write = commands().filter(|it| !it.spec.is_readonly()).last();
+        let last_write = last_write.and_then(|it| record_keys(it).into_iter().next());
+        let last_write = last_write.map(|key| LastWrite {
+            key,
+            may_block: false,
+        });
+        let (door, origin) = (&session.door, origin(session, first));
+        let work = Commands::pipeline(
+            door.clone(),
+            commands().map(pipelined).collect(),
+            scripts,
+            origin,
+        );
+        let script = work.name().filter(|_| scripts == Scripts::Guessed);
+        let work: Box<dyn Work> = match script {
+            Some(_) => Box::new(txn::batch::Batch::of_one(
+                door.transactions.clone(),
+                Box::new(work),
+            )),
+            None => Box::new(work),
+        };
         // If a range does not answer, the members before its first one still have time.
         let deadline_ms = now_ms + door.config.deadline_ms / 2;
-        let mut run = Run::new(door.transactions.clone(), Box::new(work), deadline_ms);
+        let mut run = Run::new(door.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
         session.last_write = last_write.or(session.last_write.take());
-        Some(Stage::running(Batch { run, members, keys }))
+        Some(Stage::running(Batch {
+            run,
+            members,
+            keys,
+            script,
+        }))
     }
 
     fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
@@ -97,39 +112,97 @@ impl Batch {
                 Step::Members(self.members, Err(error))
             }
             Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
-            Err(Failure::Conflict(_) | Failure::Door(_)) => Step::OneByOne(self.members),
+            Err(Failure::Conflict(_) | Failure::Door(_)) => {
+                if let Some(script) = &self.script {
+                    cx.door.transactions.unguessable.note(script, cx.now_ms);
+                }
+                Step::OneByOne(self.members)
+            }
         }
     }
 }
 
-/// The range of a command's first key, and its record keys. `None` if it can't be a member.
+/// The waiting commands from `first` on, as far as they may be members.
+fn candidates(session: &Session, first: u64) -> impl Iterator<Item = &Pending> {
+    let mut bytes = 0;
+    session
+        .pipeline
+        .waiting_from(first)
+        .take_while(move |command| {
+            let Pending { spec, args, .. } = command;
+            bytes += args.iter().map(Bytes::len).sum::<usize>();
+            bytes <= member::BYTES_MAX
+            && matches!(spec.action, Action::Forward | Action::Get)
+            && !spec.flags.contains(Flags::BLOCKING)
+            && !spec.is_sort()
+            && !script::calls_function(&args[0])
+            // Its value was uploaded ahead.
+            && !Internal::is_reserved(&args[0])
+            && !command.context.is_tracked
+        })
+}
+
+fn record_keys(command: &Pending) -> Vec<Bytes> {
+    spec::record_keys(command.spec, command.context.db, &command.args)
+}
+
+/// The number of members, if the first is a script that uses several ranges.
+fn with_guesses(session: &Session, first: u64, now_ms: u64) -> Option<usize> {
+    let script = session.pipeline.command(first)?;
+    let is_spread = || {
+        let keys = record_keys(script);
+        let route = keys
+            .first()
+            .and_then(|key| session.calls.routes().lookup(key));
+        route.is_some_and(|route| !keys.iter().all(|key| route.range.contains(key)))
+    };
+    if script.spec.plan != Plan::Script || !reaches_out(session, script, now_ms) && !is_spread() {
+        return None;
+    }
+    let fits = |command: &&Pending| {
+        let name = member::name(command.spec, &command.args);
+        name.is_none_or(|name| may_guess(session, &name, now_ms))
+    };
+    let members = candidates(session, first)
+        .take(GUESSED_MEMBERS_MAX)
+        .take_while(fits);
+    Some(members.count()).filter(|count| *count > 1)
+}
+
+/// The number of members that ranges evaluate whole, their record keys, and whether some are scripts.
+fn in_their_ranges(
+    session: &Session,
+    first: u64,
+    now_ms: u64,
+) -> Option<(usize, Vec<Bytes>, Scripts)> {
+    if !session.pipeline.may_be_grouped(first) {
+        return None;
+    }
+    let (mut members, mut keys, mut scripts) = (0, Vec::new(), Scripts::None);
+    let (mut last_range, mut range_changes) = (None, 0);
+    for command in candidates(session, first).take(MEMBERS_MAX) {
+        let Some((range, own_keys)) = place(session, command, now_ms) else {
+            break;
+        };
+        range_changes += usize::from(last_range.replace(range).is_some_and(|it| it != range));
+        if command.spec.plan == Plan::Script {
+            scripts = Scripts::InRanges;
+        }
+        keys.extend(own_keys);
+        members += 1;
+    }
+    (range_changes >= RANGE_CHANGES_MIN).then_some((members, keys, scripts))
+}
+
+/// The range of a command's first key, and its record keys. `None` if it has to go alone.
 fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, Vec<Bytes>)> {
-    let Pending {
-        spec,
-        args,
-        context,
-        ..
-    } = command;
-    let is_plain = matches!(spec.action, Action::Forward | Action::Get)
-        && !spec.flags.contains(Flags::BLOCKING)
-        && !spec.is_sort()
-        && !script::calls_function(&args[0])
-        // Its value was uploaded ahead.
-        && !Internal::is_reserved(&args[0])
-        && !context.is_tracked
-        && command.state.is_none();
-    let keys = is_plain.then(|| spec::record_keys(spec, context.db, args))?;
+    let keys = command.state.is_none().then(|| record_keys(command))?;
     let routes = session.calls.routes();
     let range = &routes.lookup(keys.first()?)?.range;
     let fits = |key: &Bytes| {
-        let is_placed =
-            range.contains(key) || spec.plan != Plan::Script && routes.lookup(key).is_some();
-        is_placed
-            && !session
-                .door
-                .transactions
-                .conflicts
-                .is_contended(key, now_ms)
+        let is_placed = range.contains(key)
+            || command.spec.plan != Plan::Script && routes.lookup(key).is_some();
+        is_placed && !session.door.transactions.conflicts.has(key, now_ms)
     };
     keys.iter().all(fits).then_some((range.id, keys))
 }

@@ -4,6 +4,9 @@
 //! them has been written ([`Wait`]). Then the command wakes up ([`Blocked::step`]), and is sent again. So an element is only
 //! taken for a client that can still get it, and whoever comes first gets it.
 //!
+//! A command that follows its own connection's write to one of its keys [waits first](Blocked::waits_first). Otherwise it would be
+//! faster than the clients that this write has woken.
+//!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
 //! In both cases the wait's [`Run`] asks the new leader, which answers at once if there is something to take. So a write
 //! during a leader change is not missed.
@@ -15,17 +18,21 @@ use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
+use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
+use rangekv_model_redis::internal::records;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::Kind;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Flags, Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
 use rangekv_model_redis::{blocking, reply};
+use rangekv_proto::ClusterVersion;
 use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::Run;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A command without a timeout waits so long, in milliseconds.
@@ -51,6 +58,8 @@ pub(crate) struct Blocking {
 pub(crate) struct Blocked {
     since_ms: u64,
     until_ms: u64,
+    /// A try has found nothing. Only then may the wait end with that reply.
+    has_tried: bool,
     /// `None` until the leaders are asked.
     run: Option<Run>,
 }
@@ -96,8 +105,44 @@ impl Blocked {
         }
     }
 
-    /// Lets a command wait that has found nothing. Its timeout runs from its first wait.
-    pub(crate) fn start(command: &mut Pending, client: &Arc<Client>, now_ms: u64) -> Stage {
+    /// Whether a command waits before its first try: it is a valid pop, and its connection has last written one of its keys by
+    /// another kind of command.
+    #[inline]
+    pub(crate) fn waits_first(session: &Session, command: &Pending) -> bool {
+        let Pending {
+            spec,
+            args,
+            context,
+            ..
+        } = command;
+        let pushed = session
+            .last_write
+            .as_ref()
+            .filter(|_| spec.flags.contains(Flags::BLOCKING));
+        let Some(LastWrite {
+            key,
+            may_block: false,
+        }) = pushed
+        else {
+            return false;
+        };
+        let over_nothing =
+            || records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
+        matches!(spec.group, Group::List | Group::SortedSet)
+            && command.state.is_none()
+            && session.ending.may_wait()
+            && session.door.node.cluster_version() >= ClusterVersion::BATCHES
+            && sources(spec, context.db, args).contains(key)
+            && Verdict::of(&over_nothing()) == Verdict::Nothing
+    }
+
+    /// Lets a command wait, after a try that has found nothing or before its first. Its timeout runs from its first wait.
+    pub(crate) fn start(
+        command: &mut Pending,
+        client: &Arc<Client>,
+        has_tried: bool,
+        now_ms: u64,
+    ) -> Stage {
         let timeout_ms = match blocking::timeout_ms(&command.args) {
             Ok(0) | Err(_) => FOR_EVER_MS,
             Ok(timeout_ms) => timeout_ms.min(FOR_EVER_MS),
@@ -111,6 +156,7 @@ impl Blocked {
         Stage::running(Blocked {
             since_ms: blocking.since_ms,
             until_ms: blocking.until_ms,
+            has_tried,
             run: None,
         })
     }
@@ -129,7 +175,7 @@ impl Blocked {
             keys,
             kind,
             transactions.next_id(),
-            cx.now_ms - self.since_ms,
+            self.has_tried.then_some(cx.now_ms - self.since_ms),
         );
         let wait = follow::for_entries(wait, spec, args);
         let run = Run::new(transactions, Box::new(wait), self.until_ms);
@@ -141,6 +187,13 @@ impl Blocked {
         let Some(ended) = ended else {
             return Step::Running;
         };
+        if !self.has_tried {
+            // The first try counts whatever it meets.
+            if let Some(blocking) = blocking_of(cx.command) {
+                blocking.wrong_types = WRONG_TYPES_MAX;
+            }
+            return Step::Woken;
+        }
         if cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
@@ -183,11 +236,17 @@ impl Job for Blocked {
             if let Some(run) = &mut self.run {
                 run.abandon(cx.io());
             }
-            return Step::Reply(reply);
+            // A client that has only stopped sending gets its one try.
+            let is_due = !self.has_tried && cx.client.interruption().is_none();
+            return if is_due {
+                Step::Woken
+            } else {
+                Step::Reply(reply)
+            };
         }
         let ended = match &mut self.run {
             Some(run) => run.on_timer(cx.io()),
-            None if cx.now_ms >= self.until_ms => return Step::Reply(nothing(cx)),
+            None if cx.now_ms >= self.until_ms => Some(Ok(WOKEN)),
             None => self.ask_leaders(cx),
         };
         self.step(ended, cx)

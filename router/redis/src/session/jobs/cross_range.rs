@@ -5,20 +5,23 @@
 //! and the job is a barrier.
 
 use super::{follow, Job, JobContext, JobInput, Step};
-use crate::cross_range::{Commands, Ends, Origin, Watch};
+use crate::cross_range::{member, Commands, Ends, Origin, Watch};
 use crate::session::pipeline::{Context, Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{door_error, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::Command;
 use rangekv_model_redis::events::Classes;
+use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::{Action, Multi};
+use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Group, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_proto::ClusterVersion;
 use rangekv_router::stores::Stores;
+use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
-use rangekv_router::txn::work::Work;
+use rangekv_router::txn::work::{Name, Work};
 use rangekv_router::txn::{Failure, Run};
 
 /// See the module's documentation.
@@ -49,7 +52,7 @@ impl CrossRange {
             return Stage::Waiting;
         }
         let key_count = keys.len();
-        let Some(work) = work(session, command, keys) else {
+        let Some(work) = work(session, command, keys, now_ms) else {
             return Stage::Done(reply::error("ERR malformed transaction"));
         };
         let mut run = Run::new(session.door.transactions.clone(), work, command.deadline_ms);
@@ -109,26 +112,59 @@ impl Job for CrossRange {
 }
 
 /// What the transaction of a command does; `None` if it is a malformed `EXEC`.
-fn work(session: &Session, command: &Pending, keys: Vec<Bytes>) -> Option<Box<dyn Work>> {
+fn work(
+    session: &Session,
+    command: &Pending,
+    keys: Vec<Bytes>,
+    now_ms: u64,
+) -> Option<Box<dyn Work>> {
     let (spec, args, door) = (command.spec, &command.args, session.door.clone());
     let Context { db, protocol, .. } = command.context;
     let origin = origin(session, command.number);
-    Some(if is_exec(spec) {
-        Box::new(Commands::exec(door, protocol, args, origin)?)
+    let commands = if is_exec(spec) {
+        Commands::exec(door, protocol, args, origin)?
     } else if spec.action == Action::Multi(Multi::Watch) {
-        Box::new(Watch::new(keys))
+        return Some(Box::new(Watch::new(keys)));
     } else if follow::has_open_end(spec, args) {
-        Box::new(Ends::new(keys))
+        return Some(Box::new(Ends::new(keys)));
     } else {
-        Box::new(Commands::one(
-            door,
-            protocol,
-            db,
-            spec,
-            args.clone(),
-            origin,
-        ))
+        Commands::one(door, protocol, db, spec, args.clone(), origin)
+    };
+    let guesses = commands
+        .name()
+        .is_some_and(|name| may_guess(session, &name, now_ms));
+    Some(if guesses && commands.fit_batch() {
+        let transactions = session.door.transactions.clone();
+        Box::new(Batch::of_one(transactions, Box::new(commands)))
+    } else {
+        Box::new(commands)
     })
+}
+
+/// Whether a script of this name runs on guessed replies, and not step by step.
+pub(super) fn may_guess(session: &Session, name: &Name, now_ms: u64) -> bool {
+    session.door.node.cluster_version() >= ClusterVersion::BATCHES
+        && !session.door.transactions.unguessable.has(name, now_ms)
+}
+
+/// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,
+/// or the same script has just met others in a transaction.
+#[inline]
+pub(crate) fn reaches_out(session: &Session, command: &Pending, now_ms: u64) -> bool {
+    let is_contended = |name: Name| session.door.transactions.conflicts.has(&name, now_ms);
+    command
+        .state
+        .as_ref()
+        .is_some_and(|it| it.needs_other_ranges)
+        || command.spec.plan == Plan::Script
+            && member::name(command.spec, &command.args).is_some_and(is_contended)
+            && is_split(session)
+}
+
+/// Whether the Redis keys lie in several ranges.
+fn is_split(session: &Session) -> bool {
+    let (start, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
+    session.calls.routes().span(&start, &end).len() > 1
 }
 
 /// What the transaction of the command with this number is given.

@@ -1,0 +1,229 @@
+//! Redis commands as a member of a [batch](rangekv_router::txn::batch): which replies are alike, and how the commands travel to a home.
+//!
+//! A member sends each piece as a command of its own, and holds what it reads. Its `WATCH`ed keys are checked in a round before all
+//! others, so a failed check leaves nothing to undo.
+//!
+//! ```text
+//! member = how it was sent, flags | number of watched keys | (record key | stamp) × number | (seed, command) × any number
+//! ```
+//!
+//! These are the arguments of one command in the model's [encoding](rangekv_model_redis::codec).
+
+use super::{Commands, One, Origin, Scripts, SentAs};
+use crate::reply as parse;
+use crate::session::jobs::gather;
+use bytes::{Buf, Bytes};
+use rangekv_model_redis::acl::carried;
+use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::table::plan::Plan;
+use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_model_redis::{exec, reply};
+use rangekv_router::cache::Routes;
+use rangekv_router::txn::recent::hash;
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Name};
+
+/// Commands with more bytes of arguments are no member.
+pub(crate) const BYTES_MAX: usize = 1 << 20;
+/// Nor are more commands than this.
+const COMMANDS_MAX: usize = 1024;
+
+/// So many bytes at each end of a script's text or a key stand for all of it.
+const SAMPLE_BYTES: usize = 96;
+
+const SENT_AS: [SentAs; 3] = [
+    SentAs::Alone,
+    SentAs::Exec,
+    SentAs::Pipeline(Scripts::Guessed),
+];
+
+/// The [name](rangekv_router::txn::work::Work::name) of a command that runs a script: a hash of the script, and of the first key that it declares.
+pub(crate) fn name(spec: &Spec, args: &[Bytes]) -> Option<Name> {
+    let script = (spec.plan == Plan::Script).then(|| hash_of_script(args))?;
+    let key = spec::keys(spec, args).next().map(|at| &args[at][..]);
+    Some(hash(script, key.unwrap_or_default()).to_le_bytes())
+}
+
+/// A hash of a script, and of the user whose rights it carries. So no user's script runs on another's replies.
+fn hash_of_script(args: &[Bytes]) -> u64 {
+    let text = &args[1];
+    let sample = text.len().min(SAMPLE_BYTES);
+    let middle = (text.len() - sample) / 2;
+    let rights = &args[carried::typed(args).len()..];
+    let samples = [0, middle, text.len() - sample].map(|at| &text[at..at + sample]);
+    let parts = samples.into_iter().chain(rights.iter().map(|it| &it[..]));
+    parts.fold(text.len() as u64, hash)
+}
+
+/// Goes on with a hash of the words of a key that have no digit. So `job:17` and `job:3f2a` are alike.
+fn hash_without_ids(earlier: u64, key: &[u8]) -> u64 {
+    let words = key[..key.len().min(SAMPLE_BYTES)].split(|byte| !byte.is_ascii_alphanumeric());
+    let words = words.filter(|word| !word.iter().any(u8::is_ascii_digit));
+    words.fold(earlier, hash)
+}
+
+impl Commands {
+    /// Whether the commands can be a member: they are not too large, and no value of theirs was uploaded ahead.
+    pub(crate) fn fit_batch(&self) -> bool {
+        let args = self.commands.iter().flat_map(|one| &one.args);
+        let fits = |one: &One| {
+            !Internal::is_reserved(&one.args[0])
+                && one.spec.is_none_or(|spec| spec.scope != Scope::Keyspace)
+        };
+        self.commands.len() + self.watched.len() <= COMMANDS_MAX
+            && args.map(Bytes::len).sum::<usize>() <= BYTES_MAX
+            && self.commands.iter().all(fits)
+    }
+
+    /// Asks each range whether its watched keys are unchanged.
+    pub(super) fn watches(&self, routes: &Routes) -> Vec<Ask> {
+        let keys: Vec<Bytes> = self.watched.iter().map(|(key, _)| key.clone()).collect();
+        let ask = |of: Vec<u32>| {
+            let watched: Vec<_> = of
+                .iter()
+                .map(|at| self.watched[*at as usize].clone())
+                .collect();
+            Ask {
+                command: encode_command(Protocol::Resp2, 0, &exec::arguments(&watched, Vec::new())),
+                units: watched.into_iter().map(|(key, _)| (key, false)).collect(),
+            }
+        };
+        gather::group_all(routes, &keys)
+            .into_iter()
+            .map(|(_, of)| ask(of))
+            .collect()
+    }
+
+    /// What a home needs to run the commands; `None` if it can't.
+    pub(super) fn forwarded(&self) -> Option<Forwarded> {
+        let sent_as = SENT_AS.iter().position(|it| *it == self.sent_as)?;
+        let origin = self.commands.first()?.origin;
+        // A leader knows one author for a whole attempt.
+        if self.author != 0 || !self.fit_batch() {
+            return None;
+        }
+        let head = [
+            sent_as as u8,
+            origin.is_monitored.into(),
+            origin.reports_misses.into(),
+        ];
+        let encode = |one: &One| -> Bytes {
+            let command = encode_command(one.protocol, one.db, &one.args);
+            [&one.origin.seed.to_le_bytes()[..], &command]
+                .concat()
+                .into()
+        };
+        let mut args = exec::arguments(&self.watched, self.commands.iter().map(encode).collect());
+        args[0] = Bytes::copy_from_slice(&head);
+        let named = |one: &One| {
+            one.spec
+                .map(|spec| spec::record_keys(spec, one.db, &one.args))
+        };
+        let watched = self.watched.iter().map(|(key, _)| key.clone());
+        Some(Forwarded {
+            encoded: encode_command(self.protocol, 0, &args),
+            units: self
+                .commands
+                .iter()
+                .filter_map(named)
+                .flatten()
+                .chain(watched)
+                .collect(),
+        })
+    }
+}
+
+/// The [decoder](rangekv_router::txn::home::Decoder) of Redis commands. Their scripts see the home's time, so it grows from member
+/// to member.
+pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
+    let whole = decode_command(encoded).ok()?;
+    let [sent_as, is_monitored, reports_misses] = **whole.args.first()? else {
+        return None;
+    };
+    let watched = exec::watched(&whole.args)?;
+    let decode = |encoded: &Bytes| {
+        let mut encoded = encoded.clone();
+        let origin = Origin {
+            unix_us,
+            seed: encoded.try_get_u64_le().ok()?,
+            author: 0,
+            is_monitored: is_monitored != 0,
+            reports_misses: reports_misses != 0,
+        };
+        let command = decode_command(&encoded).ok()?;
+        let spec = spec::lookup(command.args.first()?);
+        let spec = spec.filter(|spec| !exec::is_for_router(spec, &command.args));
+        let is_whole = spec.is_none_or(|spec| spec.accepts(command.args.len()));
+        is_whole.then(|| {
+            One::new(
+                command.protocol,
+                command.db,
+                spec,
+                command.args.to_vec(),
+                origin,
+            )
+        })
+    };
+    let commands = whole.args[2 + 2 * watched.len()..].iter().map(decode);
+    let commands: Vec<One> = commands.collect::<Option<_>>()?;
+    let sent_as = *SENT_AS
+        .get(usize::from(sent_as))
+        .filter(|_| !commands.is_empty())?;
+    Some(Box::new(Commands::new(
+        None,
+        whole.protocol,
+        watched,
+        commands,
+        sent_as,
+        0,
+    )))
+}
+
+impl Member for Commands {
+    fn begin_in_batch(&mut self) {
+        self.reset(false, true);
+    }
+
+    /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same
+    /// script and command.
+    fn shapes(&self, ask: &Ask) -> Option<[u64; 2]> {
+        let command = ask.command.slice_ref(codec::split_author(&ask.command).1);
+        let command = decode_command(&command).ok()?;
+        let name = command.args.first()?;
+        // The door reads the replies to its other internal commands as records, and trusts them.
+        if Internal::parse(name).is_some_and(|it| it != Internal::Exec) {
+            return None;
+        }
+        let waiting = self.commands.get(self.at);
+        let script = waiting.filter(|one| one.spec.is_some_and(|spec| spec.plan == Plan::Script));
+        let script = script.map_or(0, |one| hash_of_script(&one.args));
+        let loose = hash(script ^ u64::from(command.protocol.version()), name);
+        let words = command.args[1..]
+            .iter()
+            .take(2)
+            .filter(|_| !Internal::is_reserved(name));
+        let count = hash(loose, &command.args.len().to_le_bytes());
+        // The argument behind the key may be a value, and those are not alike.
+        let words = (0..)
+            .zip(words)
+            .filter(|(at, word)| *at == 0 || word.len() <= 32);
+        Some([
+            words.fold(count, |all, (_, word)| hash_without_ids(all, word)),
+            loose,
+        ])
+    }
+
+    /// A counter goes on.
+    fn extrapolate(&self, before: &Bytes, last: &Bytes) -> Bytes {
+        match (parse::int(before), parse::int(last)) {
+            (Some(before), Some(last)) if 0 < before && before < last => {
+                reply::int(last.saturating_add(last - before))
+            }
+            _ => last.clone(),
+        }
+    }
+
+    fn runs_alone(&self) -> bool {
+        !matches!(self.sent_as, SentAs::Pipeline(_))
+    }
+}

@@ -1,0 +1,319 @@
+//! Scripts on guessed replies, and batches at a home: how many round trips and log entries they take, and that members fail alone.
+
+use super::common::{Fake, Faults, World};
+use super::{ask, rest, world};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::exec;
+use rangekv_model_redis::layout::keys::record_key;
+use rangekv_model_redis::table::spec;
+use rangekv_proto::{
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
+};
+use rangekv_router::stores::Stores;
+use rangekv_router::txn::batch::Batch;
+use rangekv_router::txn::home::Home;
+use rangekv_router::txn::run::Io;
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::{is_finishers, Run};
+use rangekv_router_redis::cross_range::{member, Commands, Origin};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+
+/// Adds a job as BullMQ does: a counter names its key.
+const ADD: &str = "local id = redis.call('incr', KEYS[1]) redis.call('hset', 'job:' .. id, 'data', ARGV[1]) \
+                   if redis.call('hexists', 'meta', 'paused') == 0 then redis.call('lpush', KEYS[2], id) end \
+                   redis.call('xadd', 'events', '*', 'id', id) return id";
+
+fn text(reply: &Bytes) -> String {
+    String::from_utf8_lossy(reply)
+        .replace("\r\n", " ")
+        .trim_end()
+        .to_owned()
+}
+
+/// The reply to a command, its round trips of transactions, and its log entries in each range.
+fn cost(world: &mut World, args: &[&str]) -> (String, u64, usize) {
+    let counts = |world: &World| {
+        (
+            world.door.transactions.metrics.trials.load(Relaxed),
+            world.fake.prepared(),
+        )
+    };
+    let (trials, entries) = counts(world);
+    world.send_args(args);
+    world.settle();
+    rest(world);
+    let after = counts(world);
+    let entries = after.1 - entries;
+    (
+        text(&world.replies()[0]),
+        after.0 - trials + entries as u64,
+        entries,
+    )
+}
+
+#[test]
+fn a_script_takes_two_round_trips_from_its_second_run_on() {
+    let script = "local sum = 0 for i = 1, ARGV[1] do sum = sum + redis.call('incr', 'n:' .. i) end return sum";
+    for commands in [3, 100] {
+        let mut world = world(1, Faults::default());
+        let count = commands.to_string();
+        let args = ["EVAL", script, "2", "a", "b", &count];
+        cost(&mut world, &args);
+        for run in 2..5 {
+            assert_eq!(
+                cost(&mut world, &args),
+                (format!(":{}", run * commands), 2, 1)
+            );
+        }
+    }
+}
+
+#[test]
+fn a_wrong_guess_costs_a_round_trip_and_leaves_nothing() {
+    let mut world = world(2, Faults::default());
+    let add = ["EVAL", ADD, "2", "a", "b", "x"];
+    cost(&mut world, &add);
+    // One value is no series yet.
+    assert_eq!(cost(&mut world, &add), (":2".into(), 3, 1));
+    assert_eq!(cost(&mut world, &add), (":3".into(), 2, 1));
+    ask(
+        &mut world,
+        &[("SET a 10", "+OK"), ("HSET meta paused 1", ":1")],
+    );
+    assert_eq!(cost(&mut world, &add), (":11".into(), 3, 1));
+    ask(
+        &mut world,
+        &[
+            ("EXISTS job:4", ":0"),
+            ("EXISTS job:11", ":1"),
+            ("LLEN b", ":3"),
+            ("XLEN events", ":4"),
+        ],
+    );
+}
+
+#[test]
+fn what_a_script_does_on_wrong_guesses_has_no_effect() {
+    for misdeed in [
+        "while true do end",
+        "error('guessed')",
+        "redis.call('flushall')",
+        "redis.call('publish', 'channel', 'guessed')",
+        "while true do redis.call('incr', 'c') end",
+        "redis.call('set', 'c', string.rep('x', 5000000))",
+    ] {
+        let mut world = world(3, Faults::default());
+        let script = format!(
+            "if redis.call('get', KEYS[1]) == ARGV[1] then {misdeed} end return redis.call('incr', KEYS[2])"
+        );
+        ask(&mut world, &[("SET a old", "+OK")]);
+        cost(&mut world, &["EVAL", &script, "2", "a", "b", "never"]);
+        ask(&mut world, &[("SET a new", "+OK")]);
+        let (reply, _, entries) = cost(&mut world, &["EVAL", &script, "2", "a", "b", "old"]);
+        assert_eq!((&*reply, entries), (":2", 1), "{misdeed}");
+        ask(&mut world, &[("MGET a b c", "*3 $3 new $1 2 $-1")]);
+    }
+}
+
+#[test]
+fn a_script_whose_every_command_needs_the_last_reply_goes_step_by_step() {
+    let mut world = world(4, Faults::default());
+    let script = "local n = 1 for i = 1, 50 do n = redis.call('incrby', KEYS[1 + i % 2], n % 7 + 1) end return n";
+    let mut whole = World::new(4, 3, Faults::default());
+    for _ in 0..3 {
+        let args = ["EVAL", script, "2", "a", "b"];
+        let (reply, _, entries) = cost(&mut world, &args);
+        assert_eq!((reply, entries), (cost(&mut whole, &args).0, 1));
+    }
+}
+
+#[test]
+fn pipelined_scripts_share_their_round_trips() {
+    let mut world = world(5, Faults::default());
+    let add = ["EVAL", ADD, "2", "a", "b", "x"];
+    (0..2).for_each(|_| drop(cost(&mut world, &add)));
+    let entries = world.fake.prepared();
+    (0..129).for_each(|_| world.send_args(&add));
+    world.settle();
+    let replies: Vec<String> = world.replies().iter().map(text).collect();
+    assert_eq!(
+        replies,
+        (3..132).map(|id| format!(":{id}")).collect::<Vec<_>>()
+    );
+    // The first starts before the others have arrived.
+    assert_eq!(world.fake.prepared() - entries, 3);
+}
+
+/// The fake cluster, with a home.
+struct WithHome(Arc<Fake>, Mutex<Vec<(Bytes, u64)>>);
+
+impl Stores for WithHome {
+    fn local(&self) -> StoreId {
+        self.0.local()
+    }
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::CURRENT
+    }
+    fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.0.send(store, request, sink, token);
+    }
+    fn call(&self, _: StoreId, call: PeerCall, _: &Arc<dyn ReplySink>, token: u64) {
+        let PeerCall::Home(request) = call else {
+            panic!("{call:?}");
+        };
+        self.1.lock().push((request, token));
+    }
+    fn read_local(&self, _: RangeId, _: u64, _: EvaluatorId, _: &Bytes) -> Option<Bytes> {
+        None
+    }
+    fn local_routes(&self) -> Vec<Route> {
+        self.0.local_routes()
+    }
+    fn want_route(&self, key: &[u8]) {
+        self.0.want_route(key);
+    }
+}
+
+#[derive(Default)]
+struct Responses(Mutex<Vec<(u64, Response)>>);
+
+impl ReplySink for Responses {
+    fn complete(&self, token: u64, response: Response) {
+        self.0.lock().push((token, response));
+    }
+}
+
+const ORIGIN: Origin = Origin {
+    unix_us: 0,
+    seed: 0,
+    author: 0,
+    is_monitored: false,
+    reports_misses: false,
+};
+
+fn arguments(args: &[&str]) -> Vec<Bytes> {
+    args.iter()
+        .map(|arg| Bytes::copy_from_slice(arg.as_bytes()))
+        .collect()
+}
+
+fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
+    let (door, spec) = (world.door.clone(), spec::lookup(b"eval").unwrap());
+    let commands = Commands::one(door, Protocol::Resp2, 0, spec, arguments(args), ORIGIN);
+    Box::new(Batch::of_one(
+        world.door.transactions.clone(),
+        Box::new(commands),
+    ))
+}
+
+/// Begins all transactions at once, while `a` is contended. Returns their replies.
+fn run_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
+    // The door learns all leaders.
+    world.ask("DBSIZE");
+    world.ask(
+        "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
+    );
+    let shared = world.door.transactions.clone();
+    shared.conflicts.note(&record_key(0, b"a"), world.now);
+    let mut home = Home::new(
+        shared.clone(),
+        vec![(EvaluatorId::REDIS, member::decode)],
+        Box::new(|| 0),
+    );
+    let (stores, responses) = (
+        WithHome(world.fake.clone(), Mutex::default()),
+        Arc::new(Responses::default()),
+    );
+    let sink: Arc<dyn ReplySink> = responses.clone();
+    let run = |work| (Run::new(shared.clone(), work, world.now + 5_000), None);
+    let mut runs: Vec<_> = works.into_iter().map(run).collect();
+    while runs.iter().any(|(_, ended)| ended.is_none()) {
+        world.now += 1;
+        let io = Io {
+            now_ms: world.now,
+            stores: &stores,
+            sink: &sink,
+        };
+        let mut heard = std::mem::take(&mut *responses.0.lock());
+        heard.extend(world.fake.step());
+        for (token, response) in &heard {
+            if is_finishers(*token) {
+                shared
+                    .finisher
+                    .on_response(*token, response.clone(), io.now_ms, &stores);
+            }
+            home.on_response(*token, response, io);
+        }
+        for (run, ended) in runs.iter_mut().filter(|(_, ended)| ended.is_none()) {
+            let mut heard = heard.iter().cloned();
+            *ended = heard
+                .find_map(|(token, it)| run.on_response(token, it, io))
+                .or_else(|| run.on_timer(io));
+        }
+        for (request, token) in std::mem::take(&mut *stores.1.lock()) {
+            home.on_request(request, sink.clone(), token, io.now_ms);
+        }
+        home.on_timer(io);
+        shared.finisher.on_timer(io.now_ms, &stores);
+    }
+    rest(world);
+    runs.into_iter()
+        .map(|(_, ended)| text(&ended.unwrap().unwrap()))
+        .collect()
+}
+
+#[test]
+fn scripts_that_conflict_take_one_log_entry_together() {
+    let mut world = world(6, Faults::default());
+    let add = ["EVAL", ADD, "2", "a", "b", "x"];
+    (0..2).for_each(|_| drop(cost(&mut world, &add)));
+    let trials = world.door.transactions.metrics.trials.load(Relaxed);
+    let works = (0..100).map(|_| script(&world, &add)).collect();
+    let replies = run_at_home(&mut world, works);
+    assert_eq!(
+        replies,
+        (3..103).map(|id| format!(":{id}")).collect::<Vec<_>>()
+    );
+    let metrics = &world.door.transactions.metrics;
+    let counts = [&metrics.batches, &metrics.members, &metrics.trials].map(|it| it.load(Relaxed));
+    assert_eq!(counts, [1, 100, trials + 1]);
+    ask(&mut world, &[("LLEN b", ":102"), ("XLEN events", ":102")]);
+}
+
+#[test]
+fn a_poisonous_member_changes_no_other_reply() {
+    let count = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+    for (poison, expected) in [
+        ("redis.call('incr', KEYS[1]) error({err = 'BAD luck'})", "-BAD luck"),
+        ("redis.call('incr', KEYS[1]) return redis.call('dbsize') > 0", ":1"),
+        ("redis.call('incr', KEYS[1]) for i = 1, 5000 do redis.call('get', 'c') end return 1", ":1"),
+        ("redis.call('incr', KEYS[1]) local n = 1 for i = 1, 99 do n = redis.call('incrby', 'c', n % 7 + 1) end return 1", ":1"),
+    ] {
+        let mut world = world(7, Faults::default());
+        let works = [count, poison, count].map(|text| script(&world, &["EVAL", text, "2", "a", "b"]));
+        let replies = run_at_home(&mut world, works.into());
+        assert!(replies[1].starts_with(expected), "{poison}: {replies:?}");
+        assert_eq!([&replies[0], &replies[2]], [":1", ":2"], "{poison}");
+        ask(&mut world, &[("MGET a b", "*2 $1 3 $1 2")]);
+    }
+}
+
+#[test]
+fn a_member_whose_watched_key_has_changed_fails_alone() {
+    let mut world = world(8, Faults::default());
+    let incr = |key| encode_command(Protocol::Resp2, 0, &arguments(&["INCR", key]));
+    let transaction = |watched: &[(Bytes, Bytes)]| -> Box<dyn Work> {
+        let args = exec::arguments(watched, vec![incr("a"), incr("b")]);
+        Box::new(Commands::exec(world.door.clone(), Protocol::Resp2, &args, ORIGIN).unwrap())
+    };
+    let stale = [(record_key(0, b"c"), Bytes::from("another leader's stamp"))];
+    let works = vec![transaction(&[]), transaction(&stale), transaction(&[])];
+    assert_eq!(
+        run_at_home(&mut world, works),
+        ["*2 :1 :1", "*-1", "*2 :2 :2"]
+    );
+    assert_eq!(world.door.transactions.metrics.batches.load(Relaxed), 1);
+}

@@ -1,0 +1,293 @@
+//! Runs a list of transactions, its *members*, as one. They take effect in the order of the list.
+//!
+//! This is speculative execution with a check, like the reconnaissance queries of Calvin. A member's commands rarely depend on the
+//! exact replies, so the batch does not wait for each one:
+//! 1. It runs all members to their ends, on [guessed](guesses) replies. A member stops at a command without a guess.
+//! 2. It sends all commands as a [trial](Next::Trial). All ranges evaluate theirs at once, and keep the units.
+//! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
+//!    Otherwise it goes back to 2.
+//!
+//! A script that runs at its own door is a batch of one member.
+//!
+//! Invariants:
+//! - The batch commits only if the ranges hold exactly the commands that the members make from real replies. No reply is given
+//!   before (prepare-what-was-run).
+//! - A member that is refused, does not settle, or needs more than a batch can give, changes no other member's reply
+//!   (members-fail-alone).
+
+mod guesses;
+mod speculation;
+
+pub use guesses::Guesses;
+
+use super::receipts::{is_claim_of, REPLY_BYTES_MAX};
+use super::work::{Forwarded, Member, Name, Next, Vote, Work};
+use super::Transactions;
+use crate::cache::Routes;
+use bytes::Bytes;
+use guesses::Guesser;
+use prost::Message;
+use rangekv_proto::internal::Receipt;
+use rangekv_proto::EvaluatorId;
+use speculation::{Run, Speculation};
+use std::sync::Arc;
+
+/// After so many trials, the members that have settled don't wait for the others.
+const SHARED_TRIALS_MAX: u32 = 6;
+/// A member is given up after so many trials with wrong guesses,
+const MISSES_MAX: u32 = 12;
+/// and after so many in all. A script that runs for the first time needs one for each kind of command.
+const TRIALS_MAX: u32 = 64;
+/// Members wait for a later batch if those before them have more commands.
+const CALLS_MAX: usize = 8192;
+
+/// What has become of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fate {
+    /// It shares the outcome of the batch.
+    Included,
+    /// It has had no effect, and may join a later batch.
+    Postponed,
+    /// It has had no effect, and must run by itself. Its door's receipts need numbers above this one.
+    Returned(u64),
+    /// Its receipt was there before this batch.
+    Claimed,
+}
+
+struct Entry {
+    run: Speculation,
+    /// Of a member that a door has forwarded.
+    receipt: Option<Receipt>,
+    fate: Fate,
+}
+
+/// See the module's documentation.
+pub struct Batch {
+    shared: Arc<Transactions>,
+    evaluator: EvaluatorId,
+    entries: Vec<Entry>,
+    guesser: Guesser,
+    // Of the current try:
+    trials: u32,
+    misses: u32,
+    is_settled: bool,
+}
+
+impl Batch {
+    /// A transaction at its own door. The batch's reply is the member's.
+    pub fn of_one(shared: Arc<Transactions>, member: Box<dyn Member>) -> Self {
+        Batch::new(shared, vec![(member, None)])
+    }
+
+    /// At least one member, all of one model, each with the receipt that its door has sent.
+    pub(super) fn new(
+        shared: Arc<Transactions>,
+        members: Vec<(Box<dyn Member>, Option<Receipt>)>,
+    ) -> Self {
+        let entry = |(member, receipt)| Entry {
+            run: Speculation::new(member),
+            receipt,
+            fate: Fate::Included,
+        };
+        Batch {
+            shared,
+            evaluator: members[0].0.evaluator(),
+            entries: members.into_iter().map(entry).collect(),
+            guesser: Guesser::default(),
+            trials: 0,
+            misses: 0,
+            is_settled: false,
+        }
+    }
+
+    /// The fate of the member at this place, and its reply if it has settled.
+    pub(super) fn fate(&self, at: usize) -> (Fate, Option<Bytes>) {
+        (self.entries[at].fate, self.entries[at].run.reply.clone())
+    }
+
+    /// The units that the member at this place may have written. Some come several times.
+    pub(super) fn written(&self, at: usize) -> impl Iterator<Item = &Bytes> {
+        let units = self.entries[at]
+            .run
+            .calls
+            .iter()
+            .flat_map(|it| &it.ask.units);
+        units.filter_map(|(unit, writes)| writes.then_some(unit))
+    }
+
+    fn included(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|it| it.fate == Fate::Included)
+    }
+
+    fn included_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.entries
+            .iter_mut()
+            .filter(|it| it.fate == Fate::Included)
+    }
+
+    /// The member of a batch at its own door.
+    fn own(&self) -> Option<&Speculation> {
+        let entry = self.entries.first().filter(|it| it.receipt.is_none())?;
+        Some(&entry.run)
+    }
+
+    /// Runs the members. Returns whether their commands are those of the last trial.
+    fn run_members(&mut self, routes: &Routes) -> bool {
+        let is_late = self.trials >= SHARED_TRIALS_MAX;
+        let is_hopeless = self.trials >= TRIALS_MAX || self.misses >= MISSES_MAX;
+        let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Run::Same);
+        for entry in self
+            .entries
+            .iter_mut()
+            .filter(|it| it.fate == Fate::Included)
+        {
+            if is_full || calls > CALLS_MAX {
+                (entry.fate, worst) = (Fate::Postponed, worst.max(Run::Longer));
+                continue;
+            }
+            let run = entry
+                .run
+                .run(&mut self.guesser, &self.shared.guesses, routes);
+            worst = worst.max(run);
+            entry.fate = match run {
+                Run::Same => Fate::Included,
+                Run::Stuck => Fate::Returned(0),
+                _ if is_late && kept > 0 => Fate::Postponed,
+                _ if is_hopeless => Fate::Returned(0),
+                _ => Fate::Included,
+            };
+            is_full = is_late && matches!(run, Run::Longer | Run::Different);
+            if entry.fate == Fate::Included {
+                (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
+            }
+        }
+        self.misses += u32::from(worst >= Run::Different);
+        worst == Run::Same
+    }
+
+    fn trial(&mut self) -> Next {
+        self.trials += 1;
+        let calls = self.included().flat_map(|entry| &entry.run.calls);
+        let (asks, dry) = calls.map(|call| (call.ask.clone(), call.is_dry)).unzip();
+        Next::Trial { asks, dry }
+    }
+
+    fn commit(&mut self) -> Next {
+        self.is_settled = true;
+        self.learn();
+        let claim = |entry: &Entry| {
+            let reply = entry.run.reply.clone();
+            Some(Receipt {
+                reply: reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX),
+                ..entry.receipt.clone()?
+            })
+        };
+        Next::CommitTrial(self.included().filter_map(claim).collect())
+    }
+
+    fn learn(&self) {
+        let calls = self.included().flat_map(|entry| &entry.run.calls);
+        self.shared
+            .guesses
+            .learn(calls.filter_map(|call| match &call.real {
+                Vote::Yes(reply) => Some((call.shapes?, reply)),
+                Vote::No(_) | Vote::Missing => None,
+            }));
+    }
+
+    /// A home takes the replies from the members' [fates](Self::fate).
+    fn reply(&self) -> Bytes {
+        self.own()
+            .and_then(|own| own.reply.clone())
+            .unwrap_or_default()
+    }
+}
+
+impl Work for Batch {
+    fn evaluator(&self) -> EvaluatorId {
+        self.evaluator
+    }
+
+    fn begin(&mut self, _: u32) {
+        (self.trials, self.misses, self.is_settled) = (0, 0, false);
+        self.included_mut()
+            .for_each(|entry| entry.run.is_tried = false);
+    }
+
+    fn next(&mut self, _: Vec<Bytes>, routes: &Routes) -> Next {
+        if self.is_settled {
+            return Next::Reply(self.reply());
+        }
+        let is_settled = self.run_members(routes);
+        if self.included().next().is_none() {
+            Next::GiveWay
+        } else if self.included().all(|entry| entry.run.calls.is_empty()) {
+            Next::GiveUp(self.reply())
+        } else if is_settled {
+            self.commit()
+        } else {
+            self.trial()
+        }
+    }
+
+    fn tried(&mut self, votes: Vec<Vote>) {
+        let mut votes = votes.into_iter();
+        for entry in self
+            .entries
+            .iter_mut()
+            .filter(|it| it.fate == Fate::Included)
+        {
+            entry.run.is_tried = true;
+            for (call, vote) in entry.run.calls.iter_mut().zip(&mut votes) {
+                if let (Some(shapes), Vote::Yes(reply)) = (call.shapes, &vote) {
+                    self.guesser.see(shapes, reply);
+                }
+                call.real = vote;
+            }
+        }
+    }
+
+    /// Only receipts are refused. The other members try again.
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        for (entry, vote) in self.included_mut().zip(votes) {
+            let stored = match vote {
+                Vote::No(stored) if !stored.is_empty() => Receipt::decode(stored),
+                _ => continue,
+            };
+            entry.fate = match (&entry.receipt, stored) {
+                (Some(sent), Ok(stored)) if !is_claim_of(sent, &stored) => {
+                    Fate::Returned(stored.number)
+                }
+                _ => Fate::Claimed,
+            };
+        }
+        Next::Again
+    }
+
+    fn name(&self) -> Option<Name> {
+        self.own()?.member.name()
+    }
+
+    fn for_home(&self) -> Option<Forwarded> {
+        self.own()?.member.for_home()
+    }
+
+    fn fallback(&mut self) -> Option<Box<dyn Work>> {
+        self.own().filter(|own| own.member.runs_alone())?;
+        let member: Box<dyn Work> = self.entries.pop()?.run.member;
+        Some(member)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.own().is_some_and(|own| own.member.is_read_only())
+    }
+
+    fn only_reads(&self, unit: &[u8]) -> bool {
+        self.included()
+            .all(|entry| entry.run.member.only_reads(unit))
+    }
+
+    fn without_replies(&self) -> Option<Bytes> {
+        Some(self.reply())
+    }
+}

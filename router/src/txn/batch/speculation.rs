@@ -1,0 +1,206 @@
+//! Runs one member of a batch to its end, on the replies of the last trial as far as they fit, and on guesses from there.
+
+use super::guesses::{Guesser, Guesses};
+use crate::bugs::{self, Bug};
+use crate::cache::Routes;
+use crate::txn::work::{Ask, Member, Next, Vote};
+use bytes::Bytes;
+
+/// The most commands of a member, and the most bytes of these and their replies.
+const CALLS_MAX: usize = 4096;
+const BYTES_MAX: usize = 4 << 20;
+/// A run stops after so many guesses. A wrong one may have made a loop endless.
+const GUESSES_MAX: usize = 1024;
+/// So many calls of the last run are searched for one of the same shape.
+const LOOKAHEAD: usize = 16;
+
+/// A command of a member.
+pub(super) struct Call {
+    pub ask: Ask,
+    /// The member is refused by another command, so this one must not write.
+    pub is_dry: bool,
+    pub shapes: Option<[u64; 2]>,
+    /// What the member was told.
+    assumed: Vote,
+    /// What the last trial has answered.
+    pub real: Vote,
+}
+
+/// How the commands of a run compare with those that were tried.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Run {
+    /// They are the same, and the member has its reply: it has settled.
+    Same,
+    /// They begin with them.
+    Longer,
+    /// A guess was wrong.
+    Different,
+    /// The member can't be part of a batch.
+    Stuck,
+}
+
+/// A member, and its last run.
+pub(super) struct Speculation {
+    pub member: Box<dyn Member>,
+    pub calls: Vec<Call>,
+    /// The client's reply, if the run came to its end.
+    pub reply: Option<Bytes>,
+    /// The calls were sent in the current attempt, and have their real replies.
+    pub is_tried: bool,
+}
+
+/// Gives a run its replies.
+struct Source<'a> {
+    /// The calls of the last run.
+    old: Vec<Call>,
+    /// The first of them that was not used yet.
+    next_old: usize,
+    /// All commands so far are those that were tried, so their replies are real.
+    is_real: bool,
+    guessed: usize,
+    guesser: &'a mut Guesser,
+    known: &'a Guesses,
+}
+
+impl Source<'_> {
+    /// The member's next call. `is_last`: no command depends on its reply.
+    fn call(&mut self, ask: Ask, is_last: bool, member: &dyn Member) -> Call {
+        let same = self.old.get(self.next_old);
+        let same = same.filter(|old| self.is_real && old.ask == ask);
+        self.is_real = same.is_some();
+        let (shapes, assumed, real) = match same {
+            Some(old) => {
+                self.next_old += 1;
+                (old.shapes, old.real.clone(), old.real.clone())
+            }
+            None => {
+                let shapes = (!is_last).then(|| member.shapes(&ask)).flatten();
+                let guess = shapes.and_then(|shapes| self.guess(shapes, member));
+                (
+                    shapes,
+                    guess.map_or(Vote::Missing, Vote::Yes),
+                    Vote::Missing,
+                )
+            }
+        };
+        Call {
+            ask,
+            is_dry: false,
+            shapes,
+            assumed,
+            real,
+        }
+    }
+
+    fn guess(&mut self, shapes: [u64; 2], member: &dyn Member) -> Option<Bytes> {
+        self.guessed += 1;
+        if self.guessed > GUESSES_MAX {
+            return None;
+        }
+        let mut ahead = self
+            .old
+            .iter()
+            .enumerate()
+            .skip(self.next_old)
+            .take(LOOKAHEAD);
+        let own = ahead.find_map(|(at, old)| match &old.real {
+            Vote::Yes(reply) if old.shapes == Some(shapes) => Some((at, reply.clone())),
+            _ => None,
+        });
+        let Some((at, reply)) = own else {
+            return self.guesser.guess(shapes, member, self.known);
+        };
+        self.next_old = at + 1;
+        Some(reply)
+    }
+}
+
+impl Speculation {
+    /// A member that has not run.
+    pub fn new(member: Box<dyn Member>) -> Self {
+        Speculation {
+            member,
+            calls: Vec::new(),
+            reply: None,
+            is_tried: false,
+        }
+    }
+
+    /// Runs the member again, unless it has assumed the real replies.
+    pub fn run(&mut self, guesser: &mut Guesser, known: &Guesses, routes: &Routes) -> Run {
+        let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::GuessTrusted);
+        if self.is_tried && self.reply.is_some() && self.calls.iter().all(is_right) {
+            return Run::Same;
+        }
+        let mut source = Source {
+            old: std::mem::take(&mut self.calls),
+            next_old: 0,
+            is_real: self.is_tried,
+            guessed: 0,
+            guesser,
+            known,
+        };
+        self.member.begin_in_batch();
+        let end = self.follow(&mut source, routes);
+        // A script that has stopped holds an interpreter.
+        self.member.begin_in_batch();
+        let is_same = |(new, old): (&Call, &Call)| new.ask == old.ask && new.is_dry == old.is_dry;
+        let old = if self.is_tried { &source.old[..] } else { &[] };
+        let goes_on = self.calls.len() >= old.len() && self.calls.iter().zip(old).all(is_same);
+        let is_tried = goes_on && self.calls.len() == old.len();
+        self.reply = end;
+        match &self.reply {
+            Some(_) if is_tried => Run::Same,
+            // It has stopped, and not for want of a reply.
+            None if source.is_real || self.calls.is_empty() => Run::Stuck,
+            _ if goes_on => Run::Longer,
+            _ => Run::Different,
+        }
+    }
+
+    /// Gives the member its replies until it has the client's, or can't go on.
+    fn follow(&mut self, source: &mut Source<'_>, routes: &Routes) -> Option<Bytes> {
+        let (mut next, mut bytes) = (self.member.next(Vec::new(), routes), 0);
+        loop {
+            let (asks, is_last) = match next {
+                Next::Step(asks) => (asks, false),
+                Next::Commit(asks) => (asks, true),
+                Next::Reply(reply) => return Some(reply),
+                _ => return None,
+            };
+            let first = self.calls.len();
+            bytes += asks.iter().map(|ask| ask.command.len()).sum::<usize>();
+            if first + asks.len() > CALLS_MAX || bytes > BYTES_MAX {
+                return None;
+            }
+            let calls = asks
+                .into_iter()
+                .map(|ask| source.call(ask, is_last, &*self.member));
+            self.calls.extend(calls);
+            let round = &mut self.calls[first..];
+            let replies = round.iter().map(|call| match &call.assumed {
+                Vote::Yes(reply) => Some(reply.clone()),
+                Vote::No(_) | Vote::Missing => None,
+            });
+            next = match replies.collect::<Option<Vec<Bytes>>>() {
+                Some(replies) => {
+                    bytes += replies.iter().map(Bytes::len).sum::<usize>();
+                    (bytes <= BYTES_MAX).then(|| self.member.next(replies, routes))?
+                }
+                // The writes of earlier rounds can't be dropped without changing their replies.
+                None if !source.is_real || first > 0 => return None,
+                None => {
+                    for call in round.iter_mut() {
+                        call.is_dry = matches!(call.real, Vote::Yes(_))
+                            && !bugs::active(Bug::RefusedMemberWrites);
+                    }
+                    let votes = round.iter().map(|call| call.real.clone()).collect();
+                    match self.member.refused(votes) {
+                        Next::Reply(reply) => return Some(reply),
+                        _ => return None,
+                    }
+                }
+            };
+        }
+    }
+}

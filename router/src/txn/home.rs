@@ -1,0 +1,315 @@
+//! The home: runs transactions that use the same units in [batches](super::batch), for all doors of the cluster.
+//!
+//! A transaction holds its units for several round trips. One after the other, a few hundred pass a hot key in a second. So doors
+//! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
+//! batch has their units, and then form the next one: group commit. Nobody waits for more members.
+//!
+//! Each process has a home. Doors choose that of the store which leads the range of the [receipts](super::receipts). That is a hint:
+//! batches are ordinary transactions, so two homes are safe, only slower.
+//!
+//! Invariants:
+//! - Each request is answered once.
+//! - A member is returned only if it has had no effect (forwarded-once).
+//! - Members that share a key start in the order of their arrival.
+
+use super::batch::{Batch, Fate};
+use super::recent::Recent;
+use super::run::{Ended, Io};
+use super::work::Member;
+use super::{count, Failure, Run, Transactions};
+use crate::dispatch::IdHasher;
+use bytes::Bytes;
+use prost::Message;
+use rangekv_proto::internal::{home_reply, HomeReply, HomeRequest};
+use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::hash::BuildHasherDefault;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+/// The most members of a batch, and the most bytes of their requests.
+const MEMBERS_MAX: usize = 128;
+const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The most members that a home has at a time, and the most bytes of their requests. It returns further ones.
+const QUEUE_MAX: usize = 4096;
+const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// A member that has not started after so many milliseconds is returned.
+const QUEUED_MS_MAX: u64 = 2_500;
+/// A batch tries for so many milliseconds. Then each member's door tries by itself, and needs only its own ranges.
+const BATCH_MS: u64 = 2_000;
+/// So often the doors of all members hear that the home is at work, in milliseconds.
+const AT_WORK_MS: u64 = 400;
+/// A unit is contended if members that have met here write it within so many milliseconds.
+const CONTENDED_MS: u64 = 100;
+/// A door hears of so many contended units of a member.
+const CONTENDED_MAX: usize = 8;
+
+/// Makes a member of what [`Work::for_home`](super::work::Work::for_home) has encoded; `None` if that is malformed. It gets the
+/// microseconds since the Unix epoch as well.
+pub type Decoder = fn(&Bytes, u64) -> Option<Box<dyn Member>>;
+
+type Hasher = BuildHasherDefault<IdHasher>;
+
+/// A member that is not answered yet.
+struct Guest {
+    request: HomeRequest,
+    sink: Arc<dyn ReplySink>,
+    token: u64,
+    since_ms: u64,
+    /// Another member had one of its keys when it came.
+    has_met: bool,
+}
+
+struct Running {
+    run: Run,
+    guests: Vec<Guest>,
+}
+
+/// See the module's documentation.
+pub struct Home {
+    shared: Arc<Transactions>,
+    decoders: Vec<(EvaluatorId, Decoder)>,
+    unix_micros: Box<dyn Fn() -> u64 + Send>,
+    queue: VecDeque<Guest>,
+    running: Vec<Running>,
+    /// How many guests have each key.
+    keys: HashMap<u64, usize, Hasher>,
+    /// The number and the bytes of all guests.
+    load: (usize, usize),
+    /// A queued member may be free to start.
+    may_start: bool,
+    written: Recent,
+    at_work_ms: u64,
+}
+
+impl Home {
+    /// A home for the members of these models. `unix_micros` tells the time, for their scripts.
+    pub fn new(
+        shared: Arc<Transactions>,
+        decoders: Vec<(EvaluatorId, Decoder)>,
+        unix_micros: Box<dyn Fn() -> u64 + Send>,
+    ) -> Self {
+        Home {
+            shared,
+            decoders,
+            unix_micros,
+            queue: VecDeque::new(),
+            running: Vec::new(),
+            keys: HashMap::default(),
+            load: (0, 0),
+            may_start: false,
+            written: Recent::new(CONTENDED_MS),
+            at_work_ms: 0,
+        }
+    }
+
+    /// Takes in a [`PeerCall::Home`](rangekv_proto::PeerCall::Home). [`on_timer`](Self::on_timer) starts it.
+    pub fn on_request(
+        &mut self,
+        request: Bytes,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+        now_ms: u64,
+    ) {
+        let has_room = self.load.0 < QUEUE_MAX && self.load.1 + request.len() <= QUEUE_BYTES_MAX;
+        let request = HomeRequest::decode(request).ok();
+        let Some(request) = request.filter(|it| has_room && it.receipt.is_some()) else {
+            return sink.complete(token, returned(0));
+        };
+        if self.load.0 == 0 {
+            self.at_work_ms = now_ms + AT_WORK_MS;
+        }
+        let has_met = request.keys.iter().any(|key| self.keys.contains_key(key));
+        for key in &request.keys {
+            *self.keys.entry(*key).or_default() += 1;
+        }
+        self.may_start |= !has_met;
+        self.load = (self.load.0 + 1, self.load.1 + request.member.len());
+        self.queue.push_back(Guest {
+            request,
+            sink,
+            token,
+            since_ms: now_ms,
+            has_met,
+        });
+    }
+
+    /// Takes in the response to a request of a batch. [`on_timer`](Self::on_timer) starts the next batch.
+    pub fn on_response(&mut self, token: u64, response: &Response, io: Io<'_>) {
+        self.drive(io, |run| run.on_response(token, response.clone(), io));
+    }
+
+    /// When [`on_timer`](Self::on_timer) has something to do, apart from what the last inputs have brought.
+    pub fn next_timer(&self) -> Option<u64> {
+        let timers = self.running.iter().map(|it| it.run.next_timer());
+        timers
+            .chain((self.load.0 > 0).then_some(self.at_work_ms))
+            .min()
+    }
+
+    /// Does what is due, and starts the members whose keys are free.
+    pub fn on_timer(&mut self, io: Io<'_>) {
+        self.drive(io, |run| run.on_timer(io));
+        if io.now_ms >= self.at_work_ms {
+            self.at_work_ms = io.now_ms + AT_WORK_MS;
+            let is_old = |guest: &mut Guest| io.now_ms >= guest.since_ms + QUEUED_MS_MAX;
+            while self.queue.front_mut().is_some_and(is_old) {
+                let guest = self.queue.pop_front().expect("just seen");
+                self.answer(guest, returned(0));
+            }
+            let running = self.running.iter().flat_map(|it| &it.guests);
+            running
+                .chain(&self.queue)
+                .for_each(|it| it.sink.at_work(it.token));
+        }
+        while std::mem::take(&mut self.may_start) {
+            let guests = self.take_free();
+            self.may_start = !guests.is_empty() && !self.queue.is_empty();
+            self.start(guests, io);
+        }
+    }
+
+    fn drive(&mut self, io: Io<'_>, input: impl Fn(&mut Run) -> Option<Ended>) {
+        for at in (0..self.running.len()).rev() {
+            if let Some(ended) = input(&mut self.running[at].run) {
+                let running = self.running.swap_remove(at);
+                self.end(running, ended, io.now_ms);
+            }
+        }
+    }
+
+    /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind.
+    fn take_free(&mut self) -> Vec<Guest> {
+        let running = self.running.iter().flat_map(|it| &it.guests);
+        let mut held: HashSet<u64, Hasher> =
+            running.flat_map(|it| &it.request.keys).copied().collect();
+        let (mut free, mut bytes) = (Vec::<Guest>::new(), 0);
+        for guest in std::mem::take(&mut self.queue) {
+            let request = &guest.request;
+            let fits = free.first().is_none_or(|first| {
+                first.request.evaluator == request.evaluator
+                    && free.len() < MEMBERS_MAX
+                    && bytes + request.member.len() <= BATCH_BYTES_MAX
+            });
+            if fits && !request.keys.iter().any(|key| held.contains(key)) {
+                bytes += request.member.len();
+                free.push(guest);
+            } else {
+                held.extend(&request.keys);
+                self.queue.push_back(guest);
+            }
+        }
+        free
+    }
+
+    fn start(&mut self, free: Vec<Guest>, io: Io<'_>) {
+        let (mut members, mut guests) = (Vec::new(), Vec::new());
+        for guest in free {
+            let request = &guest.request;
+            let is_its = |(id, _): &&(EvaluatorId, Decoder)| u32::from(id.0) == request.evaluator;
+            let decoder = self.decoders.iter().find(is_its);
+            match decoder.and_then(|(_, decode)| decode(&request.member, (self.unix_micros)())) {
+                Some(member) => {
+                    members.push((member, request.receipt.clone()));
+                    guests.push(guest);
+                }
+                None => self.answer(guest, returned(0)),
+            }
+        }
+        if members.is_empty() {
+            return;
+        }
+        let metrics = &self.shared.metrics;
+        count(&metrics.batches);
+        metrics
+            .members
+            .fetch_add(members.len() as u64, Ordering::Relaxed);
+        let queued_ms = guests
+            .iter()
+            .map(|it| io.now_ms.saturating_sub(it.since_ms))
+            .sum();
+        let batch = Box::new(Batch::new(self.shared.clone(), members));
+        let run = Run::new(self.shared.clone(), batch, io.now_ms + BATCH_MS);
+        let mut running = Running {
+            run: run.for_others(queued_ms),
+            guests,
+        };
+        match running.run.begin(io) {
+            Some(ended) => self.end(running, ended, io.now_ms),
+            None => self.running.push(running),
+        }
+    }
+
+    /// Answers the members of a batch that has ended, or lets them queue again.
+    fn end(&mut self, Running { run, guests }: Running, ended: Ended, now_ms: u64) {
+        let batch: &Batch = run.work().expect("a home runs batches");
+        let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
+        let (is_shared, mut again) = (guests.len() > 1, Vec::new());
+        for (at, guest) in guests.into_iter().enumerate() {
+            let response = match (batch.fate(at), &ended) {
+                ((Fate::Returned(number), _), _) => returned(number),
+                ((Fate::Claimed, _), _) => unknown("it was forwarded before".into()),
+                ((Fate::Included, Some(reply)), Ok(_)) => {
+                    let has_met = is_shared || guest.has_met;
+                    let mut contended = self.contended(batch.written(at), now_ms);
+                    contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
+                    let fate = Some(home_reply::Fate::Done(reply));
+                    Ok(HomeReply { fate, contended }.encode_to_vec().into())
+                }
+                ((Fate::Included, None), Ok(_)) => unreachable!("a member has not settled"),
+                ((Fate::Included, _), Err(Failure::Door(error))) if error.may_have_effect() => {
+                    unknown(error.to_string())
+                }
+                // At their doors they would wait for the same unit, one by one.
+                ((Fate::Postponed, _), _) | ((Fate::Included, _), Err(Failure::Conflict(_)))
+                    if now_ms < guest.since_ms + QUEUED_MS_MAX =>
+                {
+                    again.push(guest);
+                    continue;
+                }
+                _ => returned(0),
+            };
+            self.answer(guest, response);
+        }
+        again
+            .into_iter()
+            .rev()
+            .for_each(|guest| self.queue.push_front(guest));
+        self.may_start = true;
+    }
+
+    /// Those of a member's written units that an earlier member has just written.
+    fn contended<'a>(&self, written: impl Iterator<Item = &'a Bytes>, now_ms: u64) -> Vec<Bytes> {
+        let mut units: Vec<&Bytes> = written.collect();
+        units.sort_unstable();
+        units.dedup();
+        let was_written = |unit: &&Bytes| {
+            let was = self.written.has(unit, now_ms);
+            self.written.note(unit, now_ms);
+            was
+        };
+        units.into_iter().filter(was_written).cloned().collect()
+    }
+
+    fn answer(&mut self, guest: Guest, response: Response) {
+        for key in &guest.request.keys {
+            let guests = self.keys.get_mut(key).expect("it was counted");
+            *guests -= 1;
+            if *guests == 0 {
+                self.keys.remove(key);
+            }
+        }
+        self.load = (self.load.0 - 1, self.load.1 - guest.request.member.len());
+        self.may_start = true;
+        guest.sink.complete(guest.token, response);
+    }
+}
+
+/// Says that a member has had no effect, and that its door's receipts need numbers above `number`.
+fn returned(number: u64) -> Response {
+    let reply = HomeReply {
+        fate: Some(home_reply::Fate::Returned(number)),
+        contended: Vec::new(),
+    };
+    Ok(reply.encode_to_vec().into())
+}

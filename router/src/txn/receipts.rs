@@ -1,0 +1,177 @@
+//! Receipts let a door find out what became of a transaction that it has forwarded to a [home](super::home).
+//!
+//! A receipt is an ordinary record. Each store has [`SLOTS`] keys for them, and a forwarded transaction has one key to itself, with a
+//! number above all earlier ones. A leader writes a receipt only over a lower number. So the number is a fencing token, and two
+//! writers compete for it:
+//! - The home *claims* it, in the attempt that runs the transaction. The receipt has the client's reply if that is short.
+//! - A door that has lost the home writes a [`Fence`], in a transaction of its own.
+//!
+//! Whoever comes second is refused, and sees the other's receipt.
+//!
+//! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the home has returned it, or its claim can no longer
+//! succeed. Each is sent once.
+
+use super::work::{Next, Vote, Work};
+use super::Transactions;
+use crate::cache::Routes;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use rangekv_proto::internal::Receipt;
+use rangekv_proto::{EvaluatorId, RECEIPTS};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// The most transactions that a process has forwarded at a time. Further ones run at their doors.
+pub const SLOTS: u16 = 1024;
+
+/// A receipt holds a reply of up to so many bytes.
+pub(super) const REPLY_BYTES_MAX: usize = 1 << 10;
+
+/// The keys and numbers of a process's receipts.
+pub struct Receipts {
+    /// The slot that was used last comes last. Its lock may still be there.
+    free: Mutex<VecDeque<u16>>,
+    last_number: AtomicU64,
+}
+
+impl Default for Receipts {
+    fn default() -> Self {
+        Receipts {
+            free: Mutex::new((0..SLOTS).collect()),
+            last_number: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Receipts {
+    /// Later receipts get higher numbers than this one. A process begins with the microseconds since the Unix epoch, which are above
+    /// the numbers of its store's earlier processes unless the clock was set back.
+    pub fn skip(&self, number: u64) {
+        self.last_number.fetch_max(number, Ordering::Relaxed);
+    }
+
+    /// Takes in that an earlier process has left a receipt with this number. Its other receipts may have somewhat higher ones.
+    pub(super) fn met(&self, number: u64) {
+        if number > self.last_number.load(Ordering::Relaxed) {
+            self.skip(number.saturating_add(1 << 32));
+        }
+    }
+}
+
+/// A key for one receipt. It is free again when this is dropped.
+pub(super) struct Slot {
+    shared: Arc<Transactions>,
+    index: u16,
+    pub receipt: Receipt,
+}
+
+/// What the receipt under its key says about a forwarded transaction.
+pub(super) enum Found {
+    /// It has taken effect, with this reply if that was short.
+    Done(Option<Bytes>),
+    /// It never takes effect at a home.
+    Absent,
+    /// An earlier process of this store has written a higher number, perhaps over the transaction's receipt.
+    Overwritten,
+}
+
+impl Slot {
+    /// `None` if all are in use.
+    pub fn take(shared: &Arc<Transactions>) -> Option<Slot> {
+        let (receipts, (store, boot)) = (&shared.receipts, shared.process);
+        let index = receipts.free.lock().pop_front()?;
+        let receipt = Receipt {
+            key: [RECEIPTS, format!("{store}:{index}").as_bytes()]
+                .concat()
+                .into(),
+            number: 1 + receipts.last_number.fetch_add(1, Ordering::Relaxed),
+            boot,
+            ..Receipt::default()
+        };
+        Some(Slot {
+            shared: shared.clone(),
+            index,
+            receipt,
+        })
+    }
+
+    /// The work that keeps the transaction from taking effect at a home, if it has not done so.
+    pub fn fence(&self, evaluator: EvaluatorId) -> Fence {
+        Fence {
+            evaluator,
+            receipt: Receipt {
+                is_fence: true,
+                ..self.receipt.clone()
+            },
+            is_sent: false,
+        }
+    }
+
+    /// Reads the reply to the [fence](Self::fence).
+    pub fn found(&self, reply: Bytes) -> Found {
+        if reply.is_empty() {
+            return Found::Absent;
+        }
+        match Receipt::decode(reply) {
+            Ok(stored) if is_claim_of(&self.receipt, &stored) => Found::Done(stored.reply),
+            Ok(stored) if stored.number == self.receipt.number => Found::Absent,
+            stored => {
+                self.shared.receipts.met(stored.map_or(0, |it| it.number));
+                Found::Overwritten
+            }
+        }
+    }
+}
+
+/// Whether a home has written `stored` for the transaction that was forwarded with `sent`.
+pub(super) fn is_claim_of(sent: &Receipt, stored: &Receipt) -> bool {
+    (stored.number, stored.boot) == (sent.number, sent.boot) && !stored.is_fence
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.shared.receipts.free.lock().push_back(self.index);
+    }
+}
+
+/// Writes a receipt without a transaction. The reply is empty, or the stored receipt that has refused it.
+pub(super) struct Fence {
+    evaluator: EvaluatorId,
+    receipt: Receipt,
+    is_sent: bool,
+}
+
+impl Work for Fence {
+    fn evaluator(&self) -> EvaluatorId {
+        self.evaluator
+    }
+
+    fn begin(&mut self, _: u32) {
+        self.is_sent = false;
+    }
+
+    fn next(&mut self, _: Vec<Bytes>, _: &Routes) -> Next {
+        if std::mem::replace(&mut self.is_sent, true) {
+            return Next::Reply(Bytes::new());
+        }
+        Next::CommitTrial(vec![self.receipt.clone()])
+    }
+
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        match votes.into_iter().next() {
+            Some(Vote::No(stored)) if !stored.is_empty() => Next::Reply(stored),
+            _ => Next::Again,
+        }
+    }
+
+    /// Like a read, it may be repeated: the second one finds the first.
+    fn is_read_only(&self) -> bool {
+        true
+    }
+
+    fn without_replies(&self) -> Option<Bytes> {
+        Some(Bytes::new())
+    }
+}

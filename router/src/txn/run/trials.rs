@@ -1,0 +1,142 @@
+//! Sends the [trials](crate::txn::work::Next::Trial) of a batch. Each range gets only its commands from the first one that has changed.
+//!
+//! Invariant: when a trial is answered, each participant holds exactly its share of that trial, also if that is nothing
+//! (prepare-what-was-run).
+
+use super::participants::reserve;
+use super::{Flow, Io, Letter, Run, Stage};
+use crate::txn::count;
+use crate::txn::wire;
+use crate::txn::work::{Ask, Vote};
+use bytes::Bytes;
+use rangekv_proto::internal::txn_reply::Tried;
+use rangekv_proto::internal::txn_request::{Kind, Step, Trial};
+use rangekv_proto::internal::Receipt;
+
+/// A command that a participant holds.
+pub(super) struct TriedCommand {
+    command: Bytes,
+    is_dry: bool,
+    vote: Vote,
+}
+
+impl Run {
+    /// Sends each range what has changed of its commands.
+    pub(super) fn trial(&mut self, asks: &[Ask], dry: &[bool], io: Io<'_>) -> Flow {
+        let shares = match self.share(asks, false) {
+            Ok(shares) => shares,
+            Err(unknown) => return self.seek(unknown, io),
+        };
+        let mut lists = vec![Vec::new(); self.participants.len()];
+        for (participant, of) in shares {
+            lists[participant] = of;
+        }
+        self.replies = vec![Vote::Missing; asks.len()];
+        let lists = lists.into_iter().enumerate();
+        let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, asks, dry));
+        let sends: Vec<Letter> = sends.collect();
+        count(&self.shared.metrics.trials);
+        self.stage = Stage::Trying;
+        self.timer_ms = self
+            .deadline_ms
+            .min(io.now_ms + self.shared.policy.read_try_ms);
+        self.send(sends, io);
+        self.go_on_after_trial(io)
+    }
+
+    /// The step that gives a participant the commands `of`; `None` if it has them.
+    fn redo(
+        &mut self,
+        participant: usize,
+        mut of: Vec<usize>,
+        asks: &[Ask],
+        dry: &[bool],
+    ) -> Option<Letter> {
+        let tried = &mut self.participants[participant].tried;
+        let mut keep = 0;
+        for (at, old) in of.iter().zip(&*tried) {
+            if asks[*at].command != old.command || dry[*at] != old.is_dry {
+                break;
+            }
+            self.replies[*at] = old.vote.clone();
+            keep += 1;
+        }
+        if keep == of.len() && keep == tried.len() {
+            return None;
+        }
+        of.drain(..keep);
+        tried.truncate(keep);
+        tried.extend(of.iter().map(|at| TriedCommand {
+            command: asks[*at].command.clone(),
+            is_dry: dry[*at],
+            vote: Vote::Missing,
+        }));
+        let dry = (0..).zip(&of).filter(|(_, at)| dry[**at]);
+        let units = of.iter().flat_map(|at| &asks[*at].units);
+        let step = Step {
+            commands: self.commands(asks, &of),
+            number: self.participants[participant].steps,
+            reserve: reserve(units.map(|(unit, write)| (unit, *write))),
+            wait: false,
+            trial: Some(Trial {
+                keep: keep as u32,
+                dry: dry.map(|(index, _)| index).collect(),
+            }),
+        };
+        self.participants[participant].steps += 1;
+        Some((participant, of, wire::body(self.id(), Kind::Step(step))))
+    }
+
+    /// Takes in a participant's answer, which has a reply for each of the commands `of`.
+    pub(super) fn note_trial(&mut self, participant: usize, of: &[usize], answer: Tried) {
+        let tried = &mut self.participants[participant].tried;
+        let first = tried.len() - of.len();
+        for (index, reply) in answer.replies.into_iter().enumerate() {
+            let vote = match answer.refused.binary_search(&(index as u32)) {
+                Ok(_) => Vote::No(reply),
+                Err(_) => Vote::Yes(reply),
+            };
+            tried[first + index].vote = vote.clone();
+            self.replies[of[index]] = vote;
+        }
+    }
+
+    /// Goes on when all participants have answered.
+    pub(super) fn go_on_after_trial(&mut self, io: Io<'_>) -> Flow {
+        if self.open > 0 {
+            return Flow::Wait;
+        }
+        self.put_off_deadline(io);
+        let votes = std::mem::take(&mut self.replies);
+        self.work.tried(votes);
+        self.compute(Vec::new(), io)
+    }
+
+    /// Prepares the last trial, with these receipts.
+    pub(super) fn commit_trial(&mut self, receipts: &[Receipt], io: Io<'_>) -> Flow {
+        let route = |receipt: &Receipt| self.routes.cache.lookup(&receipt.key);
+        let with_receipts: Vec<_> = receipts
+            .iter()
+            .filter_map(route)
+            .map(|it| it.range.id)
+            .collect();
+        // Only wrong guesses have led there. Nothing depends on what was read.
+        let idle = self.participants.extract_if(.., |participant| {
+            participant.tried.is_empty() && !with_receipts.contains(&participant.place.range)
+        });
+        let places: Vec<_> = idle.filter(|it| it.steps > 0).map(|it| it.place).collect();
+        if let (Some(id), false) = (self.id, places.is_empty()) {
+            self.shared
+                .finisher
+                .release(id, places, io.now_ms, io.stores);
+        }
+        let ask = |receipt: &Receipt| Ask {
+            units: vec![(receipt.key.clone(), true)],
+            command: Bytes::new(),
+        };
+        let asks: Vec<Ask> = receipts.iter().map(ask).collect();
+        self.vote(&asks, io, |_, of, prepare| {
+            prepare.receipts = of.iter().map(|at| receipts[*at].clone()).collect();
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Trials: steps whose commands a later step may replace. A batch sends them, because its commands follow from guessed replies.
+//!
+//! The leader keeps the effects of each command apart. So it can drop the last ones, like a rollback to a savepoint.
+//!
+//! Invariants:
+//! - After a trial, the attempt has written what its commands write if they are evaluated once, in their order
+//!   (prepare-what-was-run).
+//! - A command that the model refuses writes nothing, and changes no other reply (members-fail-alone).
+//! - A unit that the attempt has written counts as changed for the `WATCH` of a later command.
+
+use super::super::lock_table::Touched;
+use super::super::touching::Touching;
+use super::vote::{Change, Outcome, Task};
+use crate::bugs::{self, Bug};
+use crate::overlay::Layer;
+use crate::payload::Writes;
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Evaluator, Txn, View, Watches, SEED_STEP};
+use rangekv_proto::internal::txn_request::Trial;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The most bytes of the replies to one trial. Its coordinator goes step by step after that error.
+const REPLIES_BYTES_MAX: usize = 16 << 20;
+
+/// What one command has done.
+#[derive(Debug, Default)]
+pub(super) struct Effect {
+    writes: Writes,
+    pub notes: Vec<u8>,
+}
+
+/// The leader's memory of writes, and the attempt's own writes.
+struct WithOwnWrites<'a>(&'a dyn Watches, &'a Writes);
+
+impl Watches for WithOwnWrites<'_> {
+    fn stamp(&self) -> Bytes {
+        self.0.stamp()
+    }
+
+    fn unchanged(&self, unit: &[u8], stamp: &[u8]) -> bool {
+        let from = (Bound::Included(unit), Bound::Unbounded);
+        let next = self.1.range::<[u8], _>(from).next();
+        let is_written = next.is_some_and(|(key, _)| key.starts_with(unit));
+        (!is_written || bugs::active(Bug::WatchMissesMembers)) && self.0.unchanged(unit, stamp)
+    }
+}
+
+impl Task {
+    /// As [`run`](Self::run), for a trial.
+    pub(super) fn run_trial(
+        &self,
+        trial: &Trial,
+        context: &Context<'_>,
+        (view, watches): (&dyn View, &dyn Watches),
+        model: &dyn Evaluator,
+        steps_max: u64,
+    ) -> Outcome {
+        let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
+        let Some(kept) = self.before.effects.get(..trial.keep as usize) else {
+            let why = "a trial keeps commands that were never sent";
+            return Outcome::of(Change::Impossible(why.into()), now_ms);
+        };
+        let mut effects = kept.to_vec();
+        let mut all =
+            if kept.len() == self.before.effects.len() || bugs::active(Bug::TrialKeepsWrites) {
+                (*self.before.writes).clone()
+            } else {
+                kept.iter().flat_map(|it| it.writes.clone()).collect()
+            };
+        let touching = Touching::over(view, model);
+        let mut outcome = Outcome::of(Change::Refused, now_ms);
+        let (mut refused, mut written, mut reply_bytes) = (Vec::new(), Writes::new(), 0);
+        let counted = Txn::new(view);
+        for (index, command) in (0..).zip(&self.commands) {
+            let context = Context {
+                now_ms,
+                seed: context
+                    .seed
+                    .wrapping_add(SEED_STEP.wrapping_mul(outcome.seeds)),
+                ..*context
+            };
+            let (own, watches) = (Layer::new(&all, &touching), WithOwnWrites(watches, &all));
+            let mut txn = Txn::new(&own)
+                .with_steps(steps_max - outcome.steps)
+                .with_disk_space(self.has_disk_space)
+                .with_subscriptions(self.subscriptions)
+                .with_watches(&watches)
+                .with_micros(self.earlier + u64::from(index));
+            let reply = model.evaluate(&context, command, &mut txn);
+            reply_bytes += reply.len();
+            if reply_bytes > REPLIES_BYTES_MAX {
+                let why = format!("the replies to a trial exceed {REPLIES_BYTES_MAX} bytes");
+                return Outcome::of(Change::Impossible(why), now_ms);
+            }
+            outcome.replies.push(reply);
+            outcome.seeds += u64::from(txn.seeds());
+            outcome.steps = steps_max - txn.steps_left();
+            outcome.author = outcome.author.max(txn.author());
+            counted.count(txn.lookups());
+            refused.extend(txn.is_refused().then_some(index));
+            let effect = if txn.is_refused() || trial.dry.binary_search(&index).is_ok() {
+                Effect::default()
+            } else {
+                let notes = txn.take_notes();
+                let writes = txn.into_writes();
+                Effect { writes, notes }
+            };
+            all.extend(effect.writes.clone());
+            written.extend(effect.writes.keys().map(|key| (key.clone(), None)));
+            effects.push(Arc::new(effect));
+        }
+        outcome.lookups = counted.lookups();
+        outcome.touched = touching.into_touched(&written);
+        outcome.change = match Change::outside(outcome.touched.units.keys(), context) {
+            Some(impossible) => impossible,
+            None => Change::Trial {
+                effects,
+                writes: all,
+                refused,
+            },
+        };
+        outcome
+    }
+}
+
+impl Outcome {
+    /// Of no commands.
+    fn of(change: Change, now_ms: u64) -> Outcome {
+        Outcome {
+            replies: Vec::new(),
+            touched: Touched::default(),
+            watched: Vec::new(),
+            lookups: Default::default(),
+            steps: 0,
+            seeds: 0,
+            notes: Vec::new(),
+            author: 0,
+            now_ms,
+            change,
+        }
+    }
+}

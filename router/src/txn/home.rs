@@ -30,6 +30,8 @@ use std::sync::Arc;
 /// The most members of a batch, and the most bytes of their requests.
 const MEMBERS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// After a batch that had to postpone members, the next one may have so many at least.
+const MEMBERS_MIN: usize = 8;
 /// The most members that a home has at a time, and the most bytes of their requests. It returns further ones.
 const QUEUE_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -78,6 +80,9 @@ pub struct Home {
     load: (usize, usize),
     /// A queued member may be free to start.
     may_start: bool,
+    /// Of the next batch. Members whose commands each depend on the member before them settle one by one, and the others run in
+    /// vain. So this shrinks when members are postponed, and doubles otherwise.
+    members_max: usize,
     written: Recent,
     at_work_ms: u64,
 }
@@ -98,6 +103,7 @@ impl Home {
             keys: HashMap::default(),
             load: (0, 0),
             may_start: false,
+            members_max: MEMBERS_MAX,
             written: Recent::new(CONTENDED_MS),
             at_work_ms: 0,
         }
@@ -188,7 +194,7 @@ impl Home {
             let request = &guest.request;
             let fits = free.first().is_none_or(|first| {
                 first.request.evaluator == request.evaluator
-                    && free.len() < MEMBERS_MAX
+                    && free.len() < self.members_max
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
             if fits && !request.keys.iter().any(|key| held.contains(key)) {
@@ -244,6 +250,15 @@ impl Home {
     fn end(&mut self, Running { run, guests }: Running, ended: Ended, now_ms: u64) {
         let batch: &Batch = run.work().expect("a home runs batches");
         let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
+        let kept = (0..guests.len())
+            .filter(|at| batch.fate(*at).0 != Fate::Postponed)
+            .count();
+        let wanted = if kept < guests.len() {
+            kept
+        } else {
+            2 * self.members_max
+        };
+        self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
         let (is_shared, mut again) = (guests.len() > 1, Vec::new());
         for (at, guest) in guests.into_iter().enumerate() {
             let response = match (batch.fate(at), &ended) {

@@ -175,14 +175,6 @@ impl Cluster {
                 trial: None,
             })
         };
-        let reserve = || {
-            let units = rest.iter().flat_map(|units| units.split_whitespace());
-            let reserve = |unit: &str| txn::Reserve {
-                unit: unit.trim_end_matches('!').to_owned().into(),
-                write: unit.ends_with('!'),
-            };
-            units.map(reserve).collect()
-        };
         let kind = match verb {
             "prepare" => Kind::Prepare(txn::Prepare {
                 commands: Some(commands),
@@ -203,8 +195,8 @@ impl Cluster {
                 trial: Some(trial(words[3], &rest)),
                 ..txn::Step::default()
             }),
-            "reserve" => step(None, reserve(), false),
-            "queue" => step(None, reserve(), true),
+            "reserve" => step(None, reserve(&rest), false),
+            "queue" => step(None, reserve(&rest), true),
             "release" => Kind::Release(txn::Release {}),
             "commit" => Kind::Commit(txn::Commit { anchor, units }),
             "abort" => Kind::Abort(txn::Abort {
@@ -249,6 +241,15 @@ impl Cluster {
         };
         self.request(store, request, line);
     }
+}
+
+fn reserve(lists: &[&str]) -> Vec<txn::Reserve> {
+    let units = lists.iter().flat_map(|units| units.split_whitespace());
+    let reserve = |unit: &str| txn::Reserve {
+        unit: unit.trim_end_matches('!').to_owned().into(),
+        write: unit.ends_with('!'),
+    };
+    units.map(reserve).collect()
 }
 
 fn trial(keep: &str, commands: &[&str]) -> txn::Trial {

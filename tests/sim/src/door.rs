@@ -29,7 +29,7 @@ use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use rangekv_store::event::Now;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// How often a store checks for changed and missing routes.
@@ -152,10 +152,16 @@ impl ReplySink for Nobody {
     }
 }
 
-impl HangUp for Nobody {
+/// Whether a session has asked for another one's turn.
+#[derive(Default)]
+struct Bell(AtomicBool);
+
+impl HangUp for Bell {
     fn hang_up(&self) {}
     fn finish(&self) {}
-    fn wake(&self) {}
+    fn wake(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The front door of one process.
@@ -167,6 +173,7 @@ pub struct Front {
     pub cache: Arc<SharedCache>,
     /// Requests that clients have left to this process.
     pub(crate) doing: Vec<Doing>,
+    bell: Arc<Bell>,
     home: Home,
     /// What the home has answered.
     pub(crate) home_answers: Arc<home::Answers>,
@@ -193,6 +200,7 @@ impl Front {
             door: Arc::new(door),
             home: home::new(transactions.clone()),
             home_answers: Arc::default(),
+            bell: Arc::default(),
             transactions,
             cache,
             doing: Vec::new(),
@@ -214,7 +222,7 @@ impl Front {
             .open(
                 "client".into(),
                 "door".into(),
-                Arc::new(Nobody),
+                self.bell.clone(),
                 now_ms,
                 usize::MAX,
             )
@@ -470,6 +478,19 @@ impl Cluster {
         self.finish_transactions(node);
         self.look_at_transactions(node);
         self.schedule.after(LOOK, Event::Look { node, incarnation });
+        if self.nodes[node]
+            .process()
+            .front
+            .bell
+            .0
+            .swap(false, Ordering::Relaxed)
+        {
+            for connection in 0..self.connections.len() {
+                if self.connections[connection].node == node {
+                    self.drive(connection, |_, _, _| {})?;
+                }
+            }
+        }
         self.at_home(node, |_, _| {})
     }
 

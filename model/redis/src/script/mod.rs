@@ -753,7 +753,8 @@ impl Rerun {
             ticket,
             slow,
         } = replies;
-        let is_slow = is_offloaded || all.len() > SLOW_COMMANDS;
+        // A speculative run is short, and its script would begin again if it were killed.
+        let is_slow = is_offloaded || all.len() > SLOW_COMMANDS && !self.is_speculative;
         let slow = is_slow.then(|| slow.get_or_init(Slow::new).0);
         if slow.is_some_and(Since::is_killed) {
             return Progress::Killed(reply::error(KILLED));

@@ -8,6 +8,7 @@ use super::commands::info::{Lookups, Since};
 use super::commands::latency::Latency;
 use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
+use super::jobs::crowds::Crowds;
 use super::jobs::download::Downloading;
 use super::rates::Rates;
 use super::tally;
@@ -199,6 +200,7 @@ pub struct Door {
     pub(super) http_logged: browser::Logged,
     pub(super) rates: Rates,
     pub(super) downloading: Downloading,
+    pub(super) crowds: Crowds,
 }
 
 impl Door {
@@ -236,6 +238,7 @@ impl Door {
             http_logged: browser::Logged::default(),
             rates: Rates::default(),
             downloading: Downloading::new(&config),
+            crowds: Crowds::default(),
         }
     }
 }

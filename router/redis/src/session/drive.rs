@@ -260,7 +260,7 @@ pub(super) fn after_reply(
     if transaction::is_finished_here(command.spec) {
         Stage::Answered(reply)
     } else if may_wait && Blocked::follows(command, &reply) {
-        Blocked::start(command, client, true, now_ms)
+        Blocked::start(command, client, Some(&reply), now_ms)
     } else {
         Stage::Done(reply)
     }

@@ -23,6 +23,7 @@ use super::commands::functions::Learning;
 use super::expected::Expected;
 use super::jobs::blocking::Blocking;
 use super::jobs::cross_range::runs_scripts;
+use super::jobs::crowds::Place;
 use super::jobs::download::Streamed;
 use super::jobs::one_range::OneRange;
 use super::jobs::Job;
@@ -129,6 +130,8 @@ pub(crate) struct CommandState {
     pub needs_other_ranges: bool,
     /// It is a blocking command that has found nothing.
     pub blocking: Option<Blocking>,
+    /// It is a blocking pop from several keys, and others may want the same.
+    pub place: Option<Place>,
     /// The functions are read for it.
     pub learning: Option<Learning>,
 }

@@ -102,20 +102,21 @@ impl Session {
             if !self.pipeline.may_write(command, &record_keys) {
                 return Stage::Waiting;
             }
-            if Blocked::waits_first(self, command) {
-                if !self.may_start(command, WaitsFor::AllCalls) {
-                    return Stage::Waiting;
-                }
-                return Blocked::start(command, &self.client, false, now_ms);
+            let may_block = spec.flags.contains(Flags::BLOCKING);
+            if let Some(stage) = may_block
+                .then(|| Blocked::before_try(self, command, now_ms))
+                .flatten()
+            {
+                return stage;
             }
             self.last_write = Some(LastWrite {
                 key: first_key.clone(),
-                may_block: spec.flags.contains(Flags::BLOCKING),
+                may_block,
             });
         }
         let needs_coordinator = cross_range::reaches_out(self, command, now_ms)
             || self.transaction.has_turns(command.number)
-            || follow::has_open_end(spec, args);
+            || follow::has_open_end(spec, &command.args);
         let (key, route) = match placed {
             Placed::One(route) if !needs_coordinator => (first_key, Some(route)),
             Placed::Unknown(key) if !needs_coordinator => (key, None),

@@ -4,6 +4,7 @@
 mod batches;
 mod blocking;
 use crate::common;
+mod crowds;
 mod keyspace;
 mod pairs;
 mod ranges;

@@ -61,6 +61,9 @@ fn a_script_runs_once_whatever_error_it_returns() {
     assert_eq!(world.ask("MGET a b"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
 }
 
+/// Each command needs the reply to the one before it, so no guess helps.
+const STEP_BY_STEP: &str = "local n = 1 for i = 1, 400 do n = redis.call('incrby', 'k' .. i, n * 3 % 401) end return n + 1";
+
 /// The deadline is for ranges that don't answer. A script whose commands are answered may take longer.
 #[test]
 fn a_script_of_many_commands_outlasts_the_deadline() {
@@ -70,10 +73,8 @@ fn a_script_of_many_commands_outlasts_the_deadline() {
     };
     let mut world = World::with_config(35, 3, Faults::default(), config);
     (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-    let script =
-        "for i = 1, 400 do redis.call('set', 'k' .. i, i) end return redis.call('get', 'k400')";
     let began_ms = world.now;
-    assert_eq!(ask(&mut world, &["EVAL", script, "0"]), "$3\r\n400\r\n");
+    assert_eq!(ask(&mut world, &["EVAL", STEP_BY_STEP, "0"]), ":2\r\n");
     assert!(world.now > began_ms + 400);
     (0..1_000).for_each(|_| world.step());
     world.fake.assert_no_locks();
@@ -83,8 +84,7 @@ fn a_script_of_many_commands_outlasts_the_deadline() {
 fn a_script_whose_steps_are_lost_again_and_again_gets_an_error() {
     let mut world = World::new(36, 3, Faults::default());
     (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-    let script = "for i = 1, 400 do redis.call('set', 'k' .. i, i) end";
-    world.send_args(&["EVAL", script, "0"]);
+    world.send_args(&["EVAL", STEP_BY_STEP, "0"]);
     let began_ms = world.now;
     world.step();
     while !world.session.is_idle() {

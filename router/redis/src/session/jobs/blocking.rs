@@ -4,8 +4,8 @@
 //! them has been written ([`Wait`]). Then the command wakes up ([`Blocked::step`]), and is sent again. So an element is only
 //! taken for a client that can still get it, and whoever comes first gets it.
 //!
-//! A command that follows its own connection's write to one of its keys [waits first](Blocked::waits_first). Otherwise it would be
-//! faster than the clients that this write has woken.
+//! A command that follows its own connection's write to one of its keys [waits first](Blocked::before_try). Otherwise it would be
+//! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::crowds).
 //!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
 //! In both cases the wait's [`Run`] asks the new leader, which answers at once if there is something to take. So a write
@@ -14,10 +14,11 @@
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
+use super::crowds::Place;
 use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
-use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
+use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
 use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
@@ -45,6 +46,10 @@ pub(crate) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 /// is no proof, as the key may have changed in between.
 const WRONG_TYPES_MAX: u8 = 3;
 
+/// A command that stands by tries after so many milliseconds, unless another one has found its keys empty. So it hears of a key of
+/// another type.
+const UNTRIED_MS: u64 = 500;
+
 /// What a blocking command remembers from its first wait to its reply.
 pub(crate) struct Blocking {
     since_ms: u64,
@@ -62,6 +67,8 @@ pub(crate) struct Blocked {
     has_tried: bool,
     /// `None` until the leaders are asked.
     run: Option<Run>,
+    /// When there is something to do without a run.
+    timer_ms: u64,
 }
 
 /// Whether the command waits if there is nothing.
@@ -85,6 +92,18 @@ fn blocking_of(command: &mut Pending) -> Option<&mut Blocking> {
     command.state.as_mut()?.blocking.as_mut()
 }
 
+fn place_of(command: &mut Pending) -> Option<&mut Place> {
+    command.state.as_mut()?.place.as_mut()
+}
+
+fn kind_of(spec: &Spec) -> Kind {
+    match spec.group {
+        Group::List => Kind::List,
+        Group::SortedSet => Kind::SortedSet,
+        _ => Kind::Stream,
+    }
+}
+
 impl Blocked {
     /// Takes in the reply to a try. Returns whether a wait follows it.
     #[inline]
@@ -105,42 +124,51 @@ impl Blocked {
         }
     }
 
-    /// Whether a command waits before its first try: it is a valid pop, and its connection has last written one of its keys by
-    /// another kind of command.
-    #[inline]
-    pub(crate) fn waits_first(session: &Session, command: &Pending) -> bool {
-        let Pending {
-            spec,
-            args,
-            context,
-            ..
-        } = command;
-        let pushed = session
-            .last_write
-            .as_ref()
-            .filter(|_| spec.flags.contains(Flags::BLOCKING));
-        let Some(LastWrite {
-            key,
-            may_block: false,
-        }) = pushed
-        else {
-            return false;
+    /// The stage of a blocking command that is about to start, unless it begins with a try. It waits first behind its connection's
+    /// own write, and in a quiet crowd.
+    pub(crate) fn before_try(
+        session: &mut Session,
+        command: &mut Pending,
+        now_ms: u64,
+    ) -> Option<Stage> {
+        let (spec, context) = (command.spec, command.context);
+        if kind_of(spec) == Kind::Stream || command.state.is_some() || !session.ending.may_wait() {
+            return None;
+        }
+        let keys = sources(spec, context.db, &command.args);
+        let is_valid = |args: &[Bytes]| {
+            let reply =
+                records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
+            Verdict::of(&reply) == Verdict::Nothing
         };
-        let over_nothing =
-            || records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
-        matches!(spec.group, Group::List | Group::SortedSet)
-            && command.state.is_none()
-            && session.ending.may_wait()
+        let is_own = |write: &LastWrite| !write.may_block && keys.contains(&write.key);
+        if session.last_write.as_ref().is_some_and(is_own)
             && session.door.node.cluster_version() >= ClusterVersion::BATCHES
-            && sources(spec, context.db, args).contains(key)
-            && Verdict::of(&over_nothing()) == Verdict::Nothing
+            && is_valid(&command.args)
+        {
+            if !session.may_start(command, WaitsFor::AllCalls) {
+                return Some(Stage::Waiting);
+            }
+            return Some(Blocked::start(command, &session.client, None, now_ms));
+        }
+        // Another client's try must not count for it while its earlier commands are under way.
+        if keys.len() < 2 || !session.calls.is_idle() || !is_valid(&command.args) {
+            return None;
+        }
+        let place = session.door.crowds.join(kind_of(spec), keys);
+        let skips = command
+            .state()
+            .place
+            .insert(place)
+            .skip_try(&session.client, now_ms);
+        skips.then(|| Blocked::start(command, &session.client, None, now_ms))
     }
 
-    /// Lets a command wait, after a try that has found nothing or before its first. Its timeout runs from its first wait.
+    /// Lets a command wait, after a try with this reply or before its first. Its timeout runs from its first wait.
     pub(crate) fn start(
         command: &mut Pending,
         client: &Arc<Client>,
-        has_tried: bool,
+        reply: Option<&[u8]>,
         now_ms: u64,
     ) -> Stage {
         let timeout_ms = match blocking::timeout_ms(&command.args) {
@@ -153,29 +181,31 @@ impl Blocked {
             wrong_types: 0,
             _waits: client.begin_wait(),
         });
+        let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
+        if let (Some(place), Some(reply)) = (place_of(command), reply) {
+            place.wait(client, since_ms, Verdict::of(reply) == Verdict::Nothing);
+        }
         Stage::running(Blocked {
-            since_ms: blocking.since_ms,
-            until_ms: blocking.until_ms,
-            has_tried,
+            since_ms,
+            until_ms,
+            has_tried: reply.is_some(),
             run: None,
+            timer_ms: 0,
         })
     }
 
     /// Asks the leaders of the command's keys to answer when there is something to take.
-    fn ask_leaders(&mut self, cx: &JobContext<'_>) -> Option<Ended> {
+    fn ask_leaders(&mut self, cx: &mut JobContext<'_>) -> Option<Ended> {
+        let others_since_ms = place_of(cx.command).and_then(|place| place.others_since_ms());
+        let since_ms = self.since_ms.min(others_since_ms.unwrap_or(u64::MAX));
         let (spec, args) = (cx.command.spec, &cx.command.args);
         let keys = sources(spec, cx.command.context.db, args);
-        let kind = match spec.group {
-            Group::List => Kind::List,
-            Group::SortedSet => Kind::SortedSet,
-            _ => Kind::Stream,
-        };
         let transactions = cx.door.transactions.clone();
         let wait = Wait::new(
             keys,
-            kind,
+            kind_of(spec),
             transactions.next_id(),
-            self.has_tried.then_some(cx.now_ms - self.since_ms),
+            self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
         );
         let wait = follow::for_entries(wait, spec, args);
         let run = Run::new(transactions, Box::new(wait), self.until_ms);
@@ -183,29 +213,49 @@ impl Blocked {
     }
 
     /// Wakes the command up if the wait has ended, for whatever reason. The next try shows whether there is something.
-    fn step(&self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
+    fn step(&mut self, ended: Option<Ended>, cx: &mut JobContext<'_>) -> Step {
         let Some(ended) = ended else {
             return Step::Running;
         };
-        if !self.has_tried {
-            // The first try counts whatever it meets.
-            if let Some(blocking) = blocking_of(cx.command) {
-                blocking.wrong_types = WRONG_TYPES_MAX;
-            }
-            return Step::Woken;
-        }
-        if cx.now_ms >= self.until_ms {
+        if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        let leader_has_seen_something = ended.is_ok_and(|reply| reply != WOKEN);
+        if place_of(cx.command).is_some_and(|place| place.pass_turn()) {
+            (self.run, self.timer_ms) = (None, 0);
+            return Step::Running;
+        }
+        self.wake(ended.is_ok_and(|reply| reply != WOKEN), cx)
+    }
+
+    /// Ends the wait for another try. `has_seen_something`: a leader has seen something to take.
+    fn wake(&self, has_seen_something: bool, cx: &mut JobContext<'_>) -> Step {
         if let Some(blocking) = blocking_of(cx.command) {
-            blocking.wrong_types = if leader_has_seen_something {
-                blocking.wrong_types + 1
-            } else {
-                0
+            blocking.wrong_types = match (self.has_tried, has_seen_something) {
+                // The first try counts whatever it meets.
+                (false, _) => WRONG_TYPES_MAX,
+                (true, true) => blocking.wrong_types + 1,
+                (true, false) => 0,
             };
         }
+        place_of(cx.command).into_iter().for_each(Place::try_again);
         Step::Woken
+    }
+
+    /// Does what is due for a command that stands by in its crowd.
+    fn stand_by(&mut self, cx: &mut JobContext<'_>) -> Step {
+        let place = place_of(cx.command).expect("it stands by");
+        let is_called = place.is_called();
+        self.has_tried |= place.has_seen_empty();
+        self.timer_ms = if self.has_tried {
+            self.until_ms
+        } else {
+            self.until_ms.min(self.since_ms + UNTRIED_MS)
+        };
+        match cx.now_ms >= self.timer_ms {
+            true if self.has_tried => Step::Reply(nothing(cx)),
+            false if !is_called => Step::Running,
+            _ => self.wake(false, cx),
+        }
     }
 }
 
@@ -228,7 +278,7 @@ impl Job for Blocked {
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        Some(self.run.as_ref().map_or(0, Run::next_timer))
+        Some(self.run.as_ref().map_or(self.timer_ms, Run::next_timer))
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
@@ -239,10 +289,13 @@ impl Job for Blocked {
             // A client that has only stopped sending gets its one try.
             let is_due = !self.has_tried && cx.client.interruption().is_none();
             return if is_due {
-                Step::Woken
+                self.wake(false, cx)
             } else {
                 Step::Reply(reply)
             };
+        }
+        if place_of(cx.command).is_some_and(|place| place.stands_by()) {
+            return self.stand_by(cx);
         }
         let ended = match &mut self.run {
             Some(run) => run.on_timer(cx.io()),

@@ -26,6 +26,7 @@
 pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod cross_range;
+pub(crate) mod crowds;
 pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;

@@ -1,0 +1,216 @@
+//! The clients of a door that wait for the same keys share their requests: request coalescing.
+//!
+//! Hundreds of idle workers repeat one `BRPOP` over many queues. If each asked the leaders by itself, they would keep a core busy. So in
+//! such a *crowd* only [`WATCHERS`] clients wait at the leaders. The others *stand by* at the door, and send nothing.
+//!
+//! | when | then |
+//! |---|---|
+//! | a watcher is woken | the client that has waited longest tries, and the watcher asks again |
+//! | a client leaves after its try, most likely with an element | the client that has waited longest tries |
+//! | a watcher's time is over | the newest client takes its place, as it will stay longest |
+//!
+//! Invariants:
+//! - While clients stand by, another one watches or tries, or has been called to.
+//! - A client ends with nil only if a try that began after its arrival has found nothing. Whose try that was does not matter.
+
+use crate::session::Client;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::layout::value::Kind;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+/// So many clients of a crowd wait at the leaders.
+const WATCHERS: usize = 2;
+
+/// Whether they pop from lists, and the record keys, sorted.
+type Wanted = (bool, Vec<Bytes>);
+
+/// The crowds of a door.
+#[derive(Default)]
+pub(crate) struct Crowds(Arc<Mutex<BTreeMap<Wanted, Weak<Crowd>>>>);
+
+struct Crowd {
+    all: Crowds,
+    wanted: Wanted,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Counts arrivals and the beginnings of tries.
+    clock: u64,
+    /// When the latest try began that has found nothing.
+    found_empty: u64,
+    /// Nobody has been woken since, nor got an element.
+    is_quiet: bool,
+    watchers: usize,
+    /// By their arrival, each with the time in milliseconds since which it waits.
+    standing: BTreeMap<u64, (Arc<Client>, u64)>,
+}
+
+impl State {
+    fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+}
+
+fn call(standing: Option<(u64, (Arc<Client>, u64))>) {
+    if let Some((_, (client, _))) = standing {
+        client.thread().wake();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// Since this moment of the crowd's clock.
+    Tries(u64),
+    Watches,
+    StandsBy,
+}
+
+/// A client's place in a crowd. It leaves when this is dropped.
+pub(crate) struct Place {
+    crowd: Arc<Crowd>,
+    arrived: u64,
+    role: Role,
+}
+
+impl Crowds {
+    /// A client is about to try a pop from these record keys.
+    pub fn join(&self, kind: Kind, mut keys: Vec<Bytes>) -> Place {
+        keys.sort_unstable();
+        let wanted = (kind == Kind::List, keys);
+        let mut all = self.0.lock();
+        let crowd = all.get(&wanted).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let crowd = Arc::new(Crowd {
+                all: Crowds(self.0.clone()),
+                wanted: wanted.clone(),
+                state: Mutex::default(),
+            });
+            all.insert(wanted, Arc::downgrade(&crowd));
+            crowd
+        });
+        drop(all);
+        let arrived = crowd.state.lock().tick();
+        Place {
+            crowd,
+            arrived,
+            role: Role::Tries(arrived),
+        }
+    }
+}
+
+impl Drop for Crowd {
+    fn drop(&mut self) {
+        let mut all = self.all.0.lock();
+        // A new crowd may have taken its place.
+        if all
+            .get(&self.wanted)
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            all.remove(&self.wanted);
+        }
+    }
+}
+
+impl Place {
+    /// Stands by instead of trying, if others watch and have lately found nothing. Returns whether it does.
+    pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
+        let mut state = self.crowd.state.lock();
+        if state.is_quiet && state.watchers >= WATCHERS {
+            state
+                .standing
+                .insert(self.arrived, (client.clone(), now_ms));
+            self.role = Role::StandsBy;
+        }
+        self.role == Role::StandsBy
+    }
+
+    /// Watches or stands by after a try. `is_empty`: that has found all keys empty.
+    pub fn wait(&mut self, client: &Arc<Client>, since_ms: u64, is_empty: bool) {
+        let Role::Tries(began) = self.role else {
+            return;
+        };
+        let mut state = self.crowd.state.lock();
+        state.is_quiet = is_empty;
+        if is_empty {
+            state.found_empty = state.found_empty.max(began);
+        }
+        if state.watchers < WATCHERS {
+            state.watchers += 1;
+            self.role = Role::Watches;
+        } else {
+            state
+                .standing
+                .insert(self.arrived, (client.clone(), since_ms));
+            self.role = Role::StandsBy;
+        }
+    }
+
+    /// Whether it sends nothing. It must not go on before it [is called](Self::is_called).
+    pub fn stands_by(&self) -> bool {
+        self.role == Role::StandsBy
+    }
+
+    /// Whether it has stood by, and is to try now.
+    pub fn is_called(&self) -> bool {
+        self.stands_by() && !self.crowd.state.lock().standing.contains_key(&self.arrived)
+    }
+
+    /// Whether the keys were all empty at some moment since its arrival.
+    pub fn has_seen_empty(&self) -> bool {
+        self.crowd.state.lock().found_empty >= self.arrived
+    }
+
+    /// Since when the first of those who stand by has waited, in milliseconds.
+    pub fn others_since_ms(&self) -> Option<u64> {
+        let state = self.crowd.state.lock();
+        state
+            .standing
+            .first_key_value()
+            .map(|(_, (_, since_ms))| *since_ms)
+    }
+
+    /// A watcher is woken. Calls a client that has waited longer, and returns whether there was one.
+    pub fn pass_turn(&self) -> bool {
+        let mut state = self.crowd.state.lock();
+        state.is_quiet = false;
+        let first = state.standing.first_entry();
+        let longer = first
+            .filter(|first| *first.key() < self.arrived)
+            .map(|it| it.remove_entry());
+        drop(state);
+        let has_passed = longer.is_some();
+        call(longer);
+        has_passed
+    }
+
+    /// Its next try begins.
+    pub fn try_again(&mut self) {
+        let mut state = self.crowd.state.lock();
+        state.watchers -= usize::from(self.role == Role::Watches);
+        state.standing.remove(&self.arrived);
+        self.role = Role::Tries(state.tick());
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut state = self.crowd.state.lock();
+        let next = match self.role {
+            Role::Watches => {
+                state.watchers -= 1;
+                state.standing.pop_last()
+            }
+            Role::StandsBy if state.standing.remove(&self.arrived).is_some() => None,
+            Role::StandsBy | Role::Tries(_) => {
+                state.is_quiet = false;
+                state.standing.pop_first()
+            }
+        };
+        drop(state);
+        call(next);
+    }
+}

@@ -1,0 +1,134 @@
+//! Many clients that wait for the same keys.
+
+use super::common::{session, Faults, World};
+use bytes::Bytes;
+use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_router::txn::is_finishers;
+use rangekv_router_redis::session::Session;
+
+/// A world, and further sessions on its door.
+struct Crowd {
+    world: World,
+    sessions: Vec<Session>,
+}
+
+impl Crowd {
+    /// Forty clients, which send this command 10 ms after each other.
+    fn new(command: &str) -> Self {
+        let world = World::new(51, 3, Faults::default());
+        (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
+        let mut crowd = Crowd {
+            world,
+            sessions: Vec::new(),
+        };
+        crowd.world.ask("MGET a b c");
+        for _ in 0..40 {
+            crowd.add(command);
+            crowd.run(10);
+        }
+        crowd
+    }
+
+    fn add(&mut self, command: &str) {
+        let world = &self.world;
+        let mut session = session(&world.door, 1);
+        let mut args = command
+            .split(' ')
+            .map(|it| Bytes::from(it.to_owned()))
+            .collect();
+        session.execute(&mut args, world.now, &*world.fake);
+        self.sessions.push(session);
+    }
+
+    /// Returns the most requests that were under way at a time.
+    fn run(&mut self, ms: u64) -> usize {
+        let World {
+            fake, door, now, ..
+        } = &mut self.world;
+        let step = |_| {
+            *now += 1;
+            let finisher = &door.transactions.finisher;
+            // Transactions have tokens of their own, so each session knows which responses are for it.
+            for (token, response) in fake.step() {
+                if is_finishers(token) {
+                    finisher.on_response(token, response, *now, &**fake);
+                    continue;
+                }
+                for session in &mut self.sessions {
+                    session.on_response(token, response.clone(), *now, &**fake);
+                }
+            }
+            finisher.on_timer(*now, &**fake);
+            self.sessions
+                .iter_mut()
+                .for_each(|session| session.pump(*now, &**fake));
+            fake.under_way()
+        };
+        (0..ms).map(step).max().unwrap_or(0)
+    }
+
+    /// The clients that were answered since the last call, each with its reply.
+    fn replies(&mut self) -> Vec<(usize, String)> {
+        let replies = self
+            .sessions
+            .iter_mut()
+            .map(|session| session.replies().split());
+        let replies = replies.map(|it| String::from_utf8_lossy(&it).replace("\r\n", " "));
+        replies
+            .enumerate()
+            .filter(|(_, reply)| !reply.is_empty())
+            .collect()
+    }
+
+    fn write(&self, command: &str) {
+        let args: Vec<Bytes> = command.split(' ').map(|it| it.to_owned().into()).collect();
+        self.world.fake.write(&args);
+    }
+}
+
+#[test]
+fn two_ask_for_all_and_each_times_out_by_itself() {
+    let mut crowd = Crowd::new("BRPOP a b c 2");
+    // Two watchers and one try, each in three ranges.
+    assert!(crowd.run(1_500) <= 9);
+    assert_eq!(crowd.replies(), []);
+    crowd.run(305);
+    assert_eq!(crowd.replies().len(), 21);
+    crowd.run(300);
+    assert_eq!(
+        crowd.replies(),
+        (21..40).map(|n| (n, "*-1 ".to_owned())).collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn they_are_served_until_nothing_is_left() {
+    let mut crowd = Crowd::new("BLPOP a b c 0");
+    for (key, elements) in [("c", 1), ("a", 30), ("b", 9)] {
+        crowd.write(&format!("RPUSH {key}{}", " x".repeat(elements)));
+        crowd.run(3_000);
+        let replies = crowd.replies();
+        assert_eq!(replies.len(), elements);
+        assert!(replies
+            .iter()
+            .all(|(_, reply)| *reply == format!("*2 $1 {key} $1 x ")));
+        assert!(
+            key != "c" || replies[0].0 < 2,
+            "it was not the turn of {replies:?}"
+        );
+    }
+}
+
+#[test]
+fn a_newcomer_hears_of_a_key_of_another_type() {
+    let mut crowd = Crowd::new("BLPOP a b c 0");
+    crowd.run(1_000);
+    crowd.write("SET b text");
+    crowd.add("BLPOP a b c 0");
+    crowd.run(600);
+    let replies = crowd.replies();
+    assert!(
+        matches!(&replies[..], [(40, reply)] if reply.starts_with("-WRONGTYPE")),
+        "{replies:?}"
+    );
+}

@@ -19,8 +19,11 @@ SERVE_MAX = 8
 
 
 def measure(system):
-    """A row with the servers' share of a core while idle, and the time from the first push to the last delivery."""
+    """A row with the servers' share of a core without and with idle consumers, and the time from the first push to the last delivery."""
     with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        before = cpu_seconds(*system.processes)
+        time.sleep(BLOCK_SECONDS)
+        base_cores = (cpu_seconds(*system.processes) - before) / BLOCK_SECONDS
         consumers = Consumers(stack.enter_context(select.epoll()))
         began = time.monotonic()
         for number, door in zip(range(CONSUMERS), itertools.cycle(system.doors)):
@@ -41,7 +44,7 @@ def measure(system):
     if len(set(consumers.jobs)) != len(consumers.jobs):
         raise Failure(f"{system.name}: a job was given to two consumers")
     return {
-        "system": system.name, "idle_cores": idle_cores, "served": len(consumers.jobs), "seconds": seconds,
+        "system": system.name, "base_cores": base_cores, "idle_cores": idle_cores, "served": len(consumers.jobs), "seconds": seconds,
         "errors": dict(errors),
     }
 

@@ -53,8 +53,9 @@ def settling(results):
 def idle(results):
     if rows := results.get("idle"):
         yield f"### {CONSUMERS} consumers that wait for {len(QUEUES)} queues"
-        yield table(["system", "share of a core while idle", f"jobs served, of {JOBS}", "after", "errors"], [
-            [one["system"], f"{one['idle_cores']:.0%}", one["served"], f"{one['seconds']:.2f} s", sum(one["errors"].values())]
+        yield table(["system", "share of a core without them", "while they are idle", f"jobs served, of {JOBS}", "after", "errors"], [
+            [one["system"], f"{one['base_cores']:.0%}", f"{one['idle_cores']:.0%}", one["served"],
+             f"{one['seconds']:.2f} s", sum(one["errors"].values())]
             for one in rows
         ])
 

@@ -115,8 +115,17 @@ struct Telemetry {
 pub(crate) struct LastWrite {
     /// Its first record key.
     key: Bytes,
-    /// It is a blocking command, so it has most likely added nothing there.
-    may_block: bool,
+    added: Added,
+}
+
+/// Where a command may have added elements that others wait for.
+#[derive(Clone, Copy)]
+pub(crate) enum Added {
+    /// It is a blocking command.
+    Nowhere,
+    AtItsKey,
+    /// It has several keys, or runs a script.
+    Anywhere,
 }
 
 impl Session {

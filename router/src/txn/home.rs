@@ -85,6 +85,8 @@ pub struct Home {
     members_max: usize,
     written: Recent,
     at_work_ms: u64,
+    /// The time of the last member, in microseconds since the Unix epoch.
+    last_us: u64,
 }
 
 impl Home {
@@ -106,6 +108,7 @@ impl Home {
             members_max: MEMBERS_MAX,
             written: Recent::new(CONTENDED_MS),
             at_work_ms: 0,
+            last_us: 0,
         }
     }
 
@@ -184,21 +187,25 @@ impl Home {
         }
     }
 
-    /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind.
+    /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind. Each
+    /// shares a key with an earlier one, so that no queue waits for another queue's ranges and locks.
     fn take_free(&mut self) -> Vec<Guest> {
         let running = self.running.iter().flat_map(|it| &it.guests);
         let mut held: HashSet<u64, Hasher> =
             running.flat_map(|it| &it.request.keys).copied().collect();
         let (mut free, mut bytes) = (Vec::<Guest>::new(), 0);
+        let mut own = HashSet::<u64, Hasher>::default();
         for guest in std::mem::take(&mut self.queue) {
             let request = &guest.request;
             let fits = free.first().is_none_or(|first| {
                 first.request.evaluator == request.evaluator
+                    && request.keys.iter().any(|key| own.contains(key))
                     && free.len() < self.members_max
                     && bytes + request.member.len() <= BATCH_BYTES_MAX
             });
             if fits && !request.keys.iter().any(|key| held.contains(key)) {
                 bytes += request.member.len();
+                own.extend(&request.keys);
                 free.push(guest);
             } else {
                 held.extend(&request.keys);
@@ -213,8 +220,9 @@ impl Home {
         for guest in free {
             let request = &guest.request;
             let is_its = |(id, _): &&(EvaluatorId, Decoder)| u32::from(id.0) == request.evaluator;
+            self.last_us = (self.unix_micros)().max(self.last_us + 1);
             let decoder = self.decoders.iter().find(is_its);
-            match decoder.and_then(|(_, decode)| decode(&request.member, (self.unix_micros)())) {
+            match decoder.and_then(|(_, decode)| decode(&request.member, self.last_us)) {
                 Some(member) => {
                     members.push((member, request.receipt.clone()));
                     guests.push(guest);
@@ -274,6 +282,9 @@ impl Home {
                 ((Fate::Included, None), Ok(_)) => unreachable!("a member has not settled"),
                 ((Fate::Included, _), Err(Failure::Door(error))) if error.may_have_effect() => {
                     unknown(error.to_string())
+                }
+                ((Fate::Included, _), Err(Failure::Conflict(unit))) if batch.holds_up(at, unit) => {
+                    returned(0)
                 }
                 // At their doors they would wait for the same unit, one by one.
                 ((Fate::Postponed, _), _) | ((Fate::Included, _), Err(Failure::Conflict(_)))

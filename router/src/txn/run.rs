@@ -308,6 +308,10 @@ impl Run {
         }
         let call = self.calls.get_mut(index).filter(|call| call.is_open)?;
         if response == Err(RequestError::AtWork) {
+            // Others queue behind a batch. Its members can wait for slow work at their doors.
+            if self.queued_ms.is_some() && matches!(self.stage, Stage::Reserving { .. }) {
+                return None;
+            }
             let until_ms = io.now_ms + self.shared.policy.at_work_ms;
             self.timer_ms = self.timer_ms.max(until_ms);
             self.deadline_ms = self.deadline_ms.max(until_ms);
@@ -439,7 +443,7 @@ impl Run {
             // Each range that is reserved first costs a round trip, and most of these units follow from guesses.
             Next::Trial { asks, .. } if self.id.is_none() => {
                 for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
-                    if self.is_contended(unit, io) {
+                    if self.is_contended(unit, io) && self.work.waits_for(unit) {
                         *self.units.entry(unit.clone()).or_default() |= write;
                     }
                 }
@@ -627,7 +631,9 @@ impl Run {
         };
         self.participants[participant].steps += 1;
         let id = self.id();
-        self.timer_ms = self.deadline_ms;
+        let patience_ms = self.work.patience_ms(&self.waits_for);
+        self.timer_ms =
+            patience_ms.map_or(self.deadline_ms, |ms| self.deadline_ms.min(io.now_ms + ms));
         let body = wire::body(id, Kind::Step(step));
         self.send(vec![(participant, Vec::new(), body)], io);
         Flow::Wait
@@ -892,9 +898,16 @@ impl Run {
 
     /// Late responses no longer count.
     fn forget_calls(&mut self, io: Io<'_>) {
+        self.say_farewell(io);
+        self.calls.clear();
+        self.open = 0;
+    }
+
+    /// Tells the leaders of unanswered looks that their answers are not needed.
+    fn say_farewell(&self, io: Io<'_>) {
         let looks = matches!(self.stage, Stage::Looking);
         let farewell = if looks { self.work.farewell() } else { None };
-        for call in std::mem::take(&mut self.calls) {
+        for call in &self.calls {
             let Some(command) = farewell.clone().filter(|_| call.is_open) else {
                 continue;
             };
@@ -908,7 +921,6 @@ impl Run {
             let place = self.participants[call.participant].place;
             place.send(body, self.mark, io.stores, io.sink, token);
         }
-        self.open = 0;
     }
 
     /// Ends without an answer. Whoever keeps a request of the run hears of it.

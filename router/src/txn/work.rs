@@ -116,6 +116,17 @@ pub trait Work: Any + Send {
     /// Takes in the votes on all commands of a [trial](Next::Trial). [`next`](Self::next) follows, without replies.
     fn tried(&mut self, _votes: Vec<Vote>) {}
 
+    /// Whether the transaction should wait for a unit of its last trial that another one holds. It should not if only a guess has
+    /// led there. Then its next try does without that guess.
+    fn waits_for(&mut self, _unit: &Bytes) -> bool {
+        true
+    }
+
+    /// For how many milliseconds it waits for this unit; `None` = until its deadline.
+    fn patience_ms(&self, _unit: &Bytes) -> Option<u64> {
+        None
+    }
+
     /// What the transaction shares with others that probably use the same units, if it does not name them all: for example its
     /// script.
     fn name(&self) -> Option<Name> {

@@ -100,7 +100,7 @@ pub(crate) fn plain_record_key<'a>(
     buffer: &'a mut [u8],
 ) -> Option<&'a [u8]> {
     let key = buffer.get_mut(..user_key.len() + PLAIN_KEY_EXTRA_BYTES)?;
-    if user_key.contains(&0) {
+    if memchr::memchr(0, user_key).is_some() {
         return None;
     }
     let [high, low] = slot(user_key).to_be_bytes();

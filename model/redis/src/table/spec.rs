@@ -274,36 +274,49 @@ impl Spec {
     }
 }
 
+/// Slots of [`INDEX`], a power of two. About a quarter are used.
+const SLOTS: usize = 1024;
+
+/// A hash table with linear probing. A slot has one more than a command's place in the table, or 0.
+static INDEX: [u16; SLOTS] = index();
+
+/// The first slot of a name, whatever its cases.
+const fn slot_of(mut name: &[u8]) -> usize {
+    let mut hash = 0u32;
+    while let [byte, rest @ ..] = name {
+        hash = hash.wrapping_mul(31).wrapping_add((*byte | 0x20) as u32);
+        name = rest;
+    }
+    (hash.wrapping_mul(0x9e37_79b1) >> (u32::BITS - SLOTS.ilog2())) as usize
+}
+
+const fn index() -> [u16; SLOTS] {
+    assert!(2 * TABLE.len() <= SLOTS);
+    let (mut index, mut at) = ([0; SLOTS], 0);
+    while at < TABLE.len() {
+        let mut slot = slot_of(TABLE[at].name.as_bytes());
+        while index[slot] != 0 {
+            slot = (slot + 1) % SLOTS;
+        }
+        at += 1;
+        index[slot] = at as u16;
+    }
+    index
+}
+
 /// The longest name in the table, in bytes.
 const NAME_BYTES_MAX: usize = 20;
 
-/// Where the names with each first letter begin in the table; the last entry is its length.
-static LETTERS: [usize; 27] = letters();
-
-const fn letters() -> [usize; 27] {
-    let (mut starts, mut letter, mut at) = ([0; 27], 0, 0);
-    while letter < 26 {
-        while at < TABLE.len() && TABLE[at].name.as_bytes()[0] < b'a' + letter as u8 {
-            at += 1;
-        }
-        starts[letter] = at;
-        letter += 1;
-    }
-    starts[26] = TABLE.len();
-    starts
-}
-
 /// The command called `name`, in any mixture of cases. Allocates nothing.
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
-    let mut buffer = [0u8; NAME_BYTES_MAX];
-    let lower = buffer.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    let lower = &*lower;
-    let letter = usize::from(lower.first()?.checked_sub(b'a')?);
-    let table = &TABLE[*LETTERS.get(letter)?..*LETTERS.get(letter + 1)?];
-    let found = table.binary_search_by(|spec| spec.name.as_bytes().cmp(lower));
-    found.ok().map(|index| &table[index])
+    let mut slot = (name.len() <= NAME_BYTES_MAX).then(|| slot_of(name))?;
+    loop {
+        let spec = &TABLE[usize::from(INDEX[slot]).checked_sub(1)?];
+        if spec.name.as_bytes().eq_ignore_ascii_case(name) {
+            return Some(spec);
+        }
+        slot = (slot + 1) % SLOTS;
+    }
 }
 
 /// All commands, sorted by name.

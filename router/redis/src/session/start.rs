@@ -11,11 +11,11 @@ use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
 use super::jobs::{follow, gather};
 use super::pipeline::{Entry, Pending, Stage, WaitsFor};
-use super::{LastWrite, Session};
+use super::{Added, LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::spec::{Flags, Spec};
+use rangekv_model_redis::table::spec::{Flags, Group, Spec};
 use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
@@ -111,7 +111,13 @@ impl Session {
             }
             self.last_write = Some(LastWrite {
                 key: first_key.clone(),
-                may_block,
+                added: if may_block {
+                    Added::Nowhere
+                } else if record_keys.len() > 1 || spec.group == Group::Scripting {
+                    Added::Anywhere
+                } else {
+                    Added::AtItsKey
+                },
             });
         }
         let needs_coordinator = cross_range::reaches_out(self, command, now_ms)

@@ -317,3 +317,50 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
     );
     assert_eq!(world.door.transactions.metrics.batches.load(Relaxed), 1);
 }
+
+#[test]
+fn a_script_that_only_reads_logs_nothing() {
+    let mut world = world(9, Faults::default());
+    let script = "return {redis.call('exists', KEYS[1]), redis.call('exists', KEYS[2])}";
+    for _ in 0..2 {
+        assert_eq!(cost(&mut world, &["EVAL_RO", script, "2", "a", "b"]).2, 0);
+    }
+}
+
+/// Lets a transaction reserve a key. It says no more, so the key is held for six seconds.
+fn hold(world: &mut World, key: &str) -> Run {
+    let door = world.door.clone();
+    let (args, spec) = (
+        arguments(&["EVAL", "redis.call('incr', KEYS[1])", "1", key]),
+        spec::lookup(b"eval").unwrap(),
+    );
+    let work = Commands::one(door, Protocol::Resp2, 0, spec, args, ORIGIN);
+    let mut run = Run::new(
+        world.door.transactions.clone(),
+        Box::new(work),
+        world.now + 5_000,
+    );
+    let sink: Arc<dyn ReplySink> = Arc::new(Responses::default());
+    run.begin(Io {
+        now_ms: world.now,
+        stores: &*world.fake,
+        sink: &sink,
+    });
+    (0..20).for_each(|_| world.step());
+    run
+}
+
+#[test]
+fn a_script_does_not_wait_for_a_key_that_it_has_only_guessed() {
+    let mut world = world(10, Faults::default());
+    let script = "redis.call('incr', KEYS[2]) return redis.call('incr', 'job:' .. redis.call('get', KEYS[1]))";
+    let args = ["EVAL", script, "2", "a", "b"];
+    ask(&mut world, &[("SET a 1", "+OK")]);
+    cost(&mut world, &args);
+    ask(&mut world, &[("SET a 2", "+OK")]);
+    let _held = hold(&mut world, "job:1");
+    world.send_args(&args);
+    assert!(world.settle() < 1_000);
+    assert_eq!(text(&world.replies()[0]), ":1");
+    assert_eq!(world.door.transactions.metrics.conflicts.load(Relaxed), 1);
+}

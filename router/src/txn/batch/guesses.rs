@@ -6,7 +6,7 @@ use crate::dispatch::IdHasher;
 use crate::txn::work::Member;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 
 /// Longer replies are not remembered.
@@ -49,15 +49,21 @@ fn push(table: &mut Table, shape: u64, reply: &Bytes) {
 
 /// The guesses of one batch. Each guess counts as a reply for the next one, so a counter goes on from member to member.
 #[derive(Default)]
-pub(super) struct Guesser(Table);
+pub(super) struct Guesser {
+    seen: Table,
+    /// Others hold these units. A member stops before a guess leads it there.
+    pub avoided: BTreeSet<Bytes>,
+    /// Nothing is guessed any more.
+    pub is_off: bool,
+}
 
 impl Guesser {
     /// The probable reply to a command of these shapes, if there was any like it.
     pub fn guess(&mut self, shapes: [u64; 2], of: &dyn Member, known: &Guesses) -> Option<Bytes> {
-        let find = |shape: &u64| self.0.get(shape).cloned().or_else(|| known.get(*shape));
+        let find = |shape: &u64| self.seen.get(shape).cloned().or_else(|| known.get(*shape));
         let (before, last) = shapes.iter().find_map(find)?;
         let guess = of.extrapolate(&before, &last);
-        self.0.insert(shapes[0], (last, guess.clone()));
+        self.seen.insert(shapes[0], (last, guess.clone()));
         Some(guess)
     }
 
@@ -66,7 +72,7 @@ impl Guesser {
         if reply.len() <= REPLY_BYTES_MAX {
             shapes
                 .iter()
-                .for_each(|shape| push(&mut self.0, *shape, reply));
+                .for_each(|shape| push(&mut self.seen, *shape, reply));
         }
     }
 }

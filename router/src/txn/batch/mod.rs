@@ -38,8 +38,13 @@ const SHARED_TRIALS_MAX: u32 = 6;
 const MISSES_MAX: u32 = 12;
 /// and after so many in all. A script that runs for the first time needs one for each kind of command.
 const TRIALS_MAX: u32 = 64;
-/// Members wait for a later batch if those before them have more commands.
+/// Members wait for a later batch if those before them have more commands, or more bytes of them.
 const CALLS_MAX: usize = 8192;
+const BYTES_MAX: usize = 4 << 20;
+/// Later tries go without guesses. One may have led to a range that does not answer.
+const GUESSING_TRIES_MAX: u32 = 6;
+/// Members that don't name a held unit wait for it for so many milliseconds.
+const PATIENCE_MS: u64 = 200;
 
 /// What has become of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,6 +72,7 @@ pub struct Batch {
     evaluator: EvaluatorId,
     entries: Vec<Entry>,
     guesser: Guesser,
+    tries: u32,
     // Of the current try:
     trials: u32,
     misses: u32,
@@ -94,6 +100,7 @@ impl Batch {
             evaluator: members[0].0.evaluator(),
             entries: members.into_iter().map(entry).collect(),
             guesser: Guesser::default(),
+            tries: 0,
             trials: 0,
             misses: 0,
             is_settled: false,
@@ -113,6 +120,11 @@ impl Batch {
             .iter()
             .flat_map(|it| &it.ask.units);
         units.filter_map(|(unit, writes)| writes.then_some(unit))
+    }
+
+    /// Whether the member at this place names a unit which other members do without.
+    pub(super) fn holds_up(&self, at: usize, unit: &Bytes) -> bool {
+        self.entries[at].run.calls_on(unit).next().is_some() && self.patience_ms(unit).is_some()
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -135,13 +147,14 @@ impl Batch {
     fn run_members(&mut self, routes: &Routes) -> bool {
         let is_late = self.trials >= SHARED_TRIALS_MAX;
         let is_hopeless = self.trials >= TRIALS_MAX || self.misses >= MISSES_MAX;
+        let mut bytes = 0;
         let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Run::Same);
         for entry in self
             .entries
             .iter_mut()
             .filter(|it| it.fate == Fate::Included)
         {
-            if is_full || calls > CALLS_MAX {
+            if is_full || calls > CALLS_MAX || bytes > BYTES_MAX {
                 (entry.fate, worst) = (Fate::Postponed, worst.max(Run::Longer));
                 continue;
             }
@@ -159,6 +172,12 @@ impl Batch {
             is_full = is_late && matches!(run, Run::Longer | Run::Different);
             if entry.fate == Fate::Included {
                 (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
+                bytes += entry
+                    .run
+                    .calls
+                    .iter()
+                    .map(|it| it.ask.command.len())
+                    .sum::<usize>();
             }
         }
         self.misses += u32::from(worst >= Run::Different);
@@ -209,6 +228,8 @@ impl Work for Batch {
     }
 
     fn begin(&mut self, _: u32) {
+        self.tries += 1;
+        self.guesser.is_off = self.tries > GUESSING_TRIES_MAX;
         (self.trials, self.misses, self.is_settled) = (0, 0, false);
         self.included_mut()
             .for_each(|entry| entry.run.is_tried = false);
@@ -262,6 +283,20 @@ impl Work for Batch {
             };
         }
         Next::Again
+    }
+
+    fn waits_for(&mut self, unit: &Bytes) -> bool {
+        let calls = || self.included().flat_map(|entry| entry.run.calls_on(unit));
+        let is_guessed = calls().next().is_some() && !calls().any(|call| call.is_certain);
+        if is_guessed {
+            self.guesser.avoided.insert(unit.clone());
+        }
+        !is_guessed
+    }
+
+    fn patience_ms(&self, unit: &Bytes) -> Option<u64> {
+        let names = |entry: &Entry| entry.run.calls_on(unit).next().is_some();
+        (self.included().any(names) && !self.included().all(names)).then_some(PATIENCE_MS)
     }
 
     fn name(&self) -> Option<Name> {

@@ -19,6 +19,8 @@ pub(super) struct Call {
     pub ask: Ask,
     /// The member is refused by another command, so this one must not write.
     pub is_dry: bool,
+    /// No guess has led to it.
+    pub is_certain: bool,
     pub shapes: Option<[u64; 2]>,
     /// What the member was told.
     assumed: Vote,
@@ -86,6 +88,7 @@ impl Source<'_> {
         Call {
             ask,
             is_dry: false,
+            is_certain: false,
             shapes,
             assumed,
             real,
@@ -94,7 +97,7 @@ impl Source<'_> {
 
     fn guess(&mut self, shapes: [u64; 2], member: &dyn Member) -> Option<Bytes> {
         self.guessed += 1;
-        if self.guessed > GUESSES_MAX {
+        if self.guessed > GUESSES_MAX || self.guesser.is_off {
             return None;
         }
         let mut ahead = self
@@ -124,6 +127,12 @@ impl Speculation {
             reply: None,
             is_tried: false,
         }
+    }
+
+    /// Its calls that name this unit.
+    pub fn calls_on<'a>(&'a self, unit: &'a Bytes) -> impl Iterator<Item = &'a Call> {
+        let names = move |call: &&Call| call.ask.units.iter().any(|(own, _)| own == unit);
+        self.calls.iter().filter(names)
     }
 
     /// Runs the member again, unless it has assumed the real replies.
@@ -173,11 +182,19 @@ impl Speculation {
             if first + asks.len() > CALLS_MAX || bytes > BYTES_MAX {
                 return None;
             }
+            let is_certain = source.is_real || first == 0;
+            let mut units = asks.iter().flat_map(|ask| &ask.units);
+            if !is_certain && units.any(|(unit, _)| source.guesser.avoided.contains(unit)) {
+                return None;
+            }
             let calls = asks
                 .into_iter()
                 .map(|ask| source.call(ask, is_last, &*self.member));
             self.calls.extend(calls);
             let round = &mut self.calls[first..];
+            round
+                .iter_mut()
+                .for_each(|call| call.is_certain = is_certain);
             let replies = round.iter().map(|call| match &call.assumed {
                 Vote::Yes(reply) => Some(reply.clone()),
                 Vote::No(_) | Vote::Missing => None,

@@ -82,8 +82,10 @@ impl Run {
                 if self.work.gives_way() {
                     return Flow::End(Err(Failure::Conflict(unit)));
                 }
-                let writes = !self.work.only_reads(&unit);
-                self.units.entry(unit.clone()).or_insert(writes);
+                if self.work.waits_for(&unit) {
+                    let writes = !self.work.only_reads(&unit);
+                    self.units.entry(unit.clone()).or_insert(writes);
+                }
                 self.conflicts += 1;
                 self.why = Failure::Conflict(unit.clone());
                 Flow::Again(self.pause_after(self.conflicts))
@@ -189,6 +191,7 @@ impl Run {
 
     /// Some stores have not answered in time.
     pub(super) fn silent(&mut self, io: Io<'_>) -> Flow {
+        self.say_farewell(io);
         let mut flow = Flow::Wait;
         for index in 0..self.calls.len() {
             if std::mem::take(&mut self.calls[index].is_open) {

@@ -16,7 +16,7 @@ use super::cross_range::{may_guess, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::{LastWrite, Session};
+use crate::session::{Added, LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::internal::Internal;
@@ -71,7 +71,7 @@ impl Batch {
         let last_write = last_write.and_then(|it| record_keys(it).into_iter().next());
         let last_write = last_write.map(|key| LastWrite {
             key,
-            may_block: false,
+            added: Added::Anywhere,
         });
         let (door, origin) = (&session.door, origin(session, first));
         let work = Commands::pipeline(
@@ -156,7 +156,8 @@ fn with_guesses(session: &Session, first: u64, now_ms: u64) -> Option<usize> {
             .and_then(|key| session.calls.routes().lookup(key));
         route.is_some_and(|route| !keys.iter().all(|key| route.range.contains(key)))
     };
-    if script.spec.plan != Plan::Script || !reaches_out(session, script, now_ms) && !is_spread() {
+    let may_write = script.spec.plan == Plan::Script && !script.spec.is_readonly();
+    if !may_write || !reaches_out(session, script, now_ms) && !is_spread() {
         return None;
     }
     let fits = |command: &&Pending| {

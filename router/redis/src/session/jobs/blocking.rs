@@ -19,7 +19,7 @@ use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{LastWrite, Session};
+use crate::session::{Added, LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
@@ -49,6 +49,9 @@ const WRONG_TYPES_MAX: u8 = 3;
 /// A command that stands by tries after so many milliseconds, unless another one has found its keys empty. So it hears of a key of
 /// another type.
 const UNTRIED_MS: u64 = 500;
+
+/// A watcher that is woken while enough others of its crowd try asks again after so many milliseconds.
+const WATCH_PAUSE_MS: u64 = 10;
 
 /// What a blocking command remembers from its first wait to its reply.
 pub(crate) struct Blocking {
@@ -125,7 +128,7 @@ impl Blocked {
     }
 
     /// The stage of a blocking command that is about to start, unless it begins with a try. It waits first behind its connection's
-    /// own write, and in a quiet crowd.
+    /// own write, and behind those who stand by in its crowd.
     pub(crate) fn before_try(
         session: &mut Session,
         command: &mut Pending,
@@ -141,7 +144,11 @@ impl Blocked {
                 records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
             Verdict::of(&reply) == Verdict::Nothing
         };
-        let is_own = |write: &LastWrite| !write.may_block && keys.contains(&write.key);
+        let is_own = |write: &LastWrite| match write.added {
+            Added::Nowhere => false,
+            Added::AtItsKey => keys.contains(&write.key),
+            Added::Anywhere => true,
+        };
         if session.last_write.as_ref().is_some_and(is_own)
             && session.door.node.cluster_version() >= ClusterVersion::BATCHES
             && is_valid(&command.args)
@@ -220,8 +227,9 @@ impl Blocked {
         if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        if place_of(cx.command).is_some_and(|place| place.pass_turn()) {
-            (self.run, self.timer_ms) = (None, 0);
+        if let Some(has_called) = place_of(cx.command).and_then(|place| place.pass_turn()) {
+            let pause_ms = if has_called { 0 } else { WATCH_PAUSE_MS };
+            (self.run, self.timer_ms) = (None, cx.now_ms + pause_ms);
             return Step::Running;
         }
         self.wake(ended.is_ok_and(|reply| reply != WOKEN), cx)
@@ -299,6 +307,7 @@ impl Job for Blocked {
         }
         let ended = match &mut self.run {
             Some(run) => run.on_timer(cx.io()),
+            None if cx.now_ms < self.timer_ms => None,
             None if cx.now_ms >= self.until_ms => Some(Ok(WOKEN)),
             None => self.ask_leaders(cx),
         };

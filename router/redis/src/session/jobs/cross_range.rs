@@ -133,12 +133,14 @@ fn work(
     let guesses = commands
         .name()
         .is_some_and(|name| may_guess(session, &name, now_ms));
-    Some(if guesses && commands.fit_batch() {
-        let transactions = session.door.transactions.clone();
-        Box::new(Batch::of_one(transactions, Box::new(commands)))
-    } else {
-        Box::new(commands)
-    })
+    Some(
+        if guesses && !commands.is_read_only() && commands.fit_batch() {
+            let transactions = session.door.transactions.clone();
+            Box::new(Batch::of_one(transactions, Box::new(commands)))
+        } else {
+            Box::new(commands)
+        },
+    )
 }
 
 /// Whether a script of this name runs on guessed replies, and not step by step.

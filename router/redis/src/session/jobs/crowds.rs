@@ -6,8 +6,11 @@
 //! | when | then |
 //! |---|---|
 //! | a watcher is woken | the client that has waited longest tries, and the watcher asks again |
-//! | a client leaves after its try, most likely with an element | the client that has waited longest tries |
+//! | a client leaves after its try, most likely with an element | the clients that have waited longest try |
 //! | a watcher's time is over | the newest client takes its place, as it will stay longest |
+//!
+//! Tries at one time compete for the same elements and locks. So their number grows as in TCP's slow start: by one for each client that
+//! leaves after its try. A try that finds nothing halves it.
 //!
 //! Invariants:
 //! - While clients stand by, another one watches or tries, or has been called to.
@@ -42,8 +45,9 @@ struct State {
     clock: u64,
     /// When the latest try began that has found nothing.
     found_empty: u64,
-    /// Nobody has been woken since, nor got an element.
-    is_quiet: bool,
+    /// So many clients may be called while another one tries.
+    window: usize,
+    clients: usize,
     watchers: usize,
     /// By their arrival, each with the time in milliseconds since which it waits.
     standing: BTreeMap<u64, (Arc<Client>, u64)>,
@@ -54,8 +58,19 @@ impl State {
         self.clock += 1;
         self.clock
     }
+
+    /// Calls the client that has waited longest, unless enough others try. Returns whether it did.
+    fn call_first(&mut self) -> bool {
+        let trying = self.clients - self.watchers - self.standing.len();
+        let may_call = trying <= self.window && !self.standing.is_empty();
+        if may_call {
+            call(self.standing.pop_first());
+        }
+        may_call
+    }
 }
 
+/// Gives a turn to a client that has stood by. It never blocks.
 fn call(standing: Option<(u64, (Arc<Client>, u64))>) {
     if let Some((_, (client, _))) = standing {
         client.thread().wake();
@@ -93,7 +108,10 @@ impl Crowds {
             crowd
         });
         drop(all);
-        let arrived = crowd.state.lock().tick();
+        let mut state = crowd.state.lock();
+        state.clients += 1;
+        let arrived = state.tick();
+        drop(state);
         Place {
             crowd,
             arrived,
@@ -116,10 +134,10 @@ impl Drop for Crowd {
 }
 
 impl Place {
-    /// Stands by instead of trying, if others watch and have lately found nothing. Returns whether it does.
+    /// Stands by instead of trying, if others stand by before it. Returns whether it does.
     pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
         let mut state = self.crowd.state.lock();
-        if state.is_quiet && state.watchers >= WATCHERS {
+        if !state.standing.is_empty() {
             state
                 .standing
                 .insert(self.arrived, (client.clone(), now_ms));
@@ -134,7 +152,7 @@ impl Place {
             return;
         };
         let mut state = self.crowd.state.lock();
-        state.is_quiet = is_empty;
+        state.window /= 2;
         if is_empty {
             state.found_empty = state.found_empty.max(began);
         }
@@ -173,18 +191,12 @@ impl Place {
             .map(|(_, (_, since_ms))| *since_ms)
     }
 
-    /// A watcher is woken. Calls a client that has waited longer, and returns whether there was one.
-    pub fn pass_turn(&self) -> bool {
+    /// A watcher is woken. `None`: it is its turn. Otherwise a client has waited longer, and the result says whether that was
+    /// called. It is not while enough others try.
+    pub fn pass_turn(&self) -> Option<bool> {
         let mut state = self.crowd.state.lock();
-        state.is_quiet = false;
-        let first = state.standing.first_entry();
-        let longer = first
-            .filter(|first| *first.key() < self.arrived)
-            .map(|it| it.remove_entry());
-        drop(state);
-        let has_passed = longer.is_some();
-        call(longer);
-        has_passed
+        let (first, _) = state.standing.first_key_value()?;
+        (*first < self.arrived).then(|| state.call_first())
     }
 
     /// Its next try begins.
@@ -199,18 +211,17 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.crowd.state.lock();
-        let next = match self.role {
+        state.clients -= 1;
+        match self.role {
             Role::Watches => {
                 state.watchers -= 1;
-                state.standing.pop_last()
+                call(state.standing.pop_last());
             }
-            Role::StandsBy if state.standing.remove(&self.arrived).is_some() => None,
+            Role::StandsBy if state.standing.remove(&self.arrived).is_some() => {}
             Role::StandsBy | Role::Tries(_) => {
-                state.is_quiet = false;
-                state.standing.pop_first()
+                state.window = usize::min(state.window + 1, state.clients);
+                while state.call_first() {}
             }
-        };
-        drop(state);
-        call(next);
+        }
     }
 }

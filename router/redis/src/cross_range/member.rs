@@ -16,6 +16,7 @@ use bytes::{Buf, Bytes};
 use rangekv_model_redis::acl::carried;
 use rangekv_model_redis::codec::{self, decode_command, encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::number::parse_int;
 use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
@@ -213,14 +214,19 @@ impl Member for Commands {
         ])
     }
 
-    /// A counter goes on.
+    /// A counter goes on. So do the ids that a queue gives out, which are strings.
     fn extrapolate(&self, before: &Bytes, last: &Bytes) -> Bytes {
-        match (parse::int(before), parse::int(last)) {
-            (Some(before), Some(last)) if 0 < before && before < last => {
-                reply::int(last.saturating_add(last - before))
-            }
-            _ => last.clone(),
-        }
+        let next = |before: i64, last: i64| {
+            (0 < before && before < last).then(|| last.saturating_add(last - before))
+        };
+        let id = |reply: &Bytes| parse_int(&parse::bulk(reply)??);
+        let counter = || Some(reply::int(next(parse::int(before)?, parse::int(last)?)?));
+        let string = || {
+            Some(reply::bulk(
+                next(id(before)?, id(last)?)?.to_string().as_bytes(),
+            ))
+        };
+        counter().or_else(string).unwrap_or_else(|| last.clone())
     }
 
     fn runs_alone(&self) -> bool {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 #[test]
+#[ignore = "long tier"]
 fn bullmq_and_celery_keep_their_jobs() {
     run(1);
 }

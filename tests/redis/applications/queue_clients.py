@@ -175,6 +175,9 @@ class Bullmq(Queue):
 
         # If the worker can't complete a job, it tries to mark the job as failed. Either event then names the job.
         def on_error(error, job=None):
+            # `close` cuts the connection of a check for stalled jobs that is still under way.
+            if running.done() and not job:
+                return
             try:
                 outcome = outcome_of(error)
                 self.troubled.add(job.data["n"]) if job else self.failed_takes.append(outcome)

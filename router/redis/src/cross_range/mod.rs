@@ -56,7 +56,7 @@ pub struct Commands {
     reads: bool,
     // Of the current try:
     looks: bool,
-    /// It runs as a [member](member) of a batch.
+    /// It runs as a [member] of a batch.
     is_member: bool,
     /// The first command that has not sent its last pieces.
     at: usize,

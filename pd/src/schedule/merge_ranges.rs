@@ -93,7 +93,9 @@ fn is_ready(view: &ClusterView, range: &RangeView) -> bool {
         && range.qps() <= COLD_QPS_MAX
         && range.learners().next().is_none()
         && voters.len() == view.target(range)
-        && voters
-            .iter()
-            .all(|s| range.is_healthy(&view.stores, *s) && !view.is_draining(*s))
+        && voters.iter().all(|s| {
+            range.is_healthy(&view.stores, *s)
+                && !view.is_draining(*s)
+                && view.belongs(range.range.id, *s)
+        })
 }

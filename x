@@ -279,9 +279,16 @@ run_tests() {
     mkdir -p "$RANGEKV_TEST_RESULTS"
     touch "$RANGEKV_TEST_RESULTS/skips.txt"
 
+    # Property tests repeat one set of cases, as the simulation does. The long tier tries others.
+    export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     if [ $tier = long ]; then
         [ "${part:-sim}" != sim ] || selected+=(--features rangekv-sim/planted-bugs)
         step "long tests" runner ignored "${selected[@]}" "${rest[@]}"
+        if [ -z "$part${rest[*]}" ]; then
+            PROPTEST_RNG_SEED=$RANDOM
+            step "the quick tier with PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" \
+                runner usual "${selected[@]}" --lib --bins --test integration --test fuzz
+        fi
     else
         step tests runner usual "${selected[@]}" "${rest[@]}"
     fi

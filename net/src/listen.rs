@@ -116,7 +116,10 @@ mod tests {
     #[tokio::test]
     async fn a_port_of_a_connection_is_waited_for_and_one_of_a_listener_is_not() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = std::net::TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        // Without `bind`, it could share its port with connections of other programs.
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        client.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let client = client.connect(server.local_addr().unwrap()).await.unwrap();
         let listen = |address: std::net::SocketAddr| Listen {
             bind: address.to_string(),
             advertise: None,

@@ -97,11 +97,11 @@ fn process(inode: u64) -> Option<Process> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::{TcpListener, TcpStream};
+    use std::net::TcpListener;
 
-    #[test]
-    fn a_listener_and_a_connection_are_told_apart() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    #[tokio::test]
+    async fn a_listener_and_a_connection_are_told_apart() {
+        let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let own = |holder: &Holder| {
             holder
@@ -113,7 +113,10 @@ mod tests {
             matches!(holds, Holder::Listener(Some(_))) && own(&holds),
             "{holds}"
         );
-        let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        // Without `bind`, it could share its port with connections of other programs.
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        client.bind(([0, 0, 0, 0], 0).into()).unwrap();
+        let client = client.connect(([127, 0, 0, 1], port).into()).await.unwrap();
         let holds = holder(client.local_addr().unwrap().port());
         assert!(
             matches!(holds, Holder::Connection(Some(_))) && own(&holds),

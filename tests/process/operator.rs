@@ -51,6 +51,19 @@ pub fn stop_balancing(cluster: &Cluster) {
     }
 }
 
+/// Keeps the placement driver from moving leaders, and waits for the moves that it has begun. A new leader fails each `WATCH`.
+pub fn keep_leaders(cluster: &Cluster) {
+    stop_balancing(cluster);
+    for switch in ["hot-leader-spread", "slow-store-relief"] {
+        until(switch, || ask(cluster, &["config", "set", switch, "off"]));
+    }
+    until("no operator runs", || {
+        let running = ask(cluster, &["operators", "list"])?;
+        let is_quiet = running.as_array().is_some_and(Vec::is_empty);
+        is_quiet.then_some(()).ok_or_else(|| running.to_string())
+    });
+}
+
 /// The command `rangekv ctl --json …`, not yet started.
 pub fn command(cluster: &Cluster, words: &[&str]) -> Command {
     let endpoints: Vec<String> = cluster.nodes.iter().map(|n| n.grpc.to_string()).collect();

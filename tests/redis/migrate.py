@@ -9,12 +9,10 @@ import threading
 
 import redis
 
-import steps  # noqa: F401 (ends a script that hangs)
+from steps import connect
 
 NODES = [(host, int(port)) for host, port in (a.rsplit(":", 1) for a in sys.argv[1:4])]
-here = redis.Redis(*NODES[0], decode_responses=True)
-other = redis.Redis(*NODES[2], decode_responses=True)
-there = redis.Redis(*NODES[1], db=5, decode_responses=True)
+here, other, there = connect(NODES[0]), connect(NODES[2]), connect(NODES[1], db=5)
 
 
 def migrate(*keys, options=(), source=here, to=NODES[1], db=5):

@@ -1,14 +1,23 @@
-"""Helpers for both scripts: waiting, and requests to the test that runs them and controls the cluster."""
+"""Helpers for the scripts: connecting, waiting, and requests to the test that runs them and controls the cluster."""
 
 import faulthandler
 import sys
 import time
+
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 # If a client hangs, fail and print where.
 faulthandler.dump_traceback_later(240, exit=True, file=sys.__stdout__)
 sys.stderr = sys.stdout
 
 PATIENCE = 120
+
+
+def connect(node, db=0):
+    """A client that sends each command once. By default, redis-py repeats one that has taken five seconds."""
+    return redis.Redis(*node, db=db, decode_responses=True, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0))
 
 
 def order(*words):

@@ -7,18 +7,12 @@ import time
 
 import redis
 
-from steps import order, until
+from steps import connect, order, until
 
 NODES = [(host, int(port)) for host, port in (a.rsplit(":", 1) for a in sys.argv[1:4])]
 
-
-def connect(n, db=0):
-    host, port = NODES[n]
-    return redis.Redis(host, port, db=db, decode_responses=True)
-
-
-first, second, third = (connect(n) for n in range(3))
-there = connect(1, db=5)
+first, second, third = map(connect, NODES)
+there = connect(NODES[1], db=5)
 
 
 def migrate(*keys, options=()):
@@ -76,8 +70,9 @@ while counting.is_alive():
     try:
         migrate("counter")
     except redis.ResponseError as error:
-        # Then it stays.
-        assert "changed all the time" in str(error), error
+        # Then it stays. If the range has got a new leader meanwhile, the target may keep an outdated copy.
+        assert "stays here" in str(error), error
+        there.delete("counter")
     moved += int(there.getdel("counter") or 0)
 counting.join()
 assert moved + int(first.get("counter") or 0) == COUNT, (moved, first.get("counter"))

@@ -1,7 +1,7 @@
 //! A command that crashes its store costs the range one replica, however often it is sent.
 
 use crate::cluster::{until, Cluster};
-use crate::operator::{leader_of, stop_balancing};
+use crate::operator::{keep_leaders, leader_of};
 use crate::resp::Reply;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn a_command_that_crashes_a_store_crashes_no_other() {
     }
     cluster.start_all();
     cluster.wait_until_serving();
-    stop_balancing(&cluster);
+    keep_leaders(&cluster);
     let commands: [&[&[u8]]; 2] = [
         &[b"EVAL_RO", b"return 1", b"1", b"k", b"planted-overflow"],
         &[b"SET", b"k", b"planted-abort"],

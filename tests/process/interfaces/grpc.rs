@@ -3,7 +3,7 @@
 //! installs.
 
 use crate::cluster::Cluster;
-use crate::operator::stop_balancing;
+use crate::operator::keep_leaders;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use std::process::Command;
 fn operators_steer_a_cluster_by_grpc() {
     let mut cluster = Cluster::serving(3);
     // Replicas and leaders must stay where the script finds them.
-    stop_balancing(&cluster);
+    keep_leaders(&cluster);
     cluster.add_joining().start();
     let nodes = cluster.nodes.iter();
     let nodes = nodes.map(|node| format!("{}={}", node.name, node.grpc));

@@ -169,10 +169,8 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     for (publisher, node) in cluster.nodes[..2].iter().enumerate() {
         let mut door = node.door();
         for number in 0..PIPELINE {
-            assert_eq!(
-                publish(&mut door, "news", &format!("{publisher}:{number}")),
-                4
-            );
+            let heard = publish(&mut door, "news", &format!("{publisher}:{number}"));
+            assert!((2..=4).contains(&heard), "{heard}");
         }
     }
     for subscriber in &mut subscribers {

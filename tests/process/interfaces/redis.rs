@@ -4,6 +4,7 @@
 
 use super::grpc::python;
 use crate::cluster::{rangekv, until, Cluster};
+use crate::operator::keep_leaders;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -44,6 +45,7 @@ fn keys_move_pauses_hold_and_nodes_end_by_redis() {
 #[test]
 fn migrate_keeps_the_last_copy_of_a_value() {
     let mut cluster = Cluster::serving(3);
+    keep_leaders(&cluster);
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
     run("migrate.py", &nodes, &mut cluster);
 }

@@ -234,12 +234,14 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
         detailed["replicas"].as_u64().map(|n| n as usize)
     );
 
-    let listed = get(door, "/cluster");
-    let etag = listed.header("etag").unwrap().to_owned();
-    let again = format!("GET /cluster HTTP/1.1\r\nif-none-match: {etag}");
-    until("nothing changes", || match request(door, &again, "") {
-        Ok(answer) if answer.status == 304 => Ok(()),
-        other => Err(other.map(|answer| answer.body).unwrap_or_default()),
+    let again = until("nothing changes", || {
+        let listed = get(door, "/cluster");
+        let etag = listed.header("etag").ok_or("no ETag")?;
+        let again = format!("GET /cluster HTTP/1.1\r\nif-none-match: {etag}");
+        match request(door, &again, "") {
+            Ok(answer) if answer.status == 304 => Ok(again),
+            other => Err(other.map(|answer| answer.body).unwrap_or_default()),
+        }
     });
 
     let url = format!("http://{door}/");

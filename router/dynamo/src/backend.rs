@@ -7,12 +7,23 @@ use rangekv_model_dynamo::command::{Command, Reply};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, RangeId};
+use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use std::future::Future;
 use std::sync::Arc;
 
 pub use rangekv_router::dispatch::Destination;
+
+/// The items whose writes have turned out to have effects in other ranges, within the last second. Their next writes begin as
+/// transactions. That saves a round, in which a hot item would wait for a lock only to be sent back.
+pub struct RemoteWriters(pub(crate) ExpiringSet);
+
+impl Default for RemoteWriters {
+    fn default() -> Self {
+        RemoteWriters(ExpiringSet::new(1_000))
+    }
+}
 
 /// See the module's documentation.
 pub trait Backend: Send + Sync + 'static {
@@ -54,6 +65,9 @@ pub trait Backend: Send + Sync + 'static {
     /// The range that holds `key`, as far as is known. A hint for grouping.
     fn range_of(&self, key: &[u8]) -> Option<RangeId>;
 
+    /// What the door remembers of recent writes.
+    fn remote_writers(&self) -> &RemoteWriters;
+
     /// The table of this name. Its record is at most a second old.
     fn table(
         &self,
@@ -84,6 +98,26 @@ pub trait Backend: Send + Sync + 'static {
 
     /// A fresh random UUID.
     fn uuid(&self) -> String;
+}
+
+/// Evaluates a command on the items of one range, of which the first has this key. It may answer [`Reply::NeedsOtherRanges`] from
+/// [memory](RemoteWriters), without asking.
+pub(crate) async fn try_in_range<B: Backend>(
+    backend: &B,
+    key: Bytes,
+    read_only: bool,
+    command: &Command,
+) -> Result<Reply, DynamoError> {
+    let RemoteWriters(remote) = backend.remote_writers();
+    if !read_only && remote.has(&key, backend.now_ms()) {
+        return Ok(Reply::NeedsOtherRanges);
+    }
+    let place = Destination::At(key.clone());
+    let reply = backend.command(place, read_only, command).await?;
+    if matches!(reply, Reply::NeedsOtherRanges) {
+        remote.note(&key, backend.now_ms());
+    }
+    Ok(reply)
 }
 
 /// Decodes the reply of a range.

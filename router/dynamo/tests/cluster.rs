@@ -13,7 +13,7 @@ use rangekv_proto::*;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::access::Access;
-use rangekv_router_dynamo::backend::{Backend, Destination};
+use rangekv_router_dynamo::backend::{Backend, Destination, RemoteWriters};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::{json, Value as Json};
@@ -45,6 +45,9 @@ pub struct Cluster {
     pub transactions: Mutex<u32>,
     /// How many commands are under way, and the most that ever were.
     pub under_way: Mutex<(u32, u32)>,
+    /// How many commands were sent to single ranges.
+    pub commands: Mutex<u32>,
+    pub remote_writers: RemoteWriters,
 }
 
 /// When clusters begin, in milliseconds since the Unix epoch.
@@ -262,6 +265,7 @@ impl Backend for Cluster {
         _: bool,
         command: Bytes,
     ) -> Result<Bytes, DynamoError> {
+        *self.commands.lock() += 1;
         self.travel().await;
         let (range, start, end) = match &place {
             Destination::At(key) => self.range_at(key),
@@ -293,6 +297,10 @@ impl Backend for Cluster {
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         *self.transactions.lock() += 1;
         super::leaders::transact(self, work)
+    }
+
+    fn remote_writers(&self) -> &RemoteWriters {
+        &self.remote_writers
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

@@ -168,6 +168,8 @@ fn a_write_touches_only_the_indexes_that_it_changes() {
         ("SET x = :v", json!(1), 2.0, 1),
         ("ADD n :v", json!(1), 7.0, 1),
     ] {
+        // The door forgets the write before.
+        *cluster.elapsed_ms.lock() += 1_000;
         let answer = cluster.ok("UpdateItem", update(expression, value));
         assert_eq!(
             answer["ConsumedCapacity"]["CapacityUnits"], units,
@@ -199,6 +201,29 @@ fn a_write_touches_only_the_indexes_that_it_changes() {
     cluster.ok("UpdateItem", update("REMOVE g SET y = :v", json!(2)));
     assert!(entries(&cluster, "global").is_empty());
     assert_eq!(entries(&cluster, "local").len(), 1);
+}
+
+#[test]
+fn an_item_whose_update_has_moved_an_entry_is_updated_by_transactions_for_a_second() {
+    let cluster = indexed();
+    put(&cluster, json!({ "pk": "a", "sk": 1, "g": "red", "n": 0 }));
+    // The commands to one range, and the transactions.
+    let cost = |after_ms: u64, attribute: &str| {
+        *cluster.elapsed_ms.lock() += after_ms;
+        (*cluster.commands.lock(), *cluster.transactions.lock()) = (0, 0);
+        let update = json!({
+            "TableName": "tab", "Key": typed(json!({ "pk": "a", "sk": 1 })),
+            "UpdateExpression": format!("ADD {attribute} :v"), "ExpressionAttributeValues": typed(json!({ ":v": 1 })),
+        });
+        cluster.ok("UpdateItem", update);
+        (*cluster.commands.lock(), *cluster.transactions.lock())
+    };
+    assert_eq!(cost(1_000, "n"), (1, 1));
+    assert_eq!(cost(500, "n"), (0, 1));
+    assert_eq!(cost(499, "y"), (0, 1));
+    assert_eq!(cost(1, "y"), (1, 0));
+    let entry = typed(json!({ "pk": "a", "sk": 1, "g": "red", "n": 2 }));
+    assert_eq!(entries(&cluster, "global"), [entry]);
 }
 
 #[test]

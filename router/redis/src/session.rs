@@ -115,12 +115,12 @@ struct Telemetry {
 pub(crate) struct LastWrite {
     /// Its first record key.
     key: Bytes,
-    added: Added,
+    pushed: Pushed,
 }
 
 /// Where a command may have added elements that others wait for.
 #[derive(Clone, Copy)]
-pub(crate) enum Added {
+pub(crate) enum Pushed {
     /// It is a blocking command.
     Nowhere,
     AtItsKey,

@@ -442,6 +442,19 @@ async fn pipelines_meet_subscriber_mode_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_ping_behind_a_queued_subscription_answers_as_a_subscriber() {
+    let node = start(Config::default(), false).await;
+    let mut client = Client::new(node.address).await;
+    client
+        .send(&["MULTI", "PING", "SUBSCRIBE a", "PING x", "EXEC"])
+        .await;
+    let expected =
+        "*3\r\n+PONG\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n*2\r\n$4\r\npong\r\n$1\r\nx\r\n";
+    let got = client.until("x\r\n").await;
+    assert!(got.ends_with(expected), "{got}");
+}
+
+#[tokio::test]
 async fn what_a_transaction_publishes_reaches_all_nodes() {
     let [a, b] = pair().await;
     let mut here = Client::new(a.address).await;

@@ -4,8 +4,8 @@
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
 //! batch has their units, and then form the next one: group commit. Nobody waits for more members.
 //!
-//! Each process has a home. Doors choose that of the store which leads the range of the [receipts](super::receipts). That is a hint:
-//! batches are ordinary transactions, so two homes are safe, only slower.
+//! Each process has a home. A door chooses that of the store which leads the transaction's [meeting point](super::work::MeetingPoint).
+//! That is a hint: batches are ordinary transactions, so two homes are safe, only slower.
 //!
 //! Invariants:
 //! - Each request is answered once.
@@ -13,7 +13,7 @@
 //! - Members that share a key start in the order of their arrival.
 
 use super::batch::{Batch, Fate};
-use super::recent::Recent;
+use super::expiring_set::ExpiringSet;
 use super::run::{Ended, Io};
 use super::work::Member;
 use super::{count, Failure, Run, Transactions};
@@ -53,7 +53,7 @@ pub type Decoder = fn(&Bytes, u64) -> Option<Box<dyn Member>>;
 type Hasher = BuildHasherDefault<IdHasher>;
 
 /// A member that is not answered yet.
-struct Guest {
+struct Waiter {
     request: HomeRequest,
     sink: Arc<dyn ReplySink>,
     token: u64,
@@ -64,7 +64,7 @@ struct Guest {
 
 struct Running {
     run: Run,
-    guests: Vec<Guest>,
+    waiters: Vec<Waiter>,
 }
 
 /// See the module's documentation.
@@ -72,18 +72,18 @@ pub struct Home {
     shared: Arc<Transactions>,
     decoders: Vec<(EvaluatorId, Decoder)>,
     unix_micros: Box<dyn Fn() -> u64 + Send>,
-    queue: VecDeque<Guest>,
+    queue: VecDeque<Waiter>,
     running: Vec<Running>,
-    /// How many guests have each key.
+    /// How many waiters have each key.
     keys: HashMap<u64, usize, Hasher>,
-    /// The number and the bytes of all guests.
+    /// The number and the bytes of all waiters.
     load: (usize, usize),
     /// A queued member may be free to start.
     may_start: bool,
     /// Of the next batch. Members whose commands each depend on the member before them settle one by one, and the others run in
     /// vain. So this shrinks when members are postponed, and doubles otherwise.
     members_max: usize,
-    written: Recent,
+    written: ExpiringSet,
     at_work_ms: u64,
     /// The time of the last member, in microseconds since the Unix epoch.
     last_us: u64,
@@ -106,7 +106,7 @@ impl Home {
             load: (0, 0),
             may_start: false,
             members_max: MEMBERS_MAX,
-            written: Recent::new(CONTENDED_MS),
+            written: ExpiringSet::new(CONTENDED_MS),
             at_work_ms: 0,
             last_us: 0,
         }
@@ -134,7 +134,7 @@ impl Home {
         }
         self.may_start |= !has_met;
         self.load = (self.load.0 + 1, self.load.1 + request.member.len());
-        self.queue.push_back(Guest {
+        self.queue.push_back(Waiter {
             request,
             sink,
             token,
@@ -161,20 +161,20 @@ impl Home {
         self.drive(io, |run| run.on_timer(io));
         if io.now_ms >= self.at_work_ms {
             self.at_work_ms = io.now_ms + AT_WORK_MS;
-            let is_old = |guest: &mut Guest| io.now_ms >= guest.since_ms + QUEUED_MS_MAX;
+            let is_old = |waiter: &mut Waiter| io.now_ms >= waiter.since_ms + QUEUED_MS_MAX;
             while self.queue.front_mut().is_some_and(is_old) {
-                let guest = self.queue.pop_front().expect("just seen");
-                self.answer(guest, returned(0));
+                let waiter = self.queue.pop_front().expect("just seen");
+                self.answer(waiter, returned(0));
             }
-            let running = self.running.iter().flat_map(|it| &it.guests);
+            let running = self.running.iter().flat_map(|it| &it.waiters);
             running
                 .chain(&self.queue)
                 .for_each(|it| it.sink.at_work(it.token));
         }
         while std::mem::take(&mut self.may_start) {
-            let guests = self.take_free();
-            self.may_start = !guests.is_empty() && !self.queue.is_empty();
-            self.start(guests, io);
+            let waiters = self.take_free();
+            self.may_start = !waiters.is_empty() && !self.queue.is_empty();
+            self.start(waiters, io);
         }
     }
 
@@ -189,14 +189,14 @@ impl Home {
 
     /// Takes the members of the next batch: those whose keys no running batch has, nor an earlier member that stays behind. Each
     /// shares a key with an earlier one, so that no queue waits for another queue's ranges and locks.
-    fn take_free(&mut self) -> Vec<Guest> {
-        let running = self.running.iter().flat_map(|it| &it.guests);
+    fn take_free(&mut self) -> Vec<Waiter> {
+        let running = self.running.iter().flat_map(|it| &it.waiters);
         let mut held: HashSet<u64, Hasher> =
             running.flat_map(|it| &it.request.keys).copied().collect();
-        let (mut free, mut bytes) = (Vec::<Guest>::new(), 0);
+        let (mut free, mut bytes) = (Vec::<Waiter>::new(), 0);
         let mut own = HashSet::<u64, Hasher>::default();
-        for guest in std::mem::take(&mut self.queue) {
-            let request = &guest.request;
+        for waiter in std::mem::take(&mut self.queue) {
+            let request = &waiter.request;
             let fits = free.first().is_none_or(|first| {
                 first.request.evaluator == request.evaluator
                     && request.keys.iter().any(|key| own.contains(key))
@@ -206,28 +206,28 @@ impl Home {
             if fits && !request.keys.iter().any(|key| held.contains(key)) {
                 bytes += request.member.len();
                 own.extend(&request.keys);
-                free.push(guest);
+                free.push(waiter);
             } else {
                 held.extend(&request.keys);
-                self.queue.push_back(guest);
+                self.queue.push_back(waiter);
             }
         }
         free
     }
 
-    fn start(&mut self, free: Vec<Guest>, io: Io<'_>) {
-        let (mut members, mut guests) = (Vec::new(), Vec::new());
-        for guest in free {
-            let request = &guest.request;
+    fn start(&mut self, free: Vec<Waiter>, io: Io<'_>) {
+        let (mut members, mut waiters) = (Vec::new(), Vec::new());
+        for waiter in free {
+            let request = &waiter.request;
             let is_its = |(id, _): &&(EvaluatorId, Decoder)| u32::from(id.0) == request.evaluator;
             self.last_us = (self.unix_micros)().max(self.last_us + 1);
             let decoder = self.decoders.iter().find(is_its);
             match decoder.and_then(|(_, decode)| decode(&request.member, self.last_us)) {
                 Some(member) => {
                     members.push((member, request.receipt.clone()));
-                    guests.push(guest);
+                    waiters.push(waiter);
                 }
-                None => self.answer(guest, returned(0)),
+                None => self.answer(waiter, returned(0)),
             }
         }
         if members.is_empty() {
@@ -238,7 +238,7 @@ impl Home {
         metrics
             .members
             .fetch_add(members.len() as u64, Ordering::Relaxed);
-        let queued_ms = guests
+        let queued_ms = waiters
             .iter()
             .map(|it| io.now_ms.saturating_sub(it.since_ms))
             .sum();
@@ -246,7 +246,7 @@ impl Home {
         let run = Run::new(self.shared.clone(), batch, io.now_ms + BATCH_MS);
         let mut running = Running {
             run: run.for_others(queued_ms),
-            guests,
+            waiters,
         };
         match running.run.begin(io) {
             Some(ended) => self.end(running, ended, io.now_ms),
@@ -255,25 +255,25 @@ impl Home {
     }
 
     /// Answers the members of a batch that has ended, or lets them queue again.
-    fn end(&mut self, Running { run, guests }: Running, ended: Ended, now_ms: u64) {
+    fn end(&mut self, Running { run, waiters }: Running, ended: Ended, now_ms: u64) {
         let batch: &Batch = run.work().expect("a home runs batches");
         let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
-        let kept = (0..guests.len())
+        let kept = (0..waiters.len())
             .filter(|at| batch.fate(*at).0 != Fate::Postponed)
             .count();
-        let wanted = if kept < guests.len() {
+        let wanted = if kept < waiters.len() {
             kept
         } else {
             2 * self.members_max
         };
         self.members_max = wanted.clamp(MEMBERS_MIN, MEMBERS_MAX);
-        let (is_shared, mut again) = (guests.len() > 1, Vec::new());
-        for (at, guest) in guests.into_iter().enumerate() {
+        let (is_shared, mut again) = (waiters.len() > 1, Vec::new());
+        for (at, waiter) in waiters.into_iter().enumerate() {
             let response = match (batch.fate(at), &ended) {
                 ((Fate::Returned(number), _), _) => returned(number),
-                ((Fate::Claimed, _), _) => unknown("it was forwarded before".into()),
+                ((Fate::Duplicate, _), _) => unknown("it was forwarded before".into()),
                 ((Fate::Included, Some(reply)), Ok(_)) => {
-                    let has_met = is_shared || guest.has_met;
+                    let has_met = is_shared || waiter.has_met;
                     let mut contended = self.contended(batch.written(at), now_ms);
                     contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
                     let fate = Some(home_reply::Fate::Done(reply));
@@ -288,19 +288,19 @@ impl Home {
                 }
                 // At their doors they would wait for the same unit, one by one.
                 ((Fate::Postponed, _), _) | ((Fate::Included, _), Err(Failure::Conflict(_)))
-                    if now_ms < guest.since_ms + QUEUED_MS_MAX =>
+                    if now_ms < waiter.since_ms + QUEUED_MS_MAX =>
                 {
-                    again.push(guest);
+                    again.push(waiter);
                     continue;
                 }
                 _ => returned(0),
             };
-            self.answer(guest, response);
+            self.answer(waiter, response);
         }
         again
             .into_iter()
             .rev()
-            .for_each(|guest| self.queue.push_front(guest));
+            .for_each(|waiter| self.queue.push_front(waiter));
         self.may_start = true;
     }
 
@@ -317,17 +317,17 @@ impl Home {
         units.into_iter().filter(was_written).cloned().collect()
     }
 
-    fn answer(&mut self, guest: Guest, response: Response) {
-        for key in &guest.request.keys {
-            let guests = self.keys.get_mut(key).expect("it was counted");
-            *guests -= 1;
-            if *guests == 0 {
+    fn answer(&mut self, waiter: Waiter, response: Response) {
+        for key in &waiter.request.keys {
+            let waiters = self.keys.get_mut(key).expect("it was counted");
+            *waiters -= 1;
+            if *waiters == 0 {
                 self.keys.remove(key);
             }
         }
-        self.load = (self.load.0 - 1, self.load.1 - guest.request.member.len());
+        self.load = (self.load.0 - 1, self.load.1 - waiter.request.member.len());
         self.may_start = true;
-        guest.sink.complete(guest.token, response);
+        waiter.sink.complete(waiter.token, response);
     }
 }
 

@@ -17,10 +17,10 @@
 //! Sans-IO like everything here: time is an argument in milliseconds, and effects go through `&dyn Stores`.
 
 pub mod batch;
+pub mod expiring_set;
 pub mod finisher;
 pub mod home;
 pub mod receipts;
-pub mod recent;
 pub mod run;
 pub mod wire;
 pub mod work;
@@ -33,10 +33,10 @@ use crate::cache::SharedCache;
 use crate::doubt::WriteNames;
 use crate::retry::Policy;
 use batch::Guesses;
+use expiring_set::ExpiringSet;
 use finisher::Finisher;
 use rangekv_proto::{ReplySink, StoreId};
 use receipts::Receipts;
-use recent::Recent;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -55,9 +55,9 @@ pub struct Transactions {
     policy: Policy,
     /// The units at which transactions have met lately, and the [names](work::Work::name) of those transactions. The next ones
     /// don't try their luck.
-    pub conflicts: Recent,
+    pub conflicts: ExpiringSet,
     /// The names of transactions whose batches have lately not settled. The next ones go step by step.
-    pub unguessable: Recent,
+    pub unguessable: ExpiringSet,
     /// The replies that batches have seen.
     pub guesses: Guesses,
     /// For the transactions that are forwarded to a home.
@@ -120,8 +120,8 @@ impl Transactions {
             finisher: Finisher::new(cache.clone(), policy, sink),
             cache,
             policy,
-            conflicts: Recent::new(HINTS_MS),
-            unguessable: Recent::new(HINTS_MS),
+            conflicts: ExpiringSet::new(HINTS_MS),
+            unguessable: ExpiringSet::new(HINTS_MS),
             guesses: Guesses::default(),
             receipts: Receipts::default(),
             metrics: Metrics::default(),

@@ -3,13 +3,13 @@
 //! A receipt is an ordinary record. Each store has [`SLOTS`] keys for them, and a forwarded transaction has one key to itself, with a
 //! number above all earlier ones. A leader writes a receipt only over a lower number. So the number is a fencing token, and two
 //! writers compete for it:
-//! - The home *claims* it, in the attempt that runs the transaction. The receipt has the client's reply if that is short.
+//! - The home writes it in the attempt that runs the transaction. The receipt has the client's reply if that is short.
 //! - A door that has lost the home writes a [`Fence`], in a transaction of its own.
 //!
 //! Whoever comes second is refused, and sees the other's receipt.
 //!
-//! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the home has returned it, or its claim can no longer
-//! succeed. Each is sent once.
+//! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the home has returned it, or can no longer write its
+//! receipt. Each is sent once.
 
 use super::work::{Next, Vote, Work};
 use super::Transactions;
@@ -115,7 +115,7 @@ impl Slot {
             return Found::Absent;
         }
         match Receipt::decode(reply) {
-            Ok(stored) if is_claim_of(&self.receipt, &stored) => Found::Done(stored.reply),
+            Ok(stored) if is_receipt_of(&self.receipt, &stored) => Found::Done(stored.reply),
             Ok(stored) if stored.number == self.receipt.number => Found::Absent,
             stored => {
                 self.shared.receipts.met(stored.map_or(0, |it| it.number));
@@ -126,7 +126,7 @@ impl Slot {
 }
 
 /// Whether a home has written `stored` for the transaction that was forwarded with `sent`.
-pub(super) fn is_claim_of(sent: &Receipt, stored: &Receipt) -> bool {
+pub(super) fn is_receipt_of(sent: &Receipt, stored: &Receipt) -> bool {
     (stored.number, stored.boot) == (sent.number, sent.boot) && !stored.is_fence
 }
 

@@ -11,7 +11,7 @@
 //!   [`finisher`](super::finisher) takes over what it has begun.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
-//! [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
+//! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
 mod forwarding;
@@ -21,14 +21,15 @@ mod participants;
 mod reply_memory;
 mod setbacks;
 mod trials;
+mod voting;
 
 use self::offload::{Computed, Held};
 use self::reply_memory::ReplyMemory;
 use self::trials::TriedCommand;
-use super::finisher::{AttemptOutcome, FINISHERS};
+use super::finisher::FINISHERS;
 use super::receipts::Slot;
 use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
-use super::work::{Ask, Next, Vote, Work};
+use super::work::{Next, Vote, Work};
 use super::{count, Transactions};
 use crate::cache::{SentTo, Snapshot};
 use crate::retry::DoorError;
@@ -45,19 +46,11 @@ use std::sync::Arc;
 /// The highest bits of the tokens of a run's requests. Other requests of a session have others.
 pub const TOKENS: u64 = 0b110 << 61;
 
-/// How long the ranges have for their votes at least, in milliseconds, also if the deadline is near. So every range that
-/// can be reached has voted before the client is told that the outcome is unknown (unknown-is-over).
-const VOTES_MS: u64 = 1_000;
-/// So long after its `Prepare`s, in milliseconds, an attempt that nobody knows was refused. Later, it may have been
-/// committed and forgotten.
-const MARKS_KEPT_MS: u64 = 20_000;
 /// A leader drops the reservations of an attempt that has been silent for 6 seconds. So it hears of it after this time,
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
 /// So many tries may fail without news of ranges or leaders. The progress of further ones buys no time for yet another.
 const TRIES_WITHOUT_NEWS_MAX: u32 = 10;
-/// How often the finisher is asked for an outcome, in milliseconds.
-const POLL_MS: u64 = 5;
 
 /// The answer to a transaction: the client's reply, or why there is none.
 pub type Ended = Result<Bytes, Failure>;
@@ -94,8 +87,7 @@ pub struct Run {
     asked: trace::Asked,
     /// It has not been to a home yet.
     may_forward: bool,
-    /// If it runs [for others](Self::for_others): for so long they have queued.
-    queued_ms: Option<u64>,
+    role: Role,
     /// Tries that ended with an error, in all and since the last pause.
     disturbed: u32,
     at_once: u32,
@@ -132,6 +124,15 @@ pub struct Run {
     votes_until_ms: u64,
     /// When the `Prepare`s were sent.
     asked_ms: u64,
+}
+
+/// Whose transaction a run serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// That of a client of this process.
+    Own,
+    /// [Forwarded ones](Run::for_others), which have queued for so long in all.
+    ForOthers { queued_ms: u64 },
 }
 
 /// What the transaction does in one range.
@@ -232,7 +233,7 @@ impl Run {
             mark: Mark::NONE,
             asked: trace::Asked::default(),
             may_forward: true,
-            queued_ms: None,
+            role: Role::Own,
             disturbed: 0,
             at_once: 0,
             busy: 0,
@@ -261,7 +262,7 @@ impl Run {
     /// Says that the run serves transactions which their doors have forwarded, and which have queued for `queued_ms` in all. The doors
     /// count them. It expects its units to be free.
     pub(super) fn for_others(mut self, queued_ms: u64) -> Self {
-        (self.may_forward, self.queued_ms) = (false, Some(queued_ms));
+        (self.may_forward, self.role) = (false, Role::ForOthers { queued_ms });
         self
     }
 
@@ -309,7 +310,7 @@ impl Run {
         let call = self.calls.get_mut(index).filter(|call| call.is_open)?;
         if response == Err(RequestError::AtWork) {
             // Others queue behind a batch. Its members can wait for slow work at their doors.
-            if self.queued_ms.is_some() && matches!(self.stage, Stage::Reserving { .. }) {
+            if self.role != Role::Own && matches!(self.stage, Stage::Reserving { .. }) {
                 return None;
             }
             let until_ms = io.now_ms + self.shared.policy.at_work_ms;
@@ -363,14 +364,7 @@ impl Run {
                 let waits = self.waits_for.clone();
                 Flow::End(Err(Failure::Conflict(waits)))
             }
-            Stage::Voting => {
-                for call in self.calls.iter_mut().filter(|call| call.is_open) {
-                    call.is_open = false;
-                    self.participants[call.participant].state = ParticipantState::Lost;
-                }
-                self.open = 0;
-                self.count_votes(io)
-            }
+            Stage::Voting => self.votes_are_late(io),
             Stage::Settling => self.settled(io),
             Stage::Inquiring(_) => self.end_inquiry(io),
             Stage::Computing(_) | Stage::Ended => Flow::Wait,
@@ -463,12 +457,12 @@ impl Run {
 
     /// Whether a try that waits for nothing would probably be refused this unit, or because of this name.
     fn is_contended(&self, unit: &[u8], io: Io<'_>) -> bool {
-        self.queued_ms.is_none() && self.shared.conflicts.has(unit, io.now_ms)
+        self.role == Role::Own && self.shared.conflicts.has(unit, io.now_ms)
     }
 
     /// Counts a transaction of this process's clients.
     fn count_own(&self, counter: &AtomicU64) {
-        if self.queued_ms.is_none() {
+        if self.role == Role::Own {
             count(counter);
         }
     }
@@ -503,24 +497,6 @@ impl Run {
             _ => self.steps(&asks, shares),
         };
         self.enter(stage, sends, self.deadline_ms, io)
-    }
-
-    /// Prepares all participants. `fill` adds a participant's share of `asks` to its `Prepare`.
-    fn vote(
-        &mut self,
-        asks: &[Ask],
-        io: Io<'_>,
-        fill: impl Fn(&Run, &[usize], &mut Prepare),
-    ) -> Flow {
-        let shares = match self.share(asks, false) {
-            Ok(shares) => shares,
-            Err(unknown) => return self.seek(unknown, io),
-        };
-        self.replies = vec![Vote::Missing; asks.len()];
-        self.votes_until_ms = self.deadline_ms.max(io.now_ms + VOTES_MS);
-        self.asked_ms = io.now_ms;
-        let sends = self.prepares(shares, fill);
-        self.enter(Stage::Voting, sends, self.votes_until_ms, io)
     }
 
     /// Sends the messages of a stage, which may last until this time.
@@ -631,9 +607,9 @@ impl Run {
         };
         self.participants[participant].steps += 1;
         let id = self.id();
-        let patience_ms = self.work.patience_ms(&self.waits_for);
+        let wait_budget_ms = self.work.wait_budget_ms(&self.waits_for);
         self.timer_ms =
-            patience_ms.map_or(self.deadline_ms, |ms| self.deadline_ms.min(io.now_ms + ms));
+            wait_budget_ms.map_or(self.deadline_ms, |ms| self.deadline_ms.min(io.now_ms + ms));
         let body = wire::body(id, Kind::Step(step));
         self.send(vec![(participant, Vec::new(), body)], io);
         Flow::Wait
@@ -691,31 +667,7 @@ impl Run {
                 }
                 answer => self.not_taken(asked, answer, io),
             },
-            Stage::Voting => match wire::answer(response) {
-                Ok(Answer::Yes(answer)) => {
-                    self.participants[participant].state = ParticipantState::Yes;
-                    if !self.reply_memory.is_exceeded() {
-                        self.note(&of, answer.replies, Vote::Yes);
-                    }
-                    self.count_votes(io)
-                }
-                Ok(Answer::No(answer)) => {
-                    self.participants[participant].state = ParticipantState::No;
-                    self.note(&of, answer.replies, Vote::No);
-                    self.count_votes(io)
-                }
-                Err(RequestError::OutcomeUnknown(_)) | Ok(Answer::Done(_) | Answer::State(_)) => {
-                    self.participants[participant].state = ParticipantState::Lost;
-                    self.count_votes(io)
-                }
-                answer => {
-                    self.participants[participant].state = match answer {
-                        Ok(_) => ParticipantState::No,
-                        Err(_) => ParticipantState::Undelivered,
-                    };
-                    self.not_taken(asked, answer, io)
-                }
-            },
+            Stage::Voting => self.voted(participant, asked, &of, response, io),
             Stage::Paused
             | Stage::Forwarded(..)
             | Stage::Fencing(..)
@@ -759,126 +711,6 @@ impl Run {
             Vote::No(_) | Vote::Missing => None,
         };
         replies.map(reply).collect()
-    }
-
-    fn count_votes(&mut self, io: Io<'_>) -> Flow {
-        let has = |state| {
-            self.participants
-                .iter()
-                .any(|participant| participant.state == state)
-        };
-        let is_refused = self
-            .participants
-            .iter()
-            .any(|participant| participant.state.has_failed());
-        if self.open > 0 && (!is_refused || self.work.wants_all_votes()) {
-            return Flow::Wait;
-        }
-        if is_refused {
-            self.let_go(io);
-            return self.refused(io);
-        }
-        let is_lost = has(ParticipantState::Lost);
-        let id = self.id();
-        if is_lost {
-            count(&self.shared.metrics.disturbed);
-            let participants = self.addresses(|_| true);
-            self.shared
-                .finisher
-                .settle(id, participants, io.now_ms, io.stores);
-            self.stage = Stage::Settling;
-            self.votes_until_ms = self.votes_until_ms.max(io.now_ms + VOTES_MS);
-            self.timer_ms = io.now_ms + POLL_MS;
-            return Flow::Wait;
-        }
-        let participants = self.addresses(|_| true);
-        self.shared
-            .finisher
-            .commit(id, participants, io.now_ms, io.stores);
-        self.committed(io)
-    }
-
-    /// Answers the client: the transaction has taken effect.
-    fn committed(&mut self, io: Io<'_>) -> Flow {
-        self.count_own(&self.shared.metrics.committed);
-        self.participants.clear();
-        let replies = self.take_replies();
-        let is_lost = replies.is_none() && !self.reply_memory.is_exceeded();
-        match replies.and_then(|replies| self.compute_here(replies, io)) {
-            Some(Next::Reply(reply)) => Flow::End(Ok(reply)),
-            Some(next) => unreachable!("after its commit, a transaction goes on: {next:?}"),
-            None => match self.work.without_replies() {
-                Some(reply) => Flow::End(Ok(reply)),
-                None if is_lost => self.without_answer(DoorError::ReplyLost, "a leader was lost"),
-                None if self.work.is_read_only() => Flow::End(Err(reply_memory::no_memory())),
-                None => {
-                    let why = "this node has too little memory for it";
-                    Flow::End(Err(Failure::Door(DoorError::ReplyLost(why.into()))))
-                }
-            },
-        }
-    }
-
-    fn refused(&mut self, io: Io<'_>) -> Flow {
-        let votes = std::mem::take(&mut self.replies);
-        let next = self.work.refused(votes);
-        if matches!(next, Next::Reply(_)) {
-            self.count_own(&self.shared.metrics.refused);
-        }
-        self.carry_out(next, io)
-    }
-
-    /// Looks whether the finisher knows the outcome.
-    fn settled(&mut self, io: Io<'_>) -> Flow {
-        let id = self.id();
-        match self.shared.finisher.take_outcome(id) {
-            Some(AttemptOutcome::Committed(replies)) => {
-                for (anchor, replies) in replies {
-                    let participant = self
-                        .participants
-                        .iter()
-                        .position(|participant| participant.anchor == anchor);
-                    let call = self
-                        .calls
-                        .iter()
-                        .find(|call| Some(call.participant) == participant);
-                    let of = call.map_or(Vec::new(), |call| call.of.clone());
-                    self.note(&of, replies, Vote::Yes);
-                }
-                self.committed(io)
-            }
-            Some(AttemptOutcome::Aborted) if io.now_ms >= self.asked_ms + MARKS_KEPT_MS => {
-                self.count_unknown();
-                self.participants.clear();
-                let why = "this process has stood still";
-                self.without_answer(DoorError::OutcomeUnknown, why)
-            }
-            Some(AttemptOutcome::Aborted) => {
-                self.participants.clear();
-                self.why = Failure::Door(DoorError::Unavailable("a leader was lost".into()));
-                self.disturbed += 1;
-                Flow::Again(self.pause(true))
-            }
-            // The ranges that have voted keep their locks until the finisher knows the outcome (unknown-is-over).
-            None if io.now_ms >= self.votes_until_ms => {
-                self.count_unknown();
-                self.shared.finisher.lose_interest(id);
-                self.participants.clear();
-                let why = "a range that has a part in the transaction does not answer";
-                self.without_answer(DoorError::OutcomeUnknown, why)
-            }
-            None => {
-                self.timer_ms = io.now_ms + POLL_MS;
-                Flow::Wait
-            }
-        }
-    }
-
-    /// Counts a write whose outcome is unknown. A read is tried again instead.
-    fn count_unknown(&self) {
-        if !self.work.is_read_only() {
-            self.count_own(&self.shared.metrics.unknown);
-        }
     }
 
     /// The leaders that may have reservations, and nothing else, of the attempt.

@@ -71,6 +71,17 @@ pub struct Forwarded {
     pub encoded: Bytes,
     /// The units that it names.
     pub units: Vec<Bytes>,
+    /// Where it meets the transactions that it conflicts with.
+    pub meets_at: MeetingPoint,
+}
+
+/// Whose leader is the home of a transaction. All transactions of a model must choose alike.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MeetingPoint {
+    /// That of its first contended unit. So the trials of a hot unit stay within one store.
+    ContendedUnit,
+    /// That of the receipts, which is one for the cluster. This is for scripts, which find their units only as they run.
+    Receipts,
 }
 
 /// Work that can be part of a [batch](super::batch).
@@ -123,7 +134,7 @@ pub trait Work: Any + Send {
     }
 
     /// For how many milliseconds it waits for this unit; `None` = until its deadline.
-    fn patience_ms(&self, _unit: &Bytes) -> Option<u64> {
+    fn wait_budget_ms(&self, _unit: &Bytes) -> Option<u64> {
         None
     }
 

@@ -17,7 +17,7 @@ use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{self, Backend, Destination};
+use rangekv_router_dynamo::backend::{self, Backend, Destination, RemoteWriters};
 use rangekv_router_dynamo::error::DynamoError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub struct Ranges {
     pub node: Arc<Running>,
     catalog: Arc<Catalog>,
     pub(super) counts: Arc<Counts>,
+    remote_writers: Arc<RemoteWriters>,
 }
 
 impl Ranges {
@@ -42,6 +43,7 @@ impl Ranges {
             node,
             catalog: Arc::default(),
             counts: Arc::default(),
+            remote_writers: Arc::default(),
         }
     }
 }
@@ -83,6 +85,10 @@ impl Backend for Ranges {
             Some(decoded) => Err(Failure::Door(no_memory_for(&decoded, read_only))),
             None => Ok(reply),
         }
+    }
+
+    fn remote_writers(&self) -> &RemoteWriters {
+        &self.remote_writers
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

@@ -8,6 +8,7 @@
 //! hash.
 
 use crate::admin::{Admin, Led};
+use crate::checker::refusals::Refusals;
 use crate::checks::{Changed, Checks};
 use crate::client::Client;
 use crate::connection::Connection;
@@ -270,6 +271,7 @@ pub struct Cluster {
     pub(crate) transfers: Transfers,
     /// Requests that each node has received but not answered.
     pub(crate) open_requests: Vec<BTreeMap<u64, (Caller, bool)>>,
+    pub(crate) refusals: Refusals,
     pub(crate) rng: SmallRng,
     /// The faults have ended.
     pub(crate) healed: bool,
@@ -393,6 +395,7 @@ impl Cluster {
             history: History::default(),
             transfers: Transfers::default(),
             open_requests: Vec::new(),
+            refusals: Refusals::default(),
             healed: false,
             lull_until: 0,
             clients_stopped: false,

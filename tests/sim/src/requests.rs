@@ -115,6 +115,7 @@ impl Cluster {
         self.open_requests[node].insert(token, open);
         match call {
             PeerCall::Range(request) => {
+                self.refusals.asked(node, token, &request);
                 self.nodes[node].process().request(request, token);
                 self.arm(node);
             }
@@ -136,6 +137,7 @@ impl Cluster {
                 "node {node} answered request {token} twice, or without being asked: {response:?}"
             ));
         };
+        self.refusals.answered(token, &response)?;
         if let Caller::Order(of, incarnation) = caller {
             // The request came from the same process: an order, or a read of the placement state.
             if self.running(of, incarnation).is_some() && !self.state_read(of, token, &response)? {

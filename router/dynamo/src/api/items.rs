@@ -1,6 +1,6 @@
 //! PutItem, GetItem, UpdateItem, DeleteItem.
 
-use crate::backend::{not_understood, Backend, Destination};
+use crate::backend::{not_understood, try_in_range, Backend, Destination};
 use crate::capacity::{self, Units, Wanted};
 use crate::cross_range;
 use crate::error::{DynamoError, Exception};
@@ -241,10 +241,12 @@ pub fn about(verb: Verb, table: &Table, item: &Item) -> Operation {
 
 /// Carries out one operation.
 pub async fn one<B: Backend>(backend: &B, operation: Operation) -> Result<Done> {
-    let place = Destination::At(key_of(&operation));
-    let read_only = operation.verb == Verb::Get;
+    let (key, read_only) = (key_of(&operation), operation.verb == Verb::Get);
     let command = Command::One(operation);
-    match (backend.command(place, read_only, &command).await?, command) {
+    match (
+        try_in_range(backend, key, read_only, &command).await?,
+        command,
+    ) {
         (Reply::NeedsOtherRanges, Command::One(one)) => {
             only(Box::pin(cross_range::each(backend, vec![one])).await?)
         }

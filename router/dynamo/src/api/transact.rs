@@ -12,7 +12,7 @@
 //! repetition is recognized even if the cluster was upgraded minutes ago. No new marks are made.
 
 use super::items::{self, key_of, usable, Draft};
-use crate::backend::{not_understood, Backend, Destination};
+use crate::backend::{not_understood, try_in_range, Backend};
 use crate::capacity::{self, Units, Wanted};
 use crate::cross_range::{self, Items};
 use crate::error::{DynamoError, Exception};
@@ -242,10 +242,7 @@ async fn run<B: Backend>(
     read_only: bool,
 ) -> Result<Option<Vec<Done>>> {
     let reply = match in_one_range(backend, operations, memory.as_ref()) {
-        Some(command) => {
-            let place = Destination::At(key_of(&operations[0]));
-            backend.command(place, read_only, &command).await?
-        }
+        Some(command) => try_in_range(backend, key_of(&operations[0]), read_only, &command).await?,
         None => Reply::OutsideRange,
     };
     let reply = match reply {

@@ -21,8 +21,8 @@ use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::recent::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, Member, Name};
+use rangekv_router::txn::expiring_set::hash;
+use rangekv_router::txn::work::{Ask, Forwarded, MeetingPoint, Member, Name};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -130,6 +130,7 @@ impl Commands {
                 .flatten()
                 .chain(watched)
                 .collect(),
+            meets_at: MeetingPoint::Receipts,
         })
     }
 }

@@ -8,8 +8,8 @@ use super::commands::info::{Lookups, Since};
 use super::commands::latency::Latency;
 use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
-use super::jobs::crowds::Crowds;
 use super::jobs::download::Downloading;
+use super::jobs::wait_queue::WaitQueues;
 use super::rates::Rates;
 use super::tally;
 use crate::metrics::DoorMetrics;
@@ -200,7 +200,7 @@ pub struct Door {
     pub(super) http_logged: browser::Logged,
     pub(super) rates: Rates,
     pub(super) downloading: Downloading,
-    pub(super) crowds: Crowds,
+    pub(super) wait_queues: WaitQueues,
 }
 
 impl Door {
@@ -238,7 +238,7 @@ impl Door {
             http_logged: browser::Logged::default(),
             rates: Rates::default(),
             downloading: Downloading::new(&config),
-            crowds: Crowds::default(),
+            wait_queues: WaitQueues::default(),
         }
     }
 }

@@ -23,9 +23,9 @@ use super::commands::functions::Learning;
 use super::expected::Expected;
 use super::jobs::blocking::Blocking;
 use super::jobs::cross_range::runs_scripts;
-use super::jobs::crowds::Place;
 use super::jobs::download::Streamed;
 use super::jobs::one_range::OneRange;
+use super::jobs::wait_queue::Ticket;
 use super::jobs::Job;
 use super::replies::door_error;
 use bytes::Bytes;
@@ -131,7 +131,7 @@ pub(crate) struct CommandState {
     /// It is a blocking command that has found nothing.
     pub blocking: Option<Blocking>,
     /// It is a blocking pop from several keys, and others may want the same.
-    pub place: Option<Place>,
+    pub ticket: Option<Ticket>,
     /// The functions are read for it.
     pub learning: Option<Learning>,
 }

@@ -11,7 +11,7 @@ use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
 use super::jobs::{follow, gather};
 use super::pipeline::{Entry, Pending, Stage, WaitsFor};
-use super::{Added, LastWrite, Session};
+use super::{LastWrite, Pushed, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Action;
@@ -111,12 +111,12 @@ impl Session {
             }
             self.last_write = Some(LastWrite {
                 key: first_key.clone(),
-                added: if may_block {
-                    Added::Nowhere
+                pushed: if may_block {
+                    Pushed::Nowhere
                 } else if record_keys.len() > 1 || spec.group == Group::Scripting {
-                    Added::Anywhere
+                    Pushed::Anywhere
                 } else {
-                    Added::AtItsKey
+                    Pushed::AtItsKey
                 },
             });
         }

@@ -14,7 +14,7 @@ use rangekv_proto::{
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::home::Home;
-use rangekv_router::txn::run::Io;
+use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{is_finishers, Run};
 use rangekv_router_redis::cross_range::{member, Commands, Origin};
@@ -209,10 +209,18 @@ fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
     ))
 }
 
-/// Begins all transactions at once, while `a` is contended. Returns their replies.
+/// The replies of [`end_at_home`].
 fn run_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
     // The door learns all leaders.
     world.ask("DBSIZE");
+    let ended = end_at_home(world, works).into_iter();
+    let replies = ended.map(|(_, ended)| text(&ended.unwrap())).collect();
+    rest(world);
+    replies
+}
+
+/// Begins all transactions at once, while `a` is contended. Returns when and how each has ended.
+fn end_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)> {
     world.ask(
         "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
     );
@@ -251,7 +259,8 @@ fn run_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
             let mut heard = heard.iter().cloned();
             *ended = heard
                 .find_map(|(token, it)| run.on_response(token, it, io))
-                .or_else(|| run.on_timer(io));
+                .or_else(|| run.on_timer(io))
+                .map(|ended| (io.now_ms, ended));
         }
         for (request, token) in std::mem::take(&mut *stores.1.lock()) {
             home.on_request(request, sink.clone(), token, io.now_ms);
@@ -259,10 +268,7 @@ fn run_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
         home.on_timer(io);
         shared.finisher.on_timer(io.now_ms, &stores);
     }
-    rest(world);
-    runs.into_iter()
-        .map(|(_, ended)| text(&ended.unwrap().unwrap()))
-        .collect()
+    runs.into_iter().filter_map(|(_, ended)| ended).collect()
 }
 
 #[test]
@@ -363,4 +369,21 @@ fn a_script_does_not_wait_for_a_key_that_it_has_only_guessed() {
     assert!(world.settle() < 1_000);
     assert_eq!(text(&world.replies()[0]), ":1");
     assert_eq!(world.door.transactions.metrics.conflicts.load(Relaxed), 1);
+}
+
+#[test]
+fn a_member_that_waits_for_a_held_key_does_not_hold_up_the_others() {
+    let mut world = world(11, Faults::default());
+    world.ask("DBSIZE");
+    let _held = hold(&mut world, "held");
+    let count = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+    let works = ["b", "held", "b"].map(|key| script(&world, &["EVAL", count, "2", "a", key]));
+    let began = world.now;
+    let ended = end_at_home(&mut world, works.into());
+    for (at, reply) in [(0, ":1"), (2, ":2")] {
+        let (ended_ms, ended) = &ended[at];
+        assert_eq!(text(ended.as_ref().unwrap()), reply);
+        assert!(ended_ms - began < 1_000, "after {} ms", ended_ms - began);
+    }
+    assert!(ended[1].0 - began > 4_000, "the key was not held");
 }

@@ -95,6 +95,7 @@ fn missing_keys_are_reported_as_in_one_range() {
         ("BITOP OR d a s b", 2),
         ("ZRANGESTORE d a 0 -1", 1),
         ("PFCOUNT a b h", 2),
+        ("PFMERGE d a h", 2),
         ("SORT a STORE d", 1),
         ("MGET a s b", 2),
         ("LCS a b", 2),

@@ -4,7 +4,6 @@
 mod batches;
 mod blocking;
 use crate::common;
-mod crowds;
 mod keyspace;
 mod pairs;
 mod ranges;
@@ -14,6 +13,7 @@ mod single;
 mod streams;
 mod typed;
 mod users;
+mod wait_queue;
 
 use bytes::Bytes;
 use common::{Faults, Rng, World};

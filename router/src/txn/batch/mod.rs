@@ -20,7 +20,7 @@ mod speculation;
 
 pub use guesses::Guesses;
 
-use super::receipts::{is_claim_of, REPLY_BYTES_MAX};
+use super::receipts::{is_receipt_of, REPLY_BYTES_MAX};
 use super::work::{Forwarded, Member, Name, Next, Vote, Work};
 use super::Transactions;
 use crate::cache::Routes;
@@ -29,7 +29,7 @@ use guesses::Guesser;
 use prost::Message;
 use rangekv_proto::internal::Receipt;
 use rangekv_proto::EvaluatorId;
-use speculation::{Run, Speculation};
+use speculation::{Rerun, Speculation};
 use std::sync::Arc;
 
 /// After so many trials, the members that have settled don't wait for the others.
@@ -44,7 +44,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// Later tries go without guesses. One may have led to a range that does not answer.
 const GUESSING_TRIES_MAX: u32 = 6;
 /// Members that don't name a held unit wait for it for so many milliseconds.
-const PATIENCE_MS: u64 = 200;
+const WAIT_BUDGET_MS: u64 = 200;
 
 /// What has become of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ pub(super) enum Fate {
     /// It has had no effect, and must run by itself. Its door's receipts need numbers above this one.
     Returned(u64),
     /// Its receipt was there before this batch.
-    Claimed,
+    Duplicate,
 }
 
 struct Entry {
@@ -124,7 +124,7 @@ impl Batch {
 
     /// Whether the member at this place names a unit which other members do without.
     pub(super) fn holds_up(&self, at: usize, unit: &Bytes) -> bool {
-        self.entries[at].run.calls_on(unit).next().is_some() && self.patience_ms(unit).is_some()
+        self.entries[at].run.calls_on(unit).next().is_some() && self.wait_budget_ms(unit).is_some()
     }
 
     fn included(&self) -> impl Iterator<Item = &Entry> {
@@ -148,14 +148,14 @@ impl Batch {
         let is_late = self.trials >= SHARED_TRIALS_MAX;
         let is_hopeless = self.trials >= TRIALS_MAX || self.misses >= MISSES_MAX;
         let mut bytes = 0;
-        let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Run::Same);
+        let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Rerun::Same);
         for entry in self
             .entries
             .iter_mut()
             .filter(|it| it.fate == Fate::Included)
         {
             if is_full || calls > CALLS_MAX || bytes > BYTES_MAX {
-                (entry.fate, worst) = (Fate::Postponed, worst.max(Run::Longer));
+                (entry.fate, worst) = (Fate::Postponed, worst.max(Rerun::Longer));
                 continue;
             }
             let run = entry
@@ -163,13 +163,13 @@ impl Batch {
                 .run(&mut self.guesser, &self.shared.guesses, routes);
             worst = worst.max(run);
             entry.fate = match run {
-                Run::Same => Fate::Included,
-                Run::Stuck => Fate::Returned(0),
+                Rerun::Same => Fate::Included,
+                Rerun::Stuck => Fate::Returned(0),
                 _ if is_late && kept > 0 => Fate::Postponed,
                 _ if is_hopeless => Fate::Returned(0),
                 _ => Fate::Included,
             };
-            is_full = is_late && matches!(run, Run::Longer | Run::Different);
+            is_full = is_late && matches!(run, Rerun::Longer | Rerun::Different);
             if entry.fate == Fate::Included {
                 (calls, kept) = (calls + entry.run.calls.len(), kept + 1);
                 bytes += entry
@@ -180,8 +180,8 @@ impl Batch {
                     .sum::<usize>();
             }
         }
-        self.misses += u32::from(worst >= Run::Different);
-        worst == Run::Same
+        self.misses += u32::from(worst >= Rerun::Different);
+        worst == Rerun::Same
     }
 
     fn trial(&mut self) -> Next {
@@ -194,14 +194,14 @@ impl Batch {
     fn commit(&mut self) -> Next {
         self.is_settled = true;
         self.learn();
-        let claim = |entry: &Entry| {
+        let receipt = |entry: &Entry| {
             let reply = entry.run.reply.clone();
             Some(Receipt {
                 reply: reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX),
                 ..entry.receipt.clone()?
             })
         };
-        Next::CommitTrial(self.included().filter_map(claim).collect())
+        Next::CommitTrial(self.included().filter_map(receipt).collect())
     }
 
     fn learn(&self) {
@@ -276,10 +276,10 @@ impl Work for Batch {
                 _ => continue,
             };
             entry.fate = match (&entry.receipt, stored) {
-                (Some(sent), Ok(stored)) if !is_claim_of(sent, &stored) => {
+                (Some(sent), Ok(stored)) if !is_receipt_of(sent, &stored) => {
                     Fate::Returned(stored.number)
                 }
-                _ => Fate::Claimed,
+                _ => Fate::Duplicate,
             };
         }
         Next::Again
@@ -294,9 +294,9 @@ impl Work for Batch {
         !is_guessed
     }
 
-    fn patience_ms(&self, unit: &Bytes) -> Option<u64> {
+    fn wait_budget_ms(&self, unit: &Bytes) -> Option<u64> {
         let names = |entry: &Entry| entry.run.calls_on(unit).next().is_some();
-        (self.included().any(names) && !self.included().all(names)).then_some(PATIENCE_MS)
+        (self.included().any(names) && !self.included().all(names)).then_some(WAIT_BUDGET_MS)
     }
 
     fn name(&self) -> Option<Name> {

@@ -30,7 +30,7 @@ pub(super) struct Call {
 
 /// How the commands of a run compare with those that were tried.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Run {
+pub(super) enum Rerun {
     /// They are the same, and the member has its reply: it has settled.
     Same,
     /// They begin with them.
@@ -136,10 +136,10 @@ impl Speculation {
     }
 
     /// Runs the member again, unless it has assumed the real replies.
-    pub fn run(&mut self, guesser: &mut Guesser, known: &Guesses, routes: &Routes) -> Run {
+    pub fn run(&mut self, guesser: &mut Guesser, known: &Guesses, routes: &Routes) -> Rerun {
         let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::GuessTrusted);
         if self.is_tried && self.reply.is_some() && self.calls.iter().all(is_right) {
-            return Run::Same;
+            return Rerun::Same;
         }
         let mut source = Source {
             old: std::mem::take(&mut self.calls),
@@ -159,11 +159,11 @@ impl Speculation {
         let is_tried = goes_on && self.calls.len() == old.len();
         self.reply = end;
         match &self.reply {
-            Some(_) if is_tried => Run::Same,
+            Some(_) if is_tried => Rerun::Same,
             // It has stopped, and not for want of a reply.
-            None if source.is_real || self.calls.is_empty() => Run::Stuck,
-            _ if goes_on => Run::Longer,
-            _ => Run::Different,
+            None if source.is_real || self.calls.is_empty() => Rerun::Stuck,
+            _ if goes_on => Rerun::Longer,
+            _ => Rerun::Different,
         }
     }
 

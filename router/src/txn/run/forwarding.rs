@@ -3,13 +3,15 @@
 //! A run forwards once at most. If the home gives the transaction back, or a [fence](crate::txn::receipts) shows that it has not run
 //! it, the run goes on by itself.
 
-use super::{Ended, Failure, Flow, Io, Run, Stage, VOTES_MS};
+use super::voting::VOTES_MS;
+use super::{Ended, Failure, Flow, Io, Run, Stage};
 use crate::bugs::{self, Bug};
 use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::count;
+use crate::txn::expiring_set::hash;
 use crate::txn::receipts::{Found, Slot};
-use crate::txn::recent::hash;
+use crate::txn::work::MeetingPoint;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::home_reply::Fate;
@@ -34,9 +36,16 @@ impl Run {
                 .is_none_or(|it| !self.shared.unguessable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_home())??;
         let slot = Slot::take(&self.shared)?;
-        let route = self.routes.cache.lookup(&slot.receipt.key);
+        let is_calm = |unit: &Bytes| !self.shared.conflicts.has(unit, io.now_ms);
+        let at = match forwarded.meets_at {
+            MeetingPoint::ContendedUnit => {
+                forwarded.units.iter().min_by_key(|it| (is_calm(it), *it))?
+            }
+            MeetingPoint::Receipts => &slot.receipt.key,
+        };
+        let route = self.routes.cache.lookup(at);
         let Some((route, leader)) = route.and_then(|it| Some((it, it.leader?))) else {
-            io.stores.want_route(&slot.receipt.key);
+            io.stores.want_route(at);
             return None;
         };
         let home = SentTo {
@@ -46,7 +55,7 @@ impl Run {
             term: leader.term,
         };
         let mut units: Vec<&Bytes> = self.units.keys().chain(&forwarded.units).collect();
-        units.sort_by_cached_key(|unit| !self.shared.conflicts.has(unit, io.now_ms));
+        units.sort_by_cached_key(|unit| is_calm(unit));
         let name = self.work.name();
         let keys = name.iter().map(|name| hash(0, name));
         let keys = keys.chain(units.iter().map(|unit| hash(0, unit)));

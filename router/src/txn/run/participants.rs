@@ -1,11 +1,13 @@
 //! The requests that one try of a transaction sends to each range.
 
-use super::{Call, Io, Letter, Participant, ParticipantState, Run, Share, Stage, Unknown, TOKENS};
-use crate::txn::wire::{self, Place};
+use super::{
+    Call, Io, Letter, Participant, ParticipantState, Role, Run, Share, Stage, Unknown, TOKENS,
+};
+use crate::txn::wire::{self, ParticipantAddress, Place};
 use crate::txn::work::Ask;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
-use rangekv_proto::{Body, Route};
+use rangekv_proto::{Body, Route, RECEIPTS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -105,9 +107,7 @@ impl Run {
         fill: impl Fn(&Run, &[usize], &mut Prepare),
     ) -> Vec<Letter> {
         let id = self.id();
-        // The head is the participant whose anchor is the first of all.
-        let mut addresses = self.addresses(|_| true);
-        addresses.sort_by(|a, b| a.anchor.cmp(&b.anchor));
+        let addresses = head_first(self.addresses(|_| true));
         let head = addresses.first().cloned();
         let mut sends = Vec::with_capacity(self.participants.len());
         for participant in 0..self.participants.len() {
@@ -128,7 +128,10 @@ impl Run {
                 },
                 steps: participant_of.steps,
                 receipts: Vec::new(),
-                queued_ms: self.queued_ms.filter(|_| is_head).unwrap_or(0),
+                queued_ms: match self.role {
+                    Role::ForOthers { queued_ms } if is_head => queued_ms,
+                    _ => 0,
+                },
             };
             fill(self, &of, &mut prepare);
             self.participants[participant].state = ParticipantState::Asked;
@@ -175,6 +178,13 @@ impl Run {
     }
 }
 
+/// Sorts participants by their anchors, with that of the receipts last. The head's range reports the transaction to the placement driver,
+/// so it must hold a client's keys.
+fn head_first(mut addresses: Vec<ParticipantAddress>) -> Vec<ParticipantAddress> {
+    addresses.sort_by_key(|it| (it.anchor.starts_with(RECEIPTS), it.anchor.clone()));
+    addresses
+}
+
 /// What a step reserves, in key order and each unit once.
 pub(super) fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec<Reserve> {
     let mut all: BTreeMap<&Bytes, bool> = BTreeMap::new();
@@ -186,4 +196,21 @@ pub(super) fn reserve<'a>(units: impl Iterator<Item = (&'a Bytes, bool)>) -> Vec
         write,
     };
     all.into_iter().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise no table whose transactions conflict would ever be gathered.
+    #[test]
+    fn the_head_of_a_batch_lies_in_a_table_although_the_receipts_come_before_it() {
+        let address = |anchor: &'static [u8]| ParticipantAddress {
+            anchor: Bytes::from_static(anchor),
+            ..ParticipantAddress::default()
+        };
+        let [receipt, first, second] = [RECEIPTS, b"\x40a", b"\x40b"].map(address);
+        let sorted = head_first(vec![second.clone(), receipt.clone(), first.clone()]);
+        assert_eq!(sorted, [first, second, receipt]);
+    }
 }

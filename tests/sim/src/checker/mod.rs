@@ -13,6 +13,7 @@ pub mod jit;
 pub mod model;
 pub mod order;
 pub mod queue;
+pub mod refusals;
 
 pub use jit::Verdict;
 

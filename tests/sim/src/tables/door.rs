@@ -23,7 +23,7 @@ use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{Backend, Destination};
+use rangekv_router_dynamo::backend::{Backend, Destination, RemoteWriters};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::Value as Json;
@@ -50,6 +50,7 @@ pub(super) struct Door {
     world: Arc<Mutex<World>>,
     /// The only record that a stale door knows.
     stale: Option<TableRecord>,
+    remote_writers: Arc<RemoteWriters>,
 }
 
 impl Door {
@@ -64,6 +65,7 @@ impl Door {
         let door = Door {
             world: Arc::new(Mutex::new(world)),
             stale: None,
+            remote_writers: Arc::default(),
         };
         // The first id is that of the table in `crate::workloads::items`.
         door.place(Kind::AllocateIds(AllocateIds {
@@ -184,6 +186,10 @@ impl Backend for Door {
         self.stumble().await;
         let reply = self.call(Call::Ask(DoorRequest::Transaction(work))).await;
         reply.map_err(|error| Failure::Door(door_error(error)))
+    }
+
+    fn remote_writers(&self) -> &RemoteWriters {
+        &self.remote_writers
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

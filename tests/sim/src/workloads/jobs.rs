@@ -2,7 +2,8 @@
 //!
 //! - One script adds a job. A counter gives its id, and the id names the key that holds it.
 //! - Another takes the oldest job, and notes that it is done. It declares no keys.
-//! - A transaction counts in two keys if the first is unchanged since its `WATCH`.
+//! - A transaction counts in two keys if the first is unchanged since its `WATCH`. It reads the queue too, and so meets the scripts.
+//! - Some scripts are [poisonous](POISONS) for a batch.
 //!
 //! So the done jobs and the waiting ones stand in the order of their ids. None is missing or there twice.
 
@@ -19,6 +20,17 @@ const ADD: &str = "local id = redis.call('incr', KEYS[1]) \
 const TAKE: &str = "local id = redis.call('lpop', ARGV[1] .. 'wait') if not id then return 0 end \
                     local key = ARGV[1] .. id % 3 local job = redis.call('hget', key, id) redis.call('hdel', key, id) \
                     redis.call('rpush', ARGV[1] .. 'done', job) return tonumber(job)";
+/// One of these goes before some scripts. None changes what the script does to the queue.
+const POISONS: [&str; 4] = [
+    // The two keys are always equal, but the guesses for them are not.
+    "if redis.call('get', ARGV[1] .. 'version') ~= redis.call('get', ARGV[1] .. 'copy') then \
+     redis.call('del', ARGV[1] .. 'wait', ARGV[1] .. 'id') end ",
+    "while redis.call('get', ARGV[1] .. 'version') ~= redis.call('get', ARGV[1] .. 'copy') do end ",
+    // No batch can scan the keyspace.
+    "redis.call('db' .. 'size') ",
+    // Each call depends on the reply before it, so the member settles late.
+    "local n = 0 for i = 1, 7 do n = redis.call('incrby', ARGV[1] .. 'noise', n % 7 + 1) end ",
+];
 /// The counter, the two keys of the transaction, and all jobs.
 const AUDIT: &str = "local all = {} for _, name in ipairs{'id', 'version', 'copy'} do \
                      all[#all + 1] = tonumber(redis.call('get', ARGV[1] .. name) or 0) end \
@@ -75,31 +87,35 @@ impl Jobs {
 
     /// All keys.
     pub fn names(&self) -> impl Iterator<Item = Bytes> + '_ {
-        let names = ["id", "wait", "done", "0", "1", "2", "version", "copy"];
+        let names = [
+            "id", "wait", "done", "0", "1", "2", "version", "copy", "noise",
+        ];
         names
             .into_iter()
             .map(|name| format!("{}{name}", self.prefix).into())
     }
 
-    fn script(text: &'static str, rest: &str) -> Vec<Bytes> {
+    fn script(poison: &str, text: &str, rest: &str) -> Vec<Bytes> {
+        let text = format!("{poison}{text}");
         [vec!["EVAL".into(), text.into()], words(rest)].concat()
     }
 
     /// The next commands of a client.
     pub fn draw(&mut self, rng: &mut SmallRng) -> Vec<Send> {
         let prefix = &self.prefix;
+        let poison = POISONS.get(rng.random_range(0..20)).unwrap_or(&"");
         match rng.random_range(0..10) {
             0..3 => {
                 self.last_job += 1;
                 let rest = format!("2 {prefix}id {prefix}wait {prefix} {}", self.last_job);
                 vec![(
                     expected(Asked::Add(self.last_job)),
-                    Jobs::script(ADD, &rest),
+                    Jobs::script(poison, ADD, &rest),
                 )]
             }
             3..7 => vec![(
                 expected(Asked::Take),
-                Jobs::script(TAKE, &format!("0 {prefix}")),
+                Jobs::script(poison, TAKE, &format!("0 {prefix}")),
             )],
             _ => {
                 let (index, of) = (self.versions.len(), |line: &str| {
@@ -110,7 +126,9 @@ impl Jobs {
                     (Expected::Word("+OK"), of("WATCH %version")),
                     (expected(Asked::Version(index)), of("GET %version")),
                 ];
-                sends.extend(queue(vec![of("INCR %version"), of("INCR %copy")]));
+                sends.extend(queue(
+                    ["INCR %version", "INCR %copy", "LLEN %wait"].map(of).into(),
+                ));
                 sends.push((expected(Asked::Counted(index)), of("EXEC")));
                 sends
             }
@@ -121,7 +139,7 @@ impl Jobs {
     pub fn audit(&self) -> Send {
         (
             expected(Asked::Audit),
-            Jobs::script(AUDIT, &format!("0 {}", self.prefix)),
+            Jobs::script("", AUDIT, &format!("0 {}", self.prefix)),
         )
     }
 
@@ -155,7 +173,7 @@ impl Jobs {
                 self.versions[*index].is_some()
             }
             Asked::Counted(index) => match numbers().as_deref() {
-                Some([version, copy]) => {
+                Some([version, copy, _]) => {
                     version == copy && self.versions[*index].is_none_or(|seen| seen + 1 == *version)
                 }
                 _ => false,

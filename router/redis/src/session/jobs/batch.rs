@@ -16,7 +16,7 @@ use super::cross_range::{may_guess, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::{Added, LastWrite, Session};
+use crate::session::{LastWrite, Pushed, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::internal::Internal;
@@ -71,7 +71,7 @@ impl Batch {
         let last_write = last_write.and_then(|it| record_keys(it).into_iter().next());
         let last_write = last_write.map(|key| LastWrite {
             key,
-            added: Added::Anywhere,
+            pushed: Pushed::Anywhere,
         });
         let (door, origin) = (&session.door, origin(session, first));
         let work = Commands::pipeline(

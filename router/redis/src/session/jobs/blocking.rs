@@ -5,7 +5,7 @@
 //! taken for a client that can still get it, and whoever comes first gets it.
 //!
 //! A command that follows its own connection's write to one of its keys [waits first](Blocked::before_try). Otherwise it would be
-//! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::crowds).
+//! faster than the clients that this write has woken. Clients that wait for the same keys [share their requests](super::wait_queue).
 //!
 //! A leader keeps its waiters in memory only. If it stops leading, it refuses their requests. If it dies, they time out.
 //! In both cases the wait's [`Run`] asks the new leader, which answers at once if there is something to take. So a write
@@ -14,12 +14,12 @@
 //! As in Redis, a command that waits does not mind a key of another type. It gets `WRONGTYPE` only if there is something to
 //! take as well, as when the destination of a `BLMOVE` is a string.
 
-use super::crowds::Place;
+use super::wait_queue::Ticket;
 use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{Added, LastWrite, Session};
+use crate::session::{LastWrite, Pushed, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
@@ -50,7 +50,7 @@ const WRONG_TYPES_MAX: u8 = 3;
 /// another type.
 const UNTRIED_MS: u64 = 500;
 
-/// A watcher that is woken while enough others of its crowd try asks again after so many milliseconds.
+/// A watcher that is woken while enough others of its wait queue try asks again after so many milliseconds.
 const WATCH_PAUSE_MS: u64 = 10;
 
 /// What a blocking command remembers from its first wait to its reply.
@@ -95,8 +95,8 @@ fn blocking_of(command: &mut Pending) -> Option<&mut Blocking> {
     command.state.as_mut()?.blocking.as_mut()
 }
 
-fn place_of(command: &mut Pending) -> Option<&mut Place> {
-    command.state.as_mut()?.place.as_mut()
+fn ticket_of(command: &mut Pending) -> Option<&mut Ticket> {
+    command.state.as_mut()?.ticket.as_mut()
 }
 
 fn kind_of(spec: &Spec) -> Kind {
@@ -128,7 +128,7 @@ impl Blocked {
     }
 
     /// The stage of a blocking command that is about to start, unless it begins with a try. It waits first behind its connection's
-    /// own write, and behind those who stand by in its crowd.
+    /// own write, and behind those who stand by in its wait queue.
     pub(crate) fn before_try(
         session: &mut Session,
         command: &mut Pending,
@@ -144,10 +144,10 @@ impl Blocked {
                 records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
             Verdict::of(&reply) == Verdict::Nothing
         };
-        let is_own = |write: &LastWrite| match write.added {
-            Added::Nowhere => false,
-            Added::AtItsKey => keys.contains(&write.key),
-            Added::Anywhere => true,
+        let is_own = |write: &LastWrite| match write.pushed {
+            Pushed::Nowhere => false,
+            Pushed::AtItsKey => keys.contains(&write.key),
+            Pushed::Anywhere => true,
         };
         if session.last_write.as_ref().is_some_and(is_own)
             && session.door.node.cluster_version() >= ClusterVersion::BATCHES
@@ -162,11 +162,11 @@ impl Blocked {
         if keys.len() < 2 || !session.calls.is_idle() || !is_valid(&command.args) {
             return None;
         }
-        let place = session.door.crowds.join(kind_of(spec), keys);
+        let ticket = session.door.wait_queues.join(kind_of(spec), keys);
         let skips = command
             .state()
-            .place
-            .insert(place)
+            .ticket
+            .insert(ticket)
             .skip_try(&session.client, now_ms);
         skips.then(|| Blocked::start(command, &session.client, None, now_ms))
     }
@@ -189,8 +189,8 @@ impl Blocked {
             _waits: client.begin_wait(),
         });
         let (since_ms, until_ms) = (blocking.since_ms, blocking.until_ms);
-        if let (Some(place), Some(reply)) = (place_of(command), reply) {
-            place.wait(client, since_ms, Verdict::of(reply) == Verdict::Nothing);
+        if let (Some(ticket), Some(reply)) = (ticket_of(command), reply) {
+            ticket.wait(client, since_ms, Verdict::of(reply) == Verdict::Nothing);
         }
         Stage::running(Blocked {
             since_ms,
@@ -203,7 +203,7 @@ impl Blocked {
 
     /// Asks the leaders of the command's keys to answer when there is something to take.
     fn ask_leaders(&mut self, cx: &mut JobContext<'_>) -> Option<Ended> {
-        let others_since_ms = place_of(cx.command).and_then(|place| place.others_since_ms());
+        let others_since_ms = ticket_of(cx.command).and_then(|ticket| ticket.others_since_ms());
         let since_ms = self.since_ms.min(others_since_ms.unwrap_or(u64::MAX));
         let (spec, args) = (cx.command.spec, &cx.command.args);
         let keys = sources(spec, cx.command.context.db, args);
@@ -227,7 +227,7 @@ impl Blocked {
         if self.has_tried && cx.now_ms >= self.until_ms {
             return Step::Reply(nothing(cx));
         }
-        if let Some(has_called) = place_of(cx.command).and_then(|place| place.pass_turn()) {
+        if let Some(has_called) = ticket_of(cx.command).and_then(|ticket| ticket.pass_turn()) {
             let pause_ms = if has_called { 0 } else { WATCH_PAUSE_MS };
             (self.run, self.timer_ms) = (None, cx.now_ms + pause_ms);
             return Step::Running;
@@ -245,15 +245,17 @@ impl Blocked {
                 (true, false) => 0,
             };
         }
-        place_of(cx.command).into_iter().for_each(Place::try_again);
+        ticket_of(cx.command)
+            .into_iter()
+            .for_each(Ticket::try_again);
         Step::Woken
     }
 
-    /// Does what is due for a command that stands by in its crowd.
+    /// Does what is due for a command that stands by in its wait queue.
     fn stand_by(&mut self, cx: &mut JobContext<'_>) -> Step {
-        let place = place_of(cx.command).expect("it stands by");
-        let is_called = place.is_called();
-        self.has_tried |= place.has_seen_empty();
+        let ticket = ticket_of(cx.command).expect("it stands by");
+        let is_called = ticket.is_called();
+        self.has_tried |= ticket.has_seen_empty();
         self.timer_ms = if self.has_tried {
             self.until_ms
         } else {
@@ -302,7 +304,7 @@ impl Job for Blocked {
                 Step::Reply(reply)
             };
         }
-        if place_of(cx.command).is_some_and(|place| place.stands_by()) {
+        if ticket_of(cx.command).is_some_and(|ticket| ticket.stands_by()) {
             return self.stand_by(cx);
         }
         let ended = match &mut self.run {

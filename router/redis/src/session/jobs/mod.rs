@@ -26,7 +26,6 @@
 pub(crate) mod batch;
 pub(crate) mod blocking;
 pub(crate) mod cross_range;
-pub(crate) mod crowds;
 pub(crate) mod cursor;
 pub(crate) mod download;
 pub(crate) mod flush;
@@ -38,6 +37,7 @@ pub(crate) mod node_request;
 pub(crate) mod one_range;
 pub(crate) mod scan;
 pub(crate) mod upload;
+pub(crate) mod wait_queue;
 
 use super::ending::Ending;
 use super::pipeline::{Holds, KeysUsed, Pending};

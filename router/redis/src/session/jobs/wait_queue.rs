@@ -1,7 +1,7 @@
 //! The clients of a door that wait for the same keys share their requests: request coalescing.
 //!
 //! Hundreds of idle workers repeat one `BRPOP` over many queues. If each asked the leaders by itself, they would keep a core busy. So in
-//! such a *crowd* only [`WATCHERS`] clients wait at the leaders. The others *stand by* at the door, and send nothing.
+//! such a *wait queue* only [`WATCHERS`] clients wait at the leaders. The others *stand by* at the door, and send nothing.
 //!
 //! | when | then |
 //! |---|---|
@@ -23,18 +23,18 @@ use rangekv_model_redis::layout::value::Kind;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-/// So many clients of a crowd wait at the leaders.
+/// So many clients of a wait queue wait at the leaders.
 const WATCHERS: usize = 2;
 
 /// Whether they pop from lists, and the record keys, sorted.
 type Wanted = (bool, Vec<Bytes>);
 
-/// The crowds of a door.
+/// The wait queues of a door.
 #[derive(Default)]
-pub(crate) struct Crowds(Arc<Mutex<BTreeMap<Wanted, Weak<Crowd>>>>);
+pub(crate) struct WaitQueues(Arc<Mutex<BTreeMap<Wanted, Weak<WaitQueue>>>>);
 
-struct Crowd {
-    all: Crowds,
+struct WaitQueue {
+    all: WaitQueues,
     wanted: Wanted,
     state: Mutex<State>,
 }
@@ -79,51 +79,51 @@ fn call(standing: Option<(u64, (Arc<Client>, u64))>) {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Since this moment of the crowd's clock.
+    /// Since this moment of the wait queue's clock.
     Tries(u64),
     Watches,
     StandsBy,
 }
 
-/// A client's place in a crowd. It leaves when this is dropped.
-pub(crate) struct Place {
-    crowd: Arc<Crowd>,
+/// A client's place in a wait queue. It leaves when this is dropped.
+pub(crate) struct Ticket {
+    queue: Arc<WaitQueue>,
     arrived: u64,
     role: Role,
 }
 
-impl Crowds {
+impl WaitQueues {
     /// A client is about to try a pop from these record keys.
-    pub fn join(&self, kind: Kind, mut keys: Vec<Bytes>) -> Place {
+    pub fn join(&self, kind: Kind, mut keys: Vec<Bytes>) -> Ticket {
         keys.sort_unstable();
         let wanted = (kind == Kind::List, keys);
         let mut all = self.0.lock();
-        let crowd = all.get(&wanted).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let crowd = Arc::new(Crowd {
-                all: Crowds(self.0.clone()),
+        let queue = all.get(&wanted).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::new(WaitQueue {
+                all: WaitQueues(self.0.clone()),
                 wanted: wanted.clone(),
                 state: Mutex::default(),
             });
-            all.insert(wanted, Arc::downgrade(&crowd));
-            crowd
+            all.insert(wanted, Arc::downgrade(&queue));
+            queue
         });
         drop(all);
-        let mut state = crowd.state.lock();
+        let mut state = queue.state.lock();
         state.clients += 1;
         let arrived = state.tick();
         drop(state);
-        Place {
-            crowd,
+        Ticket {
+            queue,
             arrived,
             role: Role::Tries(arrived),
         }
     }
 }
 
-impl Drop for Crowd {
+impl Drop for WaitQueue {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
-        // A new crowd may have taken its place.
+        // A new wait queue may have taken its place.
         if all
             .get(&self.wanted)
             .is_some_and(|it| it.strong_count() == 0)
@@ -133,10 +133,10 @@ impl Drop for Crowd {
     }
 }
 
-impl Place {
+impl Ticket {
     /// Stands by instead of trying, if others stand by before it. Returns whether it does.
     pub fn skip_try(&mut self, client: &Arc<Client>, now_ms: u64) -> bool {
-        let mut state = self.crowd.state.lock();
+        let mut state = self.queue.state.lock();
         if !state.standing.is_empty() {
             state
                 .standing
@@ -151,7 +151,7 @@ impl Place {
         let Role::Tries(began) = self.role else {
             return;
         };
-        let mut state = self.crowd.state.lock();
+        let mut state = self.queue.state.lock();
         state.window /= 2;
         if is_empty {
             state.found_empty = state.found_empty.max(began);
@@ -174,17 +174,17 @@ impl Place {
 
     /// Whether it has stood by, and is to try now.
     pub fn is_called(&self) -> bool {
-        self.stands_by() && !self.crowd.state.lock().standing.contains_key(&self.arrived)
+        self.stands_by() && !self.queue.state.lock().standing.contains_key(&self.arrived)
     }
 
     /// Whether the keys were all empty at some moment since its arrival.
     pub fn has_seen_empty(&self) -> bool {
-        self.crowd.state.lock().found_empty >= self.arrived
+        self.queue.state.lock().found_empty >= self.arrived
     }
 
     /// Since when the first of those who stand by has waited, in milliseconds.
     pub fn others_since_ms(&self) -> Option<u64> {
-        let state = self.crowd.state.lock();
+        let state = self.queue.state.lock();
         state
             .standing
             .first_key_value()
@@ -194,23 +194,23 @@ impl Place {
     /// A watcher is woken. `None`: it is its turn. Otherwise a client has waited longer, and the result says whether that was
     /// called. It is not while enough others try.
     pub fn pass_turn(&self) -> Option<bool> {
-        let mut state = self.crowd.state.lock();
+        let mut state = self.queue.state.lock();
         let (first, _) = state.standing.first_key_value()?;
         (*first < self.arrived).then(|| state.call_first())
     }
 
     /// Its next try begins.
     pub fn try_again(&mut self) {
-        let mut state = self.crowd.state.lock();
+        let mut state = self.queue.state.lock();
         state.watchers -= usize::from(self.role == Role::Watches);
         state.standing.remove(&self.arrived);
         self.role = Role::Tries(state.tick());
     }
 }
 
-impl Drop for Place {
+impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut state = self.crowd.state.lock();
+        let mut state = self.queue.state.lock();
         state.clients -= 1;
         match self.role {
             Role::Watches => {

@@ -7,26 +7,26 @@ use rangekv_router::txn::is_finishers;
 use rangekv_router_redis::session::Session;
 
 /// A world, and further sessions on its door.
-struct Crowd {
+struct Clients {
     world: World,
     sessions: Vec<Session>,
 }
 
-impl Crowd {
+impl Clients {
     /// Forty clients, which send this command 10 ms after each other.
     fn new(command: &str) -> Self {
         let world = World::new(51, 3, Faults::default());
         (1..8).for_each(|n| world.fake.split_at(&slot_start(2_000 * n)));
-        let mut crowd = Crowd {
+        let mut clients = Clients {
             world,
             sessions: Vec::new(),
         };
-        crowd.world.ask("MGET a b c");
+        clients.world.ask("MGET a b c");
         for _ in 0..40 {
-            crowd.add(command);
-            crowd.run(10);
+            clients.add(command);
+            clients.run(10);
         }
-        crowd
+        clients
     }
 
     fn add(&mut self, command: &str) {
@@ -88,26 +88,26 @@ impl Crowd {
 
 #[test]
 fn two_ask_for_all_and_each_times_out_by_itself() {
-    let mut crowd = Crowd::new("BRPOP a b c 2");
+    let mut clients = Clients::new("BRPOP a b c 2");
     // Two watchers and one try, each in three ranges.
-    assert!(crowd.run(1_500) <= 9);
-    assert_eq!(crowd.replies(), []);
-    crowd.run(305);
-    assert_eq!(crowd.replies().len(), 21);
-    crowd.run(300);
+    assert!(clients.run(1_500) <= 9);
+    assert_eq!(clients.replies(), []);
+    clients.run(305);
+    assert_eq!(clients.replies().len(), 21);
+    clients.run(300);
     assert_eq!(
-        crowd.replies(),
+        clients.replies(),
         (21..40).map(|n| (n, "*-1 ".to_owned())).collect::<Vec<_>>()
     );
 }
 
 #[test]
 fn they_are_served_until_nothing_is_left() {
-    let mut crowd = Crowd::new("BLPOP a b c 0");
+    let mut clients = Clients::new("BLPOP a b c 0");
     for (key, elements) in [("c", 1), ("a", 30), ("b", 9)] {
-        crowd.write(&format!("RPUSH {key}{}", " x".repeat(elements)));
-        crowd.run(3_000);
-        let replies = crowd.replies();
+        clients.write(&format!("RPUSH {key}{}", " x".repeat(elements)));
+        clients.run(3_000);
+        let replies = clients.replies();
         assert_eq!(replies.len(), elements);
         assert!(replies
             .iter()
@@ -121,12 +121,12 @@ fn they_are_served_until_nothing_is_left() {
 
 #[test]
 fn a_newcomer_hears_of_a_key_of_another_type() {
-    let mut crowd = Crowd::new("BLPOP a b c 0");
-    crowd.run(1_000);
-    crowd.write("SET b text");
-    crowd.add("BLPOP a b c 0");
-    crowd.run(600);
-    let replies = crowd.replies();
+    let mut clients = Clients::new("BLPOP a b c 0");
+    clients.run(1_000);
+    clients.write("SET b text");
+    clients.add("BLPOP a b c 0");
+    clients.run(600);
+    let replies = clients.replies();
     assert!(
         matches!(&replies[..], [(40, reply)] if reply.starts_with("-WRONGTYPE")),
         "{replies:?}"

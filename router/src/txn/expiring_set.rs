@@ -13,15 +13,15 @@ const TIME: u64 = (1 << 40) - 1;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub struct Recent {
+pub struct ExpiringSet {
     keep_ms: u64,
     slots: Box<[AtomicU64]>,
 }
 
-impl Recent {
+impl ExpiringSet {
     /// An empty set that keeps names for so many milliseconds.
     pub fn new(keep_ms: u64) -> Self {
-        Recent {
+        ExpiringSet {
             keep_ms,
             slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
         }
@@ -63,17 +63,17 @@ mod tests {
 
     #[test]
     fn a_name_is_forgotten_after_its_time() {
-        let recent = Recent::new(1_000);
-        assert!(!recent.has(b"a", 5));
-        recent.note(b"a", 5);
-        assert!(recent.has(b"a", 1_004));
-        assert!(!recent.has(b"a", 1_005));
+        let set = ExpiringSet::new(1_000);
+        assert!(!set.has(b"a", 5));
+        set.note(b"a", 5);
+        assert!(set.has(b"a", 1_004));
+        assert!(!set.has(b"a", 1_005));
     }
 
     #[test]
     fn a_full_table_has_no_other_names() {
-        let recent = Recent::new(1_000);
-        (0..100_000).for_each(|n| recent.note(format!("job:{n}").as_bytes(), 0));
-        assert!((0..10_000).all(|n| !recent.has(format!("other:{n}").as_bytes(), 1)));
+        let set = ExpiringSet::new(1_000);
+        (0..100_000).for_each(|n| set.note(format!("job:{n}").as_bytes(), 0));
+        assert!((0..10_000).all(|n| !set.has(format!("other:{n}").as_bytes(), 1)));
     }
 }

@@ -29,6 +29,7 @@ mod expected;
 mod invalidations;
 pub(crate) mod jobs;
 mod pipeline;
+mod pushed;
 mod rates;
 mod replies;
 mod start;
@@ -56,6 +57,7 @@ use ending::Ending;
 use invalidations::Invalidations;
 use jobs::upload::Input;
 use pipeline::{Context, Pending, Pipeline, Stage};
+use pushed::Pushed;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::short_get;
 use rangekv_model_redis::table::action::{Action, Local, Multi};
@@ -116,16 +118,6 @@ pub(crate) struct LastWrite {
     /// Its first record key.
     key: Bytes,
     pushed: Pushed,
-}
-
-/// Where a command may have added elements that others wait for.
-#[derive(Clone, Copy)]
-pub(crate) enum Pushed {
-    /// It is a blocking command.
-    Nowhere,
-    AtItsKey,
-    /// It has several keys, or runs a script.
-    Anywhere,
 }
 
 impl Session {

@@ -138,7 +138,7 @@ enum Role {
 /// What the transaction does in one range.
 struct Participant {
     place: Place,
-    /// The first of its units.
+    /// The first of its units. A receipt counts only if there is no other.
     anchor: Bytes,
     steps: u32,
     /// Its commands after the last trial.

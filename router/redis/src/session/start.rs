@@ -4,18 +4,18 @@
 
 use super::commands::pubsub::Asking;
 use super::commands::transaction;
-use super::jobs::batch::Batch;
+use super::jobs::batch::PipelineBatch;
 use super::jobs::blocking::Blocked;
 use super::jobs::cross_range::{self, CrossRange};
 use super::jobs::keyspace_scan::Scanning;
 use super::jobs::one_range::{self, OneRange};
 use super::jobs::{follow, gather};
 use super::pipeline::{Entry, Pending, Stage, WaitsFor};
-use super::{LastWrite, Pushed, Session};
+use super::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::table::action::Action;
-use rangekv_model_redis::table::spec::{Flags, Group, Spec};
+use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::ClusterVersion;
 use rangekv_proto::Route;
 use rangekv_router::bugs::{self, Bug};
@@ -109,15 +109,10 @@ impl Session {
             {
                 return stage;
             }
+            let pushed = self.last_write.take().map(|it| it.pushed);
             self.last_write = Some(LastWrite {
                 key: first_key.clone(),
-                pushed: if may_block {
-                    Pushed::Nowhere
-                } else if record_keys.len() > 1 || spec.group == Group::Scripting {
-                    Pushed::Anywhere
-                } else {
-                    Pushed::AtItsKey
-                },
+                pushed: pushed.unwrap_or_default().after(spec, &record_keys),
             });
         }
         let needs_coordinator = cross_range::reaches_out(self, command, now_ms)
@@ -168,7 +163,7 @@ impl Session {
         let Some(number) = next.filter(|number| !self.pipeline.holds_back(*number)) else {
             return false;
         };
-        if let Some(batch) = Batch::start(self, number, now_ms) {
+        if let Some(batch) = PipelineBatch::start(self, number, now_ms) {
             self.pipeline.set_stage(number, batch, now_ms);
             self.poll(number, now_ms, stores);
             return true;

@@ -3,7 +3,7 @@
 use super::{
     Call, Io, Letter, Participant, ParticipantState, Role, Run, Share, Stage, Unknown, TOKENS,
 };
-use crate::txn::wire::{self, ParticipantAddress, Place};
+use crate::txn::wire::{self, Place};
 use crate::txn::work::Ask;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
@@ -107,7 +107,9 @@ impl Run {
         fill: impl Fn(&Run, &[usize], &mut Prepare),
     ) -> Vec<Letter> {
         let id = self.id();
-        let addresses = head_first(self.addresses(|_| true));
+        // The head is the participant whose anchor is the first of all.
+        let mut addresses = self.addresses(|_| true);
+        addresses.sort_by(|a, b| rank(&a.anchor).cmp(&rank(&b.anchor)));
         let head = addresses.first().cloned();
         let mut sends = Vec::with_capacity(self.participants.len());
         for participant in 0..self.participants.len() {
@@ -155,7 +157,7 @@ impl Run {
             .position(|participant| participant.place.range == range)
         {
             let anchor = &mut self.participants[at].anchor;
-            if first < anchor {
+            if rank(first) < rank(anchor) {
                 *anchor = first.clone();
             }
             return Ok(at);
@@ -178,11 +180,10 @@ impl Run {
     }
 }
 
-/// Sorts participants by their anchors, with that of the receipts last. The head's range reports the transaction to the placement driver,
-/// so it must hold a client's keys.
-fn head_first(mut addresses: Vec<ParticipantAddress>) -> Vec<ParticipantAddress> {
-    addresses.sort_by_key(|it| (it.anchor.starts_with(RECEIPTS), it.anchor.clone()));
-    addresses
+/// The order in which units become anchors: that of their keys, with receipts last. Anchors tell the placement driver which keyspaces
+/// transact together, and the head's range reports them. So a receipt must not stand for a client's keys.
+fn rank(unit: &[u8]) -> (bool, &[u8]) {
+    (unit.starts_with(RECEIPTS), unit)
 }
 
 /// What a step reserves, in key order and each unit once.
@@ -204,13 +205,10 @@ mod tests {
 
     /// Otherwise no table whose transactions conflict would ever be gathered.
     #[test]
-    fn the_head_of_a_batch_lies_in_a_table_although_the_receipts_come_before_it() {
-        let address = |anchor: &'static [u8]| ParticipantAddress {
-            anchor: Bytes::from_static(anchor),
-            ..ParticipantAddress::default()
-        };
-        let [receipt, first, second] = [RECEIPTS, b"\x40a", b"\x40b"].map(address);
-        let sorted = head_first(vec![second.clone(), receipt.clone(), first.clone()]);
-        assert_eq!(sorted, [first, second, receipt]);
+    fn an_item_ranks_before_a_receipt_although_its_key_is_greater() {
+        let [redis, item]: [&[u8]; 2] = [b"\x20\x00a", b"\x40a"];
+        let mut units = [item, RECEIPTS, redis];
+        units.sort_by_key(|unit| rank(unit));
+        assert_eq!(units, [redis, item, RECEIPTS]);
     }
 }

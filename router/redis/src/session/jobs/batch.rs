@@ -16,7 +16,8 @@ use super::cross_range::{may_guess, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
-use crate::session::{LastWrite, Pushed, Session};
+use crate::session::pushed::Pushed;
+use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::internal::Internal;
@@ -36,7 +37,7 @@ const GUESSED_MEMBERS_MAX: usize = 64;
 const RANGE_CHANGES_MIN: usize = 2;
 
 /// See the module's documentation.
-pub(crate) struct Batch {
+pub(crate) struct PipelineBatch {
     run: Run,
     members: usize,
     /// The record keys that the members name, if a later batch can do without one of them.
@@ -45,7 +46,7 @@ pub(crate) struct Batch {
     script: Option<txn::work::Name>,
 }
 
-impl Batch {
+impl PipelineBatch {
     /// The job for the next waiting command and those behind it, if they are worth one. It begins with its first timer.
     pub(crate) fn start(session: &mut Session, first: u64, now_ms: u64) -> Option<Stage> {
         let may_batch = session.door.config.orders_pipelines
@@ -93,7 +94,7 @@ impl Batch {
         let mut run = Run::new(door.transactions.clone(), work, deadline_ms);
         run.trace(session.calls.mark(first));
         session.last_write = last_write.or(session.last_write.take());
-        Some(Stage::running(Batch {
+        Some(Stage::running(PipelineBatch {
             run,
             members,
             keys,
@@ -208,7 +209,7 @@ fn place(session: &Session, command: &Pending, now_ms: u64) -> Option<(RangeId, 
     keys.iter().all(fits).then_some((range.id, keys))
 }
 
-impl Job for Batch {
+impl Job for PipelineBatch {
     fn holds(&self) -> Holds {
         Holds::AllCommands
     }

@@ -19,7 +19,8 @@ use super::{follow, Job, JobContext, JobInput, Step};
 use crate::cross_range::Wait;
 use crate::session::commands::clients::{Client, Interruption, Waits};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage, WaitsFor};
-use crate::session::{LastWrite, Pushed, Session};
+use crate::session::pushed::Pushed;
+use crate::session::{LastWrite, Session};
 use bytes::Bytes;
 use rangekv_model::eval::WOKEN;
 use rangekv_model_redis::answer::Verdict;
@@ -144,9 +145,9 @@ impl Blocked {
                 records::evaluate_over(&BTreeMap::new(), context.protocol, context.db, args);
             Verdict::of(&reply) == Verdict::Nothing
         };
-        let is_own = |write: &LastWrite| match write.pushed {
+        let is_own = |write: &LastWrite| match &write.pushed {
             Pushed::Nowhere => false,
-            Pushed::AtItsKey => keys.contains(&write.key),
+            Pushed::At(key) => keys.contains(key),
             Pushed::Anywhere => true,
         };
         if session.last_write.as_ref().is_some_and(is_own)

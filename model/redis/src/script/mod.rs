@@ -251,8 +251,9 @@ pub fn asks_nodes(spec: &Spec) -> bool {
 fn asked(args: &[Bytes]) -> Result<Invocation<'_>, Bytes> {
     let args = carried::typed(args);
     let calls_function = calls_function(&args[0]);
-    let zero = args[1].iter().position(|byte| *byte == 0);
-    let function = match zero.filter(|_| calls_function) {
+    // A script's text may be long, so only a function's name is searched.
+    let zero = || args[1].iter().position(|byte| *byte == 0);
+    let function = match calls_function.then(zero).flatten() {
         Some(end) => Some((
             String::from_utf8_lossy(&args[1][..end]).into_owned(),
             args[1].slice(end + 1..),

@@ -3,7 +3,7 @@
 //! - One script adds a job. A counter gives its id, and the id names the key that holds it.
 //! - Another takes the oldest job, and notes that it is done. It declares no keys.
 //! - A transaction counts in two keys if the first is unchanged since its `WATCH`. It reads the queue too, and so meets the scripts.
-//! - Some scripts are [poisonous](POISONS) for a batch.
+//! - Some scripts are poisonous for a batch.
 //!
 //! So the done jobs and the waiting ones stand in the order of their ids. None is missing or there twice.
 

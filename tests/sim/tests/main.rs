@@ -213,7 +213,7 @@ fn a_hundred_seeds_of_cross_range_keys() {
         (
             "members that shared a batch",
             sum(|r| r.counts.members - r.counts.batches),
-            150,
+            300,
         ),
         ("receipts that were asked", sum(|r| r.counts.fenced), 30),
         ("crashes", sum(|r| r.counts.crashes), 100),

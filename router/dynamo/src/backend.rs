@@ -17,11 +17,11 @@ pub use rangekv_router::dispatch::Destination;
 
 /// The items whose writes have turned out to have effects in other ranges, within the last second. Their next writes begin as
 /// transactions. That saves a round, in which a hot item would wait for a lock only to be sent back.
-pub struct RemoteWriters(pub(crate) ExpiringSet);
+pub struct CrossRangeItems(pub(crate) ExpiringSet);
 
-impl Default for RemoteWriters {
+impl Default for CrossRangeItems {
     fn default() -> Self {
-        RemoteWriters(ExpiringSet::new(1_000))
+        CrossRangeItems(ExpiringSet::new(1_000))
     }
 }
 
@@ -66,7 +66,7 @@ pub trait Backend: Send + Sync + 'static {
     fn range_of(&self, key: &[u8]) -> Option<RangeId>;
 
     /// What the door remembers of recent writes.
-    fn remote_writers(&self) -> &RemoteWriters;
+    fn cross_range_items(&self) -> &CrossRangeItems;
 
     /// The table of this name. Its record is at most a second old.
     fn table(
@@ -101,14 +101,14 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 /// Evaluates a command on the items of one range, of which the first has this key. It may answer [`Reply::NeedsOtherRanges`] from
-/// [memory](RemoteWriters), without asking.
+/// [memory](CrossRangeItems), without asking.
 pub(crate) async fn try_in_range<B: Backend>(
     backend: &B,
     key: Bytes,
     read_only: bool,
     command: &Command,
 ) -> Result<Reply, DynamoError> {
-    let RemoteWriters(remote) = backend.remote_writers();
+    let CrossRangeItems(remote) = backend.cross_range_items();
     if !read_only && remote.has(&key, backend.now_ms()) {
         return Ok(Reply::NeedsOtherRanges);
     }

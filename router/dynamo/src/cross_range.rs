@@ -17,9 +17,7 @@ use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::Shard;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{
-    Ask, Forwarded, MeetingPoint, Member, Next, Vote, Work, LOOKS_MAX,
-};
+use rangekv_router::txn::work::{Ask, Forwarded, HomeChoice, Member, Next, Vote, Work, LOOKS_MAX};
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
 
@@ -372,7 +370,7 @@ impl Work for Items {
         Some(Forwarded {
             encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
             units: self.keys.clone(),
-            meets_at: MeetingPoint::ContendedUnit,
+            home_choice: HomeChoice::ContendedUnit,
         })
     }
 }

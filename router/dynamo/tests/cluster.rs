@@ -13,7 +13,7 @@ use rangekv_proto::*;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::access::Access;
-use rangekv_router_dynamo::backend::{Backend, Destination, RemoteWriters};
+use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::{json, Value as Json};
@@ -47,7 +47,7 @@ pub struct Cluster {
     pub under_way: Mutex<(u32, u32)>,
     /// How many commands were sent to single ranges.
     pub commands: Mutex<u32>,
-    pub remote_writers: RemoteWriters,
+    pub cross_range_items: CrossRangeItems,
 }
 
 /// When clusters begin, in milliseconds since the Unix epoch.
@@ -299,8 +299,8 @@ impl Backend for Cluster {
         super::leaders::transact(self, work)
     }
 
-    fn remote_writers(&self) -> &RemoteWriters {
-        &self.remote_writers
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

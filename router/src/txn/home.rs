@@ -4,7 +4,7 @@
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
 //! batch has their units, and then form the next one: group commit. Nobody waits for more members.
 //!
-//! Each process has a home. A door chooses that of the store which leads the transaction's [meeting point](super::work::MeetingPoint).
+//! Each process has a home. A door takes that of the store which the transaction [chooses](super::work::HomeChoice).
 //! That is a hint: batches are ordinary transactions, so two homes are safe, only slower.
 //!
 //! Invariants:

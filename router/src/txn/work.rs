@@ -72,12 +72,12 @@ pub struct Forwarded {
     /// The units that it names.
     pub units: Vec<Bytes>,
     /// Where it meets the transactions that it conflicts with.
-    pub meets_at: MeetingPoint,
+    pub home_choice: HomeChoice,
 }
 
 /// Whose leader is the home of a transaction. All transactions of a model must choose alike.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MeetingPoint {
+pub enum HomeChoice {
     /// That of its first contended unit. So the trials of a hot unit stay within one store.
     ContendedUnit,
     /// That of the receipts, which is one for the cluster. This is for scripts, which find their units only as they run.

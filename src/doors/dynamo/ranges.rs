@@ -17,7 +17,7 @@ use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{self, Backend, Destination, RemoteWriters};
+use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems, Destination};
 use rangekv_router_dynamo::error::DynamoError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct Ranges {
     pub node: Arc<Running>,
     catalog: Arc<Catalog>,
     pub(super) counts: Arc<Counts>,
-    remote_writers: Arc<RemoteWriters>,
+    cross_range_items: Arc<CrossRangeItems>,
 }
 
 impl Ranges {
@@ -43,7 +43,7 @@ impl Ranges {
             node,
             catalog: Arc::default(),
             counts: Arc::default(),
-            remote_writers: Arc::default(),
+            cross_range_items: Arc::default(),
         }
     }
 }
@@ -87,8 +87,8 @@ impl Backend for Ranges {
         }
     }
 
-    fn remote_writers(&self) -> &RemoteWriters {
-        &self.remote_writers
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

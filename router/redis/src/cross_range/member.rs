@@ -22,7 +22,7 @@ use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, MeetingPoint, Member, Name};
+use rangekv_router::txn::work::{Ask, Forwarded, HomeChoice, Member, Name};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -130,7 +130,7 @@ impl Commands {
                 .flatten()
                 .chain(watched)
                 .collect(),
-            meets_at: MeetingPoint::Receipts,
+            home_choice: HomeChoice::Receipts,
         })
     }
 }

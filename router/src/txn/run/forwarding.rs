@@ -11,7 +11,7 @@ use crate::retry::DoorError;
 use crate::txn::count;
 use crate::txn::expiring_set::hash;
 use crate::txn::receipts::{Found, Slot};
-use crate::txn::work::MeetingPoint;
+use crate::txn::work::HomeChoice;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_proto::internal::home_reply::Fate;
@@ -37,11 +37,11 @@ impl Run {
         let forwarded = may_forward.then(|| self.work.for_home())??;
         let slot = Slot::take(&self.shared)?;
         let is_calm = |unit: &Bytes| !self.shared.conflicts.has(unit, io.now_ms);
-        let at = match forwarded.meets_at {
-            MeetingPoint::ContendedUnit => {
+        let at = match forwarded.home_choice {
+            HomeChoice::ContendedUnit => {
                 forwarded.units.iter().min_by_key(|it| (is_calm(it), *it))?
             }
-            MeetingPoint::Receipts => &slot.receipt.key,
+            HomeChoice::Receipts => &slot.receipt.key,
         };
         let route = self.routes.cache.lookup(at);
         let Some((route, leader)) = route.and_then(|it| Some((it, it.leader?))) else {

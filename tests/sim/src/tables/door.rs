@@ -23,7 +23,7 @@ use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
-use rangekv_router_dynamo::backend::{Backend, Destination, RemoteWriters};
+use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::Value as Json;
@@ -50,7 +50,7 @@ pub(super) struct Door {
     world: Arc<Mutex<World>>,
     /// The only record that a stale door knows.
     stale: Option<TableRecord>,
-    remote_writers: Arc<RemoteWriters>,
+    cross_range_items: Arc<CrossRangeItems>,
 }
 
 impl Door {
@@ -65,7 +65,7 @@ impl Door {
         let door = Door {
             world: Arc::new(Mutex::new(world)),
             stale: None,
-            remote_writers: Arc::default(),
+            cross_range_items: Arc::default(),
         };
         // The first id is that of the table in `crate::workloads::items`.
         door.place(Kind::AllocateIds(AllocateIds {
@@ -188,8 +188,8 @@ impl Backend for Door {
         reply.map_err(|error| Failure::Door(door_error(error)))
     }
 
-    fn remote_writers(&self) -> &RemoteWriters {
-        &self.remote_writers
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
     }
 
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {

@@ -7,7 +7,7 @@
 #   ./x test --long       the tests that are too slow for every change: hours
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, store, pd, net, router, router-redis,
-#                         router-dynamo, bench, sim, protocol, tidy, rangekv (unit tests of the binary), fuzz
+#                         router-dynamo, backup, bench, sim, protocol, tidy, rangekv (unit tests of the binary), fuzz
 #                         or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
@@ -93,6 +93,7 @@ setup_for_processes() {
     python_clients
     conda_program actionlint actionlint
     conda_program vault vault=2.0
+    conda_program seaweedfs seaweedfs=4
 }
 
 # Sets ROCKSDB_LIB_DIR, so that tests, demo and release share one RocksDB. store/build.rs checks its version.
@@ -218,7 +219,7 @@ part_flags() {
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
         proto | model | model-dynamo | net | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
-        model-redis | store | pd | router | router-redis | router-dynamo | sim)
+        model-redis | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;
         protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;

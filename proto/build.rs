@@ -4,25 +4,23 @@ use protox::prost::Message;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let served = protox::compile(
-        [
-            "proto/internal.proto",
-            "proto/raft_admin.proto",
-            "proto/distribution.proto",
-        ],
-        ["proto"],
-    )?;
+    let files = [
+        "proto/internal.proto",
+        "proto/raft_admin.proto",
+        "proto/distribution.proto",
+    ];
+    let served = protox::compile(files, ["proto"])?;
     // For gRPC reflection. The comments are included, as `grpcurl … describe` shows them.
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), served.encode_to_vec())?;
-    // The load generator is a client of this service. No store serves it, so reflection leaves it out.
-    let spoken = protox::compile(["proto/etcd.proto"], ["proto"])?;
-    for descriptors in [served, spoken] {
-        tonic_prost_build::configure()
-            .bytes(".")
-            // Encode maps in a fixed order, so that replies to equal commands have equal bytes.
-            .btree_map(".")
-            .compile_fds(descriptors)?;
-    }
+    // Reflection leaves out the service of backups, which is not for people, and etcd's, of which the load generator is a
+    // client.
+    let unlisted = ["proto/backup.proto", "proto/etcd.proto"];
+    let all = protox::compile(files.iter().chain(&unlisted), ["proto"])?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        // Encode maps in a fixed order, so that replies to equal commands have equal bytes.
+        .btree_map(".")
+        .compile_fds(all)?;
     Ok(())
 }

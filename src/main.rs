@@ -5,6 +5,7 @@
     reason = "the shell: owns sockets, disks, threads and clocks, see clippy.toml"
 )]
 
+mod backup;
 mod cli;
 mod ctl;
 mod start;
@@ -40,6 +41,8 @@ fn main() -> ExitCode {
         Command::Demo(args) => cli::demo::demo(&args),
         Command::Cert(args) => cli::cert::cert(args),
         Command::Ctl(args) => ctl::ctl(&args),
+        Command::Backup(args) => backup::backup(&args),
+        Command::Restore(args) => backup::restore(&args),
         Command::Probe(args) => ctl::probe(&args),
         Command::Bench(args) => rangekv_bench::main(&args, |figures| output::print(figures)),
         Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),

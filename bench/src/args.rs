@@ -336,9 +336,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         "s" | "" => number,
         "m" => number * 60.0,
         "h" => number * 3600.0,
+        "d" => number * 86_400.0,
         _ => {
             return Err(format!(
-                "'{text}': unknown unit '{unit}', expected ms, s, m or h"
+                "'{text}': unknown unit '{unit}', expected ms, s, m, h or d"
             ))
         }
     };

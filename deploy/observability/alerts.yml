@@ -17,6 +17,16 @@ groups:
         for: 15m
         labels: {severity: page}
         annotations: {summary: "ranges have fewer healthy replicas than they should"}
+      - alert: RangeKVBackupOld
+        expr: max(rangekv_backup_age_seconds) > 120 and max(rangekv_backup_continuous) == 1 or max(rangekv_backup_age_seconds) > 26 * 3600
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "the newest restore point is too old"}
+      - alert: RangeKVBackupTrouble
+        expr: max(rangekv_backup_trouble) == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "the continuous backup, or a table's backup or restore, fails"}
       - alert: RangeKVClock
         expr: abs(rangekv_clock_ahead_seconds) > 0.5
         for: 1m

@@ -401,6 +401,16 @@ impl<'a> Txn<'a> {
         Txn { clearing, ..self }
     }
 
+    /// Has the evaluation remove records one by one, so that [`written`](Self::written) names all of them.
+    pub fn forbid_clearing(&mut self) {
+        self.clearing = None;
+    }
+
+    /// The keys that are set or removed so far, in their order.
+    pub fn written(&self) -> impl Iterator<Item = &Bytes> {
+        self.writes.keys()
+    }
+
     /// From how many records on a span should be [cleared](Self::clear_span). `None`: that is not possible now.
     pub fn clears_from(&self) -> Option<usize> {
         self.clearing.map(|clearing| clearing.records_min)

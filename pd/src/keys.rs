@@ -11,6 +11,7 @@
 //! 01 10 <store, u64 BE>   internal::StoreRecord, protobuf
 //! 01 20 <name, UTF-8>     configuration value, UTF-8, in canonical form (see config.rs)
 //! 01 30 <name, UTF-8>     internal::TableRecord, protobuf
+//! 01 40 <name, UTF-8>     a record about backups; see backups.rs
 //! ```
 //!
 //! An absent counter has its initial value: cluster id 0 (none yet), next id
@@ -51,6 +52,10 @@ pub const CONFIG_END: &[u8] = &[0x01, 0x21];
 pub const TABLES: &[u8] = &[0x01, 0x30];
 /// Exclusive end of the table records.
 pub const TABLES_END: &[u8] = &[0x01, 0x31];
+/// First key of the records about backups.
+pub const BACKUPS: &[u8] = &[0x01, 0x40];
+/// Exclusive end of the records about backups.
+pub const BACKUPS_END: &[u8] = &[0x01, 0x41];
 
 /// Key of a store's record.
 pub fn store(id: StoreId) -> Bytes {
@@ -74,6 +79,11 @@ pub fn config(name: &str) -> Bytes {
 /// Decodes a key made by [`config`].
 pub fn decode_config(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.strip_prefix(CONFIG)?).ok()
+}
+
+/// Key of a record about backups.
+pub fn backup_record(name: &str) -> Bytes {
+    [BACKUPS, name.as_bytes()].concat().into()
 }
 
 /// Key of a table's record.

@@ -19,6 +19,7 @@
 //! waits for it.
 
 pub mod affinity;
+mod backups;
 pub mod bootstrap;
 pub mod catching_up;
 pub mod client;

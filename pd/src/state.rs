@@ -20,7 +20,7 @@
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
 use crate::config::Config;
-use crate::{config, credentials, data_founding, hints, keys, tables, version};
+use crate::{backups, config, credentials, data_founding, hints, keys, tables, version};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};
@@ -91,7 +91,7 @@ impl StoreRole {
 /// The placement state as an [`Evaluator`]. Commands are `PlacementCommand`, replies
 /// `PlacementReply`, both in protobuf. The reply to an accepted command carries the resulting
 /// state. There are exceptions: the reply to `AllocateIds` carries only `first_id`, and the
-/// commands in tables.rs and credentials.rs return what they are about.
+/// commands in tables.rs, credentials.rs and backups.rs return what they are about.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct PlacementModel;
 
@@ -234,12 +234,15 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
         Kind::CreateTable(_)
         | Kind::UpdateTable(_)
         | Kind::RemoveTable(_)
+        | Kind::RestoreTable(_)
         | Kind::ReadTables(_) => {
             return Ok(PlacementReply {
                 tables: tables::execute(&state, kind, txn)?,
                 ..Default::default()
             })
         }
+        Kind::ReadBackupRecords(c) => return Ok(backups::read(&c.prefix, txn)),
+        Kind::WriteBackupRecord(c) => return backups::write(c, txn),
         Kind::ReadCredentials(c) => return credentials::read(c.known, txn),
         Kind::WriteCredentials(c) => return credentials::write(c, txn),
         Kind::SetConfig(c) => set_config(c, txn)?,

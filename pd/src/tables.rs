@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Names are unique. A deleting table keeps its name until its records are gone.
 //! - The record of a removed table stays for as long as it has streams, under a name that no client can use.
-//! - Ids come from the cluster's id counter and are never reused.
+//! - Ids come from the cluster's id counter and are never reused. A restore of a whole cluster brings its own, and raises
+//!   the counter above them.
 //! - The revision of a record increases with each change. A change based on an older revision is
 //!   refused.
 //! - Each change increases the catalog version.
@@ -29,6 +30,7 @@ pub(crate) fn execute(
         Kind::ReadTables(_) => return read_tables(txn),
         Kind::CreateTable(c) => create(state, c.record.unwrap_or_default(), txn)?,
         Kind::UpdateTable(c) => update(state, c.record.unwrap_or_default(), txn)?,
+        Kind::RestoreTable(c) => restore(state, c.record.unwrap_or_default(), c.next_id, txn)?,
         Kind::RemoveTable(c) => {
             let tables = read_tables(txn)?;
             let Some(table) = tables.into_iter().find(|t| t.id == c.id) else {
@@ -82,6 +84,31 @@ fn create(
         ..record
     };
     put(state, record, txn)
+}
+
+/// Adds a table under the ids that it has.
+fn restore(
+    state: &PlacementState,
+    record: TableRecord,
+    next_id: u64,
+    txn: &mut Txn<'_>,
+) -> Result<TableRecord, Refused> {
+    let tables = read_tables(txn)?;
+    let is_related = |other: &&TableRecord| other.id == record.id || other.name == record.name;
+    let (gone, alive): (Vec<_>, Vec<_>) = tables.iter().filter(is_related).partition(|t| t.gone);
+    match alive[..] {
+        [] => {}
+        [same] if (same.id, &same.name) == (record.id, &record.name) => return Ok(same.clone()),
+        [other, ..] => return refuse(format!("table {} exists", other.name)),
+    }
+    // The table comes back to the cluster in which it was deleted.
+    gone.iter().for_each(|t| txn.delete(keys::table(&t.name)));
+    let state = PlacementState {
+        next_id: state.next_id.max(next_id),
+        ..state.clone()
+    };
+    write_counter(txn, keys::NEXT_ID, state.next_id);
+    put(&state, record, txn)
 }
 
 fn update(

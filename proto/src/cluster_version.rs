@@ -21,7 +21,7 @@ impl ClusterVersion {
     /// The oldest version that this program supports. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(8);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(9);
+    pub const CURRENT: ClusterVersion = ClusterVersion(10);
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
@@ -29,6 +29,8 @@ impl ClusterVersion {
     pub const LANES: ClusterVersion = ClusterVersion(9);
     /// Leaders know trials and receipts, and each node is a home for transactions.
     pub const BATCHES: ClusterVersion = ClusterVersion(9);
+    /// Stores serve backups, heed what a restore has closed, and keep the fields of tables that these need.
+    pub const BACKUPS: ClusterVersion = ClusterVersion(10);
 }
 
 impl Default for ClusterVersion {

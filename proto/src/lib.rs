@@ -18,6 +18,12 @@ pub mod internal {
     tonic::include_proto!("rangekv.internal");
 }
 
+/// Generated from `proto/backup.proto`.
+#[allow(missing_docs, clippy::all, clippy::too_many_lines)]
+pub mod backup {
+    tonic::include_proto!("rangekv.backup");
+}
+
 /// Generated from `proto/raft_admin.proto` and `proto/distribution.proto`, which have no package.
 #[allow(missing_docs, clippy::all, clippy::too_many_lines)]
 pub mod admin {

@@ -157,6 +157,8 @@ impl EvaluatorId {
     pub const REDIS: EvaluatorId = EvaluatorId(1);
     /// The DynamoDB model.
     pub const DYNAMO: EvaluatorId = EvaluatorId(2);
+    /// The commands by which a restore loads records.
+    pub const LOAD: EvaluatorId = EvaluatorId(3);
 }
 
 /// Identifies a traced request. The mark is drawn at random where the trace begins, and all ids of the trace are

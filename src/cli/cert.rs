@@ -51,7 +51,7 @@ enum CertCommand {
         #[command(flatten)]
         certificate: Certificate,
         /// What it may do
-        #[arg(long, value_parser = roles(&["reader", "kv", "operator", "client"]))]
+        #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator", "client"]))]
         role: Role,
     },
     /// Make or replace the token of a person or a program
@@ -61,7 +61,7 @@ enum CertCommand {
         /// Its name in the audit log
         name: String,
         /// What it may do
-        #[arg(long, value_parser = roles(&["reader", "kv", "operator"]))]
+        #[arg(long, value_parser = roles(&["reader", "kv", "backup", "operator"]))]
         role: Role,
     },
     /// Make a new authority, which signs from now on; the earlier ones stay trusted

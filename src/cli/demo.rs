@@ -244,12 +244,20 @@ fn start_store(
         .args(args.single.flags())
         .env(ENDS_WITH_PARENT, "1")
         .env_remove("RANGEKV_SECURE")
+        .env_remove("RANGEKV_BACKUP_TO")
+        .env_remove("RANGEKV_BACKUP_KEEP")
         .stdin(Stdio::null())
         .stdout(out.try_clone()?)
         .stderr(out)
         .process_group(0);
     if args.secure {
         command.arg("--secure").arg(dir.join(CERTS));
+    }
+    if let Some(target) = &args.backup_to {
+        command.args(["--backup-to", target]);
+        if std::env::var_os("RANGEKV_BACKUP_KEY").is_none() {
+            command.arg("--backup-unencrypted");
+        }
     }
     if i == 0 {
         command.arg("--bootstrap");
@@ -375,6 +383,9 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[Store], elapsed: Durat
     } else {
         print_commands(first, last);
     }
+    if let Some(target) = &args.backup_to {
+        print_backup_commands(target, first.ports, args.secure);
+    }
     if stores.len() >= 3 {
         println!("Kill a store, and read on:");
         println!("  kill -9 {}", last.child.id());
@@ -402,6 +413,25 @@ fn print_commands(first: &Store, last: &Store) {
         first.ports.grpc
     );
     println!("Any user of this machine can read and change everything. `rangekv demo --secure` closes all ports.");
+}
+
+fn print_backup_commands(target: &str, Ports { redis, grpc, .. }: Ports, is_secure: bool) {
+    let target = match std::path::absolute(target) {
+        Ok(path) if !target.contains("://") => path.display().to_string(),
+        _ => target.to_owned(),
+    };
+    let target = target.replace('\'', r"'\''");
+    let (tls, secure) = if is_secure {
+        ("--tls --cacert ca.crt ", "--secure . ")
+    } else {
+        ("", "")
+    };
+    println!(
+        "The backup takes a restore point each second. Lose all data, and bring it back:
+  sleep 2; before=$(date +%s); redis-cli {tls}-p {redis} FLUSHALL
+  rangekv backup list --from '{target}'
+  rangekv restore --from '{target}' --at @$before --database 0 {secure}--endpoints 127.0.0.1:{grpc}"
+    );
 }
 
 fn print_secure_commands(certs: &Path, first: Ports, last: Ports) {

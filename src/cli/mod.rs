@@ -9,6 +9,7 @@ mod single;
 pub mod start;
 pub mod trace;
 
+use crate::backup::args::{BackupArgs, RestoreArgs};
 use crate::ctl::args::{CtlArgs, ProbeArgs};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -38,6 +39,10 @@ pub enum Command {
     Cert(cert::CertArgs),
     /// Look at a running cluster and change it
     Ctl(CtlArgs),
+    /// Back up a running cluster; list and check backups
+    Backup(BackupArgs),
+    /// Restore a cluster, a database or a table to a point in time, or keep a standby
+    Restore(RestoreArgs),
     /// Print a store's identity
     Probe(ProbeArgs),
     /// Measure a running cluster, or another server that speaks RESP, DynamoDB or etcd's gRPC
@@ -116,6 +121,11 @@ pub struct DemoArgs {
     /// Data ranges to begin with [default: 1].
     #[arg(long, value_parser = start::ranges_parser())]
     pub initial_ranges: Option<u64>,
+
+    /// Back the cluster up continuously to this directory, or to s3://BUCKET/PREFIX. Each demo with a new --data-dir needs a
+    /// place of its own.
+    #[arg(long, value_name = "TARGET")]
+    pub backup_to: Option<String>,
 
     /// For applications that expect a single Redis.
     #[command(flatten)]

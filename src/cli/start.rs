@@ -10,6 +10,7 @@
 use super::secure::SecureArgs;
 use super::single::SingleArgs;
 use super::trace::TraceArgs;
+use crate::backup::args::ContinuousArgs;
 use crate::container::{self, User};
 use crate::node::options::{FirstStart, Member, NodeOptions, CACHE_BYTES_MIN};
 use crate::pages::Pages;
@@ -225,6 +226,10 @@ pub struct StartArgs {
     #[command(flatten)]
     pub secure: SecureArgs,
 
+    /// The continuous backup.
+    #[command(flatten)]
+    pub backup: ContinuousArgs,
+
     /// What is traced.
     #[command(flatten)]
     pub trace: TraceArgs,
@@ -427,6 +432,7 @@ impl StartArgs {
         options.workers_max = self.workers.map(usize::from);
         options.workers_min = self.workers_min.map_or(1, usize::from);
         options.secure = self.secure.plan();
+        options.backup = self.backup.plan(options.secure.is_some())?;
         options.trace = self.trace.plan()?;
         Ok(Start {
             options,

@@ -20,6 +20,22 @@ use std::time::Duration;
 #[derive(Args, Debug)]
 #[command(after_long_help = AFTER_HELP)]
 pub struct CtlArgs {
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+
+    /// Print JSON instead of tables.
+    #[arg(long, global = true)]
+    pub json: bool,
+
+    /// What to do.
+    #[command(subcommand)]
+    pub command: CtlSubcommand,
+}
+
+// How a command finds a cluster. This is no doc comment: clap would show it as the help of each such command.
+#[derive(Args, Debug)]
+pub struct ClusterArgs {
     /// gRPC addresses of any of the cluster's stores. If one does not answer, the next is asked.
     /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s.
     #[arg(
@@ -37,17 +53,9 @@ pub struct CtlArgs {
     #[command(flatten)]
     pub login: LoginArgs,
 
-    /// Print JSON instead of tables.
-    #[arg(long, global = true)]
-    pub json: bool,
-
     /// Give up on an answer after this long.
     #[arg(long, value_parser = parse_duration, default_value = "10s", global = true)]
     pub timeout: Duration,
-
-    /// What to do.
-    #[command(subcommand)]
-    pub command: CtlSubcommand,
 }
 
 /// Exit statuses of `rangekv ctl`, as its help explains them; 2 is a wrong command line.
@@ -119,6 +127,12 @@ pub enum CtlSubcommand {
     /// Reset Redis's user `default` if its password is lost. The user may then do everything, and needs
     /// only the password that a node was started with
     ResetDefaultUser,
+    /// Open a standby for clients, at the newest restore point that its `rangekv restore --follow` can load
+    Promote {
+        /// Wait this long for the cluster to open
+        #[arg(long, value_parser = parse_duration, default_value = "5m")]
+        wait: Duration,
+    },
     /// Explain why a range lies on its stores, and why it does not move
     Why {
         /// Id of the range, as `range list` shows it
@@ -340,6 +354,7 @@ impl CtlSubcommand {
                 CtlCommand::OperatorCancel { id: *id }
             }
             Self::ResetDefaultUser => CtlCommand::UserResetDefault,
+            Self::Promote { .. } => CtlCommand::Promote,
             Self::Schedulers => CtlCommand::SchedulerList,
             Self::Why { range } => CtlCommand::RangeWhy { range: *range },
             Self::Recover(_) => {
@@ -356,6 +371,7 @@ impl CtlSubcommand {
             Self::Store(StoreCommand::Drain(drain)) => {
                 (!drain.undo).then(|| drain.wait.unwrap_or_default())
             }
+            Self::Promote { wait } => Some(*wait),
             Self::Store(StoreCommand::CanStop { wait, .. }) => Some(wait.unwrap_or_default()),
             Self::Range(RangeCommand::Move { wait, .. })
             | Self::Placement(PlacementCommand::Members(

@@ -56,7 +56,7 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return Problem::Refused(error).exit(),
     };
-    let login = &match args.login.read() {
+    let login = &match args.cluster.login.read() {
         Ok(login) => login,
         Err(error) => return Problem::Refused(with_causes(&error)).exit(),
     };
@@ -155,13 +155,13 @@ fn runtime() -> Result<tokio::runtime::Runtime, String> {
 
 async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<String, Problem> {
     let json = serde_json::to_string(command).map_err(|e| Problem::Refused(e.to_string()))?;
-    let deadline = Instant::now() + args.timeout;
+    let deadline = Instant::now() + args.cluster.timeout;
     let mut pause = RETRY_PAUSE_MIN;
     // Whether a store may have got the command, and carried it out, without an answer to us.
     let mut sent = false;
     loop {
         let mut failures = Vec::new();
-        let mut turn: Vec<String> = args.endpoints.iter().rev().cloned().collect();
+        let mut turn: Vec<String> = args.cluster.endpoints.iter().rev().cloned().collect();
         while let Some(endpoint) = turn.pop() {
             let status = match ask_one(login, &endpoint, &json, deadline).await {
                 Ok(reply) if reply.error.is_empty() => return Ok(reply.json),
@@ -178,7 +178,9 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
                 return Err(Problem::Refused(format!("{about} ({:?})", status.code())));
             }
             sent |= status.code() != Code::Unavailable;
-            if let Some(leader) = hint(&status).filter(|leader| !args.endpoints.contains(leader)) {
+            if let Some(leader) =
+                hint(&status).filter(|leader| !args.cluster.endpoints.contains(leader))
+            {
                 if endpoint != leader {
                     turn.push(leader);
                 }

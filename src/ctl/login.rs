@@ -81,6 +81,14 @@ impl LoginArgs {
 }
 
 impl Login {
+    /// The credentials of a node.
+    pub fn of_node(dialer: Dialer) -> Login {
+        Login {
+            dialer,
+            authorization: None,
+        }
+    }
+
     /// A request that carries the token, if there is one.
     pub fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);

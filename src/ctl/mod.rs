@@ -7,8 +7,8 @@
 pub mod args;
 mod client;
 mod keys;
-mod login;
-mod table;
+pub mod login;
+pub mod table;
 
 pub mod recover;
 

@@ -2,11 +2,12 @@
 
 use crate::hex::unhex;
 use crate::operator::wire::{
-    AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, RaftState,
+    AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, Promotion, RaftState,
     RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo, SecretKey, Setting,
     SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
 };
 use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
+use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
 use rangekv_store::clocks::OFF_MS;
 use serde::de::DeserializeOwned;
@@ -73,6 +74,10 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         }
         CtlCommand::SchedulerList => schedulers(&parse::<Vec<SchedulerInfo>>(json)?),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
+        CtlCommand::Promote => match parse::<Promotion>(json)? {
+            Promotion { done: true, .. } => "the cluster is open".into(),
+            Promotion { waits_for, .. } => format!("the cluster is not open yet: {waits_for}"),
+        },
         CtlCommand::ConfigGet { .. } => parse::<Setting>(json)?.value,
         CtlCommand::ConfigList => settings(&parse::<Vec<Setting>>(json)?),
         CtlCommand::ConfigSet { .. } => {
@@ -121,7 +126,9 @@ fn status(status: &Status, names: &Names) -> String {
         [] => String::new(),
         stores => format!(", held back by {}", stores.join(", ")),
     };
-    let notes = across_ranges(status.cross_range_per_10_000) + &notes(status.moves, &status.stores);
+    let notes = backups(status, names)
+        + &across_ranges(status.cross_range_per_10_000)
+        + &notes(status.moves, &status.stores);
     format!(
         "cluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {} ({health}), catalog version {}\n{notes}\n{}",
         status.cluster,
@@ -144,6 +151,46 @@ fn across_ranges(per_10_000: u64) -> String {
     }
     let percent = per_10_000 as f64 / 100.0;
     format!("across ranges     {percent} % of the requests\n")
+}
+
+fn backups(status: &Status, names: &Names) -> String {
+    let mut text = String::new();
+    if let Some(backup) = &status.backup {
+        let by = backup
+            .store
+            .map(|store| format!(", continuous by {}", name(names, store)));
+        let (target, age) = (&backup.target, duration(backup.age_ms));
+        text += &format!("backup to {target}{}: ", by.unwrap_or_default());
+        text += &match backup.oldest_ms.zip(backup.newest_ms) {
+            Some((oldest, newest)) => format!(
+                "the newest restore point is {age} old ({}), the oldest is {}\n",
+                time_text(newest),
+                time_text(oldest)
+            ),
+            None => format!("no restore point after {age}\n"),
+        };
+        text.extend(
+            backup
+                .trouble
+                .iter()
+                .map(|why| format!("backup in trouble: {why}\n")),
+        );
+    }
+    for restore in &status.restores {
+        let how = if restore.is_standby {
+            "as a standby, at"
+        } else {
+            "for a restore to"
+        };
+        text += &format!(
+            "{} is closed {how} {} ({}); its process was heard {} ago\n",
+            restore.into,
+            time_text(restore.point_ms),
+            restore.what,
+            duration(restore.heard_ms_ago)
+        );
+    }
+    text
 }
 
 fn at_this_pace(left_ms: Option<u64>) -> String {
@@ -452,7 +499,7 @@ fn settings(settings: &[Setting]) -> String {
     table(header, &[], settings.iter().map(row))
 }
 
-fn table<const N: usize>(
+pub fn table<const N: usize>(
     header: [&str; N],
     right_aligned: &[usize],
     rows: impl Iterator<Item = [String; N]>,
@@ -492,7 +539,7 @@ fn bound(hex: &str, when_empty: &str) -> String {
     }
 }
 
-fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut value = count as f64;
     let mut unit = 0;
@@ -504,7 +551,7 @@ fn bytes(count: u64) -> String {
     format!("{value:.decimals$} {}", units[unit])
 }
 
-fn duration(millis: u64) -> String {
+pub fn duration(millis: u64) -> String {
     match millis {
         0..1_000 => format!("{millis} ms"),
         1_000..120_000 => format!("{:.1} s", millis as f64 / 1e3),
@@ -602,6 +649,8 @@ mod tests {
             cluster: "00ff".into(),
             cluster_version: 1,
             moves: None,
+            backup: None,
+            restores: Vec::new(),
             version_held_back: vec![crate::operator::wire::HeldBack {
                 store: 3,
                 why: "it has not been heard".into(),

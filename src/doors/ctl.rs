@@ -105,6 +105,7 @@ async fn carry_out(cluster: Cluster<'_>, command: CtlCommand) -> Result<String, 
         CtlCommand::SchedulerList => encode(cluster.schedulers().await),
 
         CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
+        CtlCommand::Promote => encode(cluster.promote().await),
 
         CtlCommand::ConfigList => encode(cluster.settings().await),
         CtlCommand::ConfigGet { name } => encode(cluster.setting(&name).await),

@@ -1,4 +1,5 @@
-//! This node's copy of the cluster's credentials: Redis's users, access keys. Redis's settings are kept with them.
+//! This node's copy of the cluster's credentials: Redis's users, access keys. Redis's settings are kept with them, and
+//! what restores have closed.
 //!
 //! The credentials are one record of range 1. Doors check requests against the copy, so no request waits for range 1.
 //! The node that changes the record [spreads](Credentials::spread) it before it answers. Each node also reads the record

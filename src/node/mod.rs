@@ -18,6 +18,7 @@ pub mod snapshots;
 
 pub mod placement;
 
+pub mod backups;
 pub mod calls;
 pub mod credentials;
 pub mod notices;

@@ -90,6 +90,19 @@ pub struct NodeOptions {
     pub snapshot_bytes_per_second: u64,
     /// Where traces go, and of how many requests; `None` = nothing is traced.
     pub trace: Option<TraceOptions>,
+    /// The continuous backup; `None` = this node never runs it.
+    pub backup: Option<BackupOptions>,
+}
+
+/// Where a continuous backup goes.
+#[derive(Clone, Debug)]
+pub struct BackupOptions {
+    /// A directory, or `s3://bucket/prefix`.
+    pub target: String,
+    /// How far back restores must reach.
+    pub keep: Duration,
+    /// The file with the keys; `None` = the archive is not encrypted.
+    pub key_file: Option<PathBuf>,
 }
 
 impl Default for NodeOptions {
@@ -143,6 +156,7 @@ impl Default for NodeOptions {
             snapshots_max: 2,
             snapshot_bytes_per_second: 256 << 20,
             trace: None,
+            backup: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
+use super::backups::Backups;
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::home;
@@ -205,6 +206,7 @@ pub async fn prepare(
     let credentials = Credentials::open(membership.path())?;
     let (hub, pubsub) = publish(&stores, &shared, &credentials)?;
     let running = Running {
+        backups: Backups::new(opened.closed, &credentials, mailbox.clone()),
         hub,
         credentials,
         has_own_keys: options.dynamo_credentials_file.is_some(),

@@ -1,5 +1,6 @@
 //! A store that is a member of a cluster: the parts that services and doors share.
 
+use super::backups::Backups;
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
@@ -58,6 +59,8 @@ pub struct Running {
     pub hub: Arc<Hub>,
     /// Users and keys.
     pub credentials: Arc<Credentials>,
+    /// Its part in backups and restores.
+    pub backups: Backups,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
     pub has_own_keys: bool,
     /// Pub/Sub messages of other nodes.

@@ -3,6 +3,7 @@
 //! The placement driver's leader sees most. Without a leader, a store shows what it knows itself: what it last
 //! heard of the placement driver, and its own connections.
 
+use super::backups::{backup_info, restore_infos};
 use super::failure::Failure;
 use super::forward::inspect;
 use super::groups::{leader_status, replica_status};
@@ -186,6 +187,7 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
     });
     let (stores, ranges) = (stores.collect(), ranges.collect());
     let mut overview = assemble(stores, ranges, &config);
+    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", state.cluster);
     overview.status.cluster_version = version::of(state).0;
     overview.status.version_held_back = leader
@@ -245,6 +247,7 @@ fn of_node(node: &Running) -> Overview {
         status: RangeStatus::default(),
     });
     let mut overview = assemble(stores, ranges.collect(), heard.config());
+    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", node.identity.cluster);
     overview.status.cluster_version = node.shared.cluster_version().0;
     overview.status.catalog_version = heard.catalog_version();
@@ -273,6 +276,8 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Over
             catalog_version: 0,
             placement_leader: None,
             moves: None,
+            backup: None,
+            restores: Vec::new(),
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
             ranges_under_replicated: ranges

@@ -7,7 +7,7 @@
 //!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version.
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
 //!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
-//!   changes that were decided by a version of the catalog.
+//!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
 //!
 //! A [`Failure`] says why something was not done, and what would help.
 
@@ -17,6 +17,7 @@ pub mod wire;
 pub mod forward;
 
 pub mod access_keys;
+pub mod backups;
 pub mod catalog;
 pub mod groups;
 pub mod look;

@@ -152,6 +152,8 @@ pub enum CtlCommand {
     },
     /// → `null`
     UserResetDefault,
+    /// Has a standby open. → [`Promotion`]
+    Promote,
     /// → [`Setting`]
     ConfigSet {
         /// As listed by `ConfigList`.
@@ -193,6 +195,7 @@ impl CtlCommand {
             | Self::PlacementAdd { .. }
             | Self::PlacementRemove { .. }
             | Self::UserResetDefault
+            | Self::Promote
             | Self::OperatorCancel { .. }
             | Self::ConfigSet { .. } => true,
         }
@@ -272,8 +275,55 @@ pub struct Status {
     /// `None` = no replica is being copied.
     #[serde(default)]
     pub moves: Option<MovesInfo>,
+    /// `None` = there never was a backup.
+    #[serde(default)]
+    pub backup: Option<BackupInfo>,
+    /// Those that are under way.
+    #[serde(default)]
+    pub restores: Vec<RestoreInfo>,
     /// By id. A removed store is left out after ten minutes.
     pub stores: Vec<StoreInfo>,
+}
+
+/// The archive with the newest restore point. Times are milliseconds since the Unix epoch.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupInfo {
+    /// A directory or a URL.
+    pub target: String,
+    /// The store that runs the continuous backup; `None` = there are only single backups.
+    pub store: Option<u64>,
+    /// The oldest restore point; `None` = the first backup is not complete.
+    pub oldest_ms: Option<u64>,
+    /// The newest one that is stored.
+    pub newest_ms: Option<u64>,
+    /// Since that point, or since the first backup began.
+    pub age_ms: u64,
+    /// Why the continuous backup does not do all of its work.
+    pub trouble: Option<String>,
+}
+
+/// A restore that is under way.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct RestoreInfo {
+    /// What is closed to clients: `cluster`, `database N`, or `table ID`.
+    pub into: String,
+    /// What is restored, for people.
+    pub what: String,
+    /// The restore point that is loaded, in milliseconds since the Unix epoch.
+    pub point_ms: u64,
+    /// It follows its archive until it is promoted.
+    pub is_standby: bool,
+    /// Since its process last noted its progress.
+    pub heard_ms_ago: u64,
+}
+
+/// How far the promotion of a standby is.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Promotion {
+    /// The cluster is open.
+    pub done: bool,
+    /// For people; empty when done.
+    pub waits_for: String,
 }
 
 /// How far the copying of replicas between stores is.

@@ -9,10 +9,12 @@
 use super::doors::Doors;
 use super::ports::OpenPorts;
 use super::security;
+use crate::backup::continuous::{self, Continuous};
 use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
+use crate::node::backups;
 use crate::node::credentials::Credentials;
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::membership::{Addresses, Membership};
@@ -81,6 +83,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     let book = Arc::new(book);
     super::audit::keep(&options)?;
     let password = super::password::required(&options)?;
+    let backup = options.backup.as_ref().map(Continuous::new).transpose()?;
     let remote = has_remote_members(&options, &data, &book);
     let mut ports = OpenPorts::open(&options, access.tls.clone(), remote).await?;
     security::warn_if_open(&options, &ports)?;
@@ -133,9 +136,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         let config = super::doors::redis_config(&options, replies_bytes);
         doors.open_redis(listener, &node, &site, places, config, password);
     }
-    background.spawn(forever(dynamo::background_jobs(node.clone())));
-    background.spawn(forever(Credentials::run(node.clone())));
-    background.spawn(forever(sweep::run(node.clone())));
+    start_background_work(&node, backup, &mut background)?;
     announce(&node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
@@ -158,6 +159,23 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     }
     end(&node, worker).await?;
     outcome
+}
+
+/// Starts what a member does besides serving.
+fn start_background_work(
+    node: &Arc<Running>,
+    backup: Option<Arc<Continuous>>,
+    background: &mut JoinSet<anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    background.spawn(forever(dynamo::background_jobs(node.clone())));
+    background.spawn(forever(Credentials::run(node.clone())));
+    background.spawn(forever(sweep::run(node.clone())));
+    background.spawn(forever(backups::run(node.clone())));
+    match backup {
+        Some(backup) => backup.start(node)?,
+        None => drop(background.spawn(forever(continuous::resign(node.clone())))),
+    }
+    Ok(())
 }
 
 /// Locks the data directory, if it belongs to the node that `options` describe, and reads the address book.

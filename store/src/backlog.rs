@@ -76,6 +76,15 @@ impl Backlog {
         (index >= self.after).then_some(*term)
     }
 
+    /// A copy that knows the terms, for another thread.
+    pub fn terms(&self) -> Backlog {
+        Backlog {
+            after: self.after,
+            terms: self.terms.clone(),
+            ..Backlog::default()
+        }
+    }
+
     /// Entries from `index` up to `end`, of `bytes_max` bytes, if they are lent. Otherwise notes that raft wants them.
     pub fn request(
         &self,

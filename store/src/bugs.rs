@@ -102,10 +102,42 @@ pub enum Bug {
     ForgottenIsAbsent,
     /// A memtable of the write buffer reaches the engine in two batches.
     MemtableInHalves,
+    /// A cut takes the applied index of a leader that has applied no entry of its term.
+    CutBeforeFirstEntry,
+    /// A cut believes whoever says that it leads.
+    CutWithoutQuorum,
+    /// A cut leaves out the ranges that have no leader.
+    CutWithGap,
+    /// A cut counts a store whose hold has ended before the release.
+    HoldNotConfirmed,
+    /// A step has pages that were read after its cut.
+    PageAfterCut,
+    /// A replica serves a page that is older than the last cut.
+    PageTooOld,
+    /// A step forgets the chunks of a large write that began before its first cut.
+    EntriesFromApplied,
+    /// Chunks go to the archive before the last one has come.
+    ChunksPassedEarly,
+    /// Cleared spans stay in the archive.
+    ClearNotPassed,
+    /// A step ignores what an absorbed range has written.
+    MergeWithoutHole,
+    /// A cut is a restore point although a range could not be followed.
+    PointWithHoles,
+    /// A restore point lacks the new values in the locks of committed transactions.
+    LocksNotSettled,
+    /// A restore point has the new values of a transaction that is not prepared everywhere.
+    UnpreparedSettled,
+    /// A tailer that goes on behind another one knows no earlier locks.
+    LocksNotReadAgain,
+    /// A tailer goes on although another one has written its object.
+    LostRaceIgnored,
+    /// Retention removes the base of the oldest restore points that it keeps.
+    BaseRemovedEarly,
 }
 
 impl Bug {
-    /// All bugs.
+    /// All bugs, except [those of backups](Self::OF_BACKUPS).
     pub const ALL: [Bug; 47] = [
         Bug::ReplyBeforeCommit,
         Bug::ReplyBeforeSync,
@@ -176,6 +208,26 @@ impl Bug {
         Bug::LaneNotBroken,
     ];
 
+    /// Those that only backups can show. Most lie in the crate `rangekv-backup`.
+    pub const OF_BACKUPS: [Bug; 16] = [
+        Bug::CutBeforeFirstEntry,
+        Bug::CutWithoutQuorum,
+        Bug::CutWithGap,
+        Bug::HoldNotConfirmed,
+        Bug::PageAfterCut,
+        Bug::PageTooOld,
+        Bug::EntriesFromApplied,
+        Bug::ChunksPassedEarly,
+        Bug::ClearNotPassed,
+        Bug::MergeWithoutHole,
+        Bug::PointWithHoles,
+        Bug::LocksNotSettled,
+        Bug::UnpreparedSettled,
+        Bug::LocksNotReadAgain,
+        Bug::LostRaceIgnored,
+        Bug::BaseRemovedEarly,
+    ];
+
     /// The name in snake case, as the simulation's `--bug` takes it.
     pub fn name(self) -> &'static str {
         match self {
@@ -226,6 +278,22 @@ impl Bug {
             Bug::AbsentWithoutRefusal => "absent_without_refusal",
             Bug::ForgottenIsAbsent => "forgotten_is_absent",
             Bug::MemtableInHalves => "memtable_in_halves",
+            Bug::CutBeforeFirstEntry => "cut_before_first_entry",
+            Bug::CutWithoutQuorum => "cut_without_quorum",
+            Bug::CutWithGap => "cut_with_gap",
+            Bug::HoldNotConfirmed => "hold_not_confirmed",
+            Bug::PageAfterCut => "page_after_cut",
+            Bug::PageTooOld => "page_too_old",
+            Bug::EntriesFromApplied => "entries_from_applied",
+            Bug::ChunksPassedEarly => "chunks_passed_early",
+            Bug::ClearNotPassed => "clear_not_passed",
+            Bug::MergeWithoutHole => "merge_without_hole",
+            Bug::PointWithHoles => "point_with_holes",
+            Bug::LocksNotSettled => "locks_not_settled",
+            Bug::UnpreparedSettled => "unprepared_settled",
+            Bug::LocksNotReadAgain => "locks_not_read_again",
+            Bug::LostRaceIgnored => "lost_race_ignored",
+            Bug::BaseRemovedEarly => "base_removed_early",
         }
     }
 }

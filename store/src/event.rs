@@ -9,6 +9,7 @@ use crate::replica::slow::{Evaluated, SlowEvaluation};
 use crate::replica::txn::Orphan;
 use crate::trace::{Election, Traced};
 use crate::wire::Envelope;
+use crate::worker::Worker;
 use bytes::Bytes;
 use rangekv_model::eval::Visitor;
 use rangekv_model::memory::Guard;
@@ -102,7 +103,12 @@ pub enum Event {
     Installed(Installed),
     /// So many bytes of the log may be kept for replicas that were away.
     KeepLog(u64),
+    /// Somebody looks at the whole store between two rounds. The worker stands still until the function returns.
+    Inspect(Inspection),
 }
+
+/// See [`Event::Inspect`].
+pub type Inspection = Box<dyn FnOnce(&Worker) + Send>;
 
 /// Work of a round for another thread.
 pub enum Offloaded {

@@ -272,6 +272,12 @@ impl GroupStorage {
         all.take_while(move |entry| entry.index > index)
     }
 
+    /// The entries in memory from `index` on.
+    pub fn entries_from(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        let before = index.saturating_sub(self.truncated_index + 1);
+        self.entries.iter().skip(before as usize)
+    }
+
     /// Bytes of the entries in memory that follow `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.entries_after(index).map(entry_bytes).sum()

@@ -2,7 +2,7 @@
 //! and restart; in the end every acknowledged write is read back.
 //!
 //! The tests, by what happens to the nodes: [`starting`], [`crashing`](faults::crashing), [`pausing`](faults::pausing), [`broken_links`](faults::broken_links), [`long`](faults::long), [`bank`](faults::bank),
-//! [`limping`](faults::limping), [`drill`](faults::drill), [`reshaping`], [`placing`], [`steering`], [`recovering`], [`power`](faults::power), [`memory`](faults::memory), [`full_disk`](faults::full_disk),
+//! [`limping`](faults::limping), [`drill`](faults::drill), [`reshaping`], [`placing`], [`steering`], [`recovering`], [`backups`], [`power`](faults::power), [`memory`](faults::memory), [`full_disk`](faults::full_disk),
 //! [`clocks`](faults::clocks), [`logging`]. By interface:
 //! [`grpc`](interfaces::grpc), [`dynamo`](interfaces::dynamo), [`vault`](interfaces::vault), [`pubsub`](interfaces::pubsub), [`redis`](interfaces::redis), [`functions`](interfaces::functions), [`users`](interfaces::users), [`events`](interfaces::events), [`sdk`](interfaces::sdk), [`kv`](interfaces::kv), [`web_pages`](interfaces::web_pages). [`status`](interfaces::status) tests
 //! status over HTTP, [`traces`](interfaces::traces) the spans that a [`collector`] receives, and [`security`](interfaces::security) TLS and roles. [`acceptance`] types
@@ -32,6 +32,8 @@ mod gathering;
 mod steering;
 
 mod recovering;
+
+mod backups;
 
 mod acceptance;
 

@@ -1,4 +1,4 @@
-"""Nodes and clients for the scripts here. Each is run as `SCRIPT BINARY`, in an empty directory."""
+"""Nodes and clients for the scripts here and in tests/backup. Each is run as `SCRIPT BINARY`, in an empty directory."""
 
 import configparser
 import contextlib
@@ -159,7 +159,7 @@ def run(check):
     except BaseException:
         for log in sorted(Path().glob("*.log")):
             print(f"──── {log}\n{log.read_text()[-2000:]}")
-        diagnostics.keep(f"security {Path(sys.argv[0]).stem}", [node.describe() for node in NODES])
+        diagnostics.keep(f"{Path(sys.argv[0]).parent.name} {Path(sys.argv[0]).stem}", [node.describe() for node in NODES])
         raise
     finally:
         for node in NODES:

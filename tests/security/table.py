@@ -57,7 +57,8 @@ class Caller:
     def passes(self, error):
         if self.is_foreign() and error.code == "UNAVAILABLE":
             return False
-        assert error.code != "UNIMPLEMENTED", error
+        # An empty request to the service for backups is of no known kind.
+        assert error.code != "UNIMPLEMENTED" or "a newer version" in str(error), error
         return error.code not in ("UNAUTHENTICATED", "PERMISSION_DENIED")
 
     def grpc(self, method, message=b""):
@@ -231,7 +232,7 @@ def check():
     rangekv("cert create-node foreign n1")
     rangekv("cert create-client certs client --role client")
     both = {}
-    for name, role in ("kv", "kv"), ("reader", "reader"), ("operator", "operator"), ("thief", "operator"):
+    for name, role in ("kv", "kv"), ("reader", "reader"), ("backup", "backup"), ("operator", "operator"), ("thief", "operator"):
         rangekv(f"cert create-client certs {name} --role {role}")
         rangekv(f"cert create-token certs {name} --role {role}")
         both[name] = [Caller(f"certs/client.{name}"), Caller(token=secret(f"token.{role}.{name}"))]

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The crates of this workspace that each crate may depend on. Only the doors and the binary know Redis or DynamoDB, so a
+/// The crates of this workspace that each crate may depend on. Only the doors, backups and the binary know Redis or DynamoDB, so a
 /// change to a command rebuilds neither the engine nor the other model.
 const EDGES: &[(&str, &[&str])] = &[
     ("proto", &[]),
@@ -30,6 +30,17 @@ const EDGES: &[(&str, &[&str])] = &[
         "router/dynamo",
         &["proto", "model", "model/dynamo", "router"],
     ),
+    (
+        "backup",
+        &[
+            "proto",
+            "model",
+            "model/redis",
+            "model/dynamo",
+            "store",
+            "pd",
+        ],
+    ),
     ("bench", &["proto", "model"]),
     ("tests/tidy", &[]),
     ("tests/protocol", &[]),
@@ -42,6 +53,7 @@ const MODULES: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "backup",
             "ctl",
             "start",
             "node",
@@ -66,8 +78,11 @@ const MODULES: &[(&str, &[&str])] = &[
     ),
     (
         "start",
-        &["doors", "node", "trace", "terminal", "pages", "secure"],
+        &[
+            "backup", "doors", "node", "trace", "terminal", "pages", "secure",
+        ],
     ),
+    ("backup", &["ctl", "node", "terminal", "clock"]),
     (
         "doors",
         &[
@@ -102,6 +117,7 @@ const PURE: &[(&str, &[&str])] = &[
     ("router/src", &[]),
     ("router/redis/src", &["server"]),
     ("router/dynamo/src", &[]),
+    ("backup/src", &[]),
 ];
 
 /// Names that pure modules may not use. clippy.toml does the same for clocks and randomness.
@@ -405,7 +421,7 @@ fn rules_are_named_at_the_code_that_keeps_them() {
         }
     }
     let mut wrong = Vec::new();
-    for file in ["invariants.md", "transactions.md"] {
+    for file in ["invariants.md", "transactions.md", "backup.md"] {
         let text = read(&root().join("docs/design").join(file));
         let rules = rules_of(&text);
         assert!(!rules.is_empty(), "{file} has no rules");

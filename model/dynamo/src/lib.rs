@@ -10,6 +10,7 @@
 //! - `plan.rs`, `effects.rs`: what is written together with an item
 //! - `index.rs`: entries of secondary indexes
 //! - `stream.rs`: shards of streams
+//! - `restored.rs`: tables that come from backups
 //! - `expr/`: expressions
 //!
 //! The front door translates JSON and validates requests.
@@ -26,6 +27,7 @@ pub mod keys;
 pub mod number;
 pub mod plain;
 pub mod plan;
+pub mod restored;
 pub mod schema;
 pub mod stream;
 pub mod token;

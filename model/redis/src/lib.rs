@@ -25,6 +25,7 @@ pub mod acl;
 pub mod answer;
 pub mod blocking;
 mod call;
+pub mod closed;
 pub mod codec;
 pub mod error;
 pub mod events;

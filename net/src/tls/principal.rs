@@ -18,6 +18,8 @@ pub enum Role {
     Kv,
     /// Sees the state of the cluster, and no values.
     Reader,
+    /// Reads all data and all secrets, for a backup.
+    Backup,
     /// Changes the cluster.
     Operator,
     /// A node of the cluster.
@@ -25,10 +27,11 @@ pub enum Role {
 }
 
 impl Role {
-    const ALL: [Role; 5] = [
+    const ALL: [Role; 6] = [
         Role::Client,
         Role::Kv,
         Role::Reader,
+        Role::Backup,
         Role::Operator,
         Role::Store,
     ];
@@ -39,6 +42,7 @@ impl Role {
             Role::Client => "client",
             Role::Kv => "kv",
             Role::Reader => "reader",
+            Role::Backup => "backup",
             Role::Operator => "operator",
             Role::Store => "store",
         }
@@ -49,7 +53,9 @@ impl Role {
         match self {
             Role::Store => true,
             Role::Operator => other != Role::Store,
-            Role::Client | Role::Kv | Role::Reader => other == self || other == Role::Client,
+            Role::Client | Role::Kv | Role::Reader | Role::Backup => {
+                other == self || other == Role::Client
+            }
         }
     }
 }

@@ -349,7 +349,11 @@ impl Reference {
             Kind::CreateTable(_)
             | Kind::UpdateTable(_)
             | Kind::RemoveTable(_)
+            | Kind::RestoreTable(_)
             | Kind::ReadTables(_) => unreachable!("tables.rs has tests of its own"),
+            Kind::ReadBackupRecords(_) | Kind::WriteBackupRecord(_) => {
+                unreachable!("backups.rs has tests of its own")
+            }
             Kind::NoteTransactions(_) => unreachable!("hints.rs has tests of its own"),
             Kind::ReadCredentials(_) | Kind::WriteCredentials(_) => {
                 unreachable!("credentials.rs has tests of its own")

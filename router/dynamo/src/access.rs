@@ -4,7 +4,9 @@
 //! - Whatever no grant allows is denied. A request whose table is unclear needs a grant for all tables.
 //! - The check comes before the catalog is read. So a denial does not tell whether the table exists.
 //! - A batch of items or a transaction is denied as a whole. Only the statements of a PartiQL batch are denied one by one.
+//! - A restore needs its action on both tables: whoever may read the new one can read the old one.
 
+use super::api::backups;
 use super::error::{DynamoError, Exception};
 use super::request::{table_of_arn, Parameters};
 use super::streams::api::{parse_arn, table_of_iterator};
@@ -16,13 +18,15 @@ use std::sync::{Arc, OnceLock};
 type Result<T> = std::result::Result<T, DynamoError>;
 
 /// The groups of actions. Each has DescribeTable, because libraries call it before they use a table.
-const GROUPS: [(&str, &str); 3] = [
-    ("read", "BatchGetItem ConditionCheckItem DescribeContinuousBackups DescribeStream DescribeTable DescribeTimeToLive \
-         GetItem GetRecords GetShardIterator ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
+const GROUPS: [(&str, &str); 4] = [
+    ("read", "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeStream DescribeTable DescribeTimeToLive \
+         GetItem GetRecords GetShardIterator ListBackups ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
     ("write", "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
          PutItem UpdateItem"),
     ("manage", "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
-         ListTagsOfResource TagResource UntagResource UpdateTable UpdateTimeToLive"),
+         ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive"),
+    ("backup", "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeTable ListBackups \
+         RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups"),
 ];
 
 /// The members of an entry of `TransactItems`, and their actions.
@@ -191,6 +195,18 @@ impl Access {
                 }
                 Ok(())
             }
+            "RestoreTableFromBackup" => {
+                check(operation, table_of_backup(request)?, None)?;
+                check(operation, request.text("TargetTableName")?, None)
+            }
+            "RestoreTableToPointInTime" => {
+                check(
+                    operation,
+                    request.text(backups::source_parameter(request))?,
+                    None,
+                )?;
+                check(operation, request.text("TargetTableName")?, None)
+            }
             _ => check(operation, table_of(operation, request)?.as_deref(), None),
         }
     }
@@ -237,7 +253,14 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
         | "DescribeTimeToLive"
         | "UpdateTimeToLive"
         | "DescribeContinuousBackups"
+        | "UpdateContinuousBackups"
+        | "CreateBackup"
+        | "ListBackups"
         | "ListStreams" => "TableName",
+        "RestoreTableFromBackup" | "RestoreTableToPointInTime" => "TargetTableName",
+        "DescribeBackup" | "DeleteBackup" => {
+            return Ok(table_of_backup(request)?.map(str::to_owned))
+        }
         "TagResource" | "UntagResource" | "ListTagsOfResource" => "ResourceArn",
         "DescribeStream" | "GetShardIterator" => {
             let arn = request.text("StreamArn")?.map(parse_arn).transpose()?;
@@ -252,4 +275,9 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
     Ok(request
         .text(parameter)?
         .map(|text| table_of_arn(text).to_owned()))
+}
+
+fn table_of_backup<'a>(request: &Parameters<'a>) -> Result<Option<&'a str>> {
+    let arn = request.text("BackupArn")?.map(backups::parse_arn);
+    Ok(arn.transpose()?.map(|(table, _)| table))
 }

@@ -4,6 +4,7 @@
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{Command, Reply};
+use rangekv_proto::backup::{StoredPoints, TableBackup};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, RangeId};
@@ -86,6 +87,33 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Items and bytes under `id`, as last counted. That is the id of `table`, or of one of its indexes.
     fn table_size(&self, table: &TableRecord, id: u32) -> (u64, u64);
+
+    /// The restore points that the continuous backup has stored; `None` = the cluster has no such backup.
+    fn stored_points(
+        &self,
+    ) -> impl Future<Output = Result<Option<StoredPoints>, DynamoError>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Has the continuous backup store a restore point with all writes so far. Returns its time, ms since the Unix epoch, or
+    /// `None` as above.
+    fn restore_point(&self) -> impl Future<Output = Result<Option<u64>, DynamoError>> + Send {
+        async { Ok(None) }
+    }
+
+    /// The backups of all tables, by id.
+    fn table_backups(&self) -> impl Future<Output = Result<Vec<TableBackup>, DynamoError>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
+    /// Writes the record of a table's backup, if it is still `old`. Returns whether it is `new` afterwards.
+    fn replace_table_backup(
+        &self,
+        _old: Option<&TableBackup>,
+        _new: &TableBackup,
+    ) -> impl Future<Output = Result<bool, DynamoError>> + Send {
+        async { Ok(false) }
+    }
 
     /// Waits between two steps of [upkeep](super::upkeep), so that clients have their turn.
     fn pause(&self) -> impl Future<Output = ()> + Send;

@@ -28,6 +28,20 @@ pub enum Exception {
     ResourceNotFound,
     /// The same, for an operation about backups.
     TableNotFound,
+    /// The table into which a restore is to go exists.
+    TableAlreadyExists,
+    /// The table of a backup is being made or deleted.
+    TableInUse,
+    /// No such backup.
+    BackupNotFound,
+    /// A restore needs the backup.
+    BackupInUse,
+    /// The cluster has no continuous backup.
+    ContinuousBackupsUnavailable,
+    /// The table has no point-in-time recovery.
+    PointInTimeRecoveryUnavailable,
+    /// The table can't be restored to that time.
+    InvalidRestoreTime,
     /// The table exists, or is being made or deleted.
     ResourceInUse,
     /// The table has too many indexes, or too many that change.
@@ -78,6 +92,21 @@ impl Exception {
                 "com.amazonaws.dynamodb.v20120810#ResourceNotFoundException"
             }
             Exception::TableNotFound => "com.amazonaws.dynamodb.v20120810#TableNotFoundException",
+            Exception::TableAlreadyExists => {
+                "com.amazonaws.dynamodb.v20120810#TableAlreadyExistsException"
+            }
+            Exception::TableInUse => "com.amazonaws.dynamodb.v20120810#TableInUseException",
+            Exception::BackupNotFound => "com.amazonaws.dynamodb.v20120810#BackupNotFoundException",
+            Exception::BackupInUse => "com.amazonaws.dynamodb.v20120810#BackupInUseException",
+            Exception::ContinuousBackupsUnavailable => {
+                "com.amazonaws.dynamodb.v20120810#ContinuousBackupsUnavailableException"
+            }
+            Exception::PointInTimeRecoveryUnavailable => {
+                "com.amazonaws.dynamodb.v20120810#PointInTimeRecoveryUnavailableException"
+            }
+            Exception::InvalidRestoreTime => {
+                "com.amazonaws.dynamodb.v20120810#InvalidRestoreTimeException"
+            }
             Exception::ResourceInUse => "com.amazonaws.dynamodb.v20120810#ResourceInUseException",
             Exception::LimitExceeded => "com.amazonaws.dynamodb.v20120810#LimitExceededException",
             Exception::ExpiredIterator => {
@@ -125,6 +154,13 @@ impl Exception {
         "ValidationException",
         "ResourceNotFoundException",
         "TableNotFoundException",
+        "TableAlreadyExistsException",
+        "TableInUseException",
+        "BackupNotFoundException",
+        "BackupInUseException",
+        "ContinuousBackupsUnavailableException",
+        "PointInTimeRecoveryUnavailableException",
+        "InvalidRestoreTimeException",
         "ResourceInUseException",
         "LimitExceededException",
         "ExpiredIteratorException",

@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
-//! `transact`, `tables` and `tags` are the operations, and `partiql` translates statements into them. [`access`]
+//! `transact`, `tables`, `tags` and `backups` are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
 //! `plain` is a fast path for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
@@ -31,6 +31,7 @@ pub mod streams;
 pub mod table;
 pub mod upkeep;
 
+use api::backups;
 use api::batch;
 use api::items;
 use api::pages;
@@ -44,6 +45,7 @@ pub(crate) use rangekv_model_dynamo::expr::Kind;
 use request::Parameters;
 use serde_json::Value as Json;
 
+pub use api::backups::needs as needs_backup;
 pub use api::transact::{Memory, BESIDE_FOR_MS};
 pub use cross_range::Items;
 
@@ -65,13 +67,16 @@ pub struct Caller {
 }
 
 /// The operations, by name.
-pub const OPERATIONS: [&str; 30] = [
+pub const OPERATIONS: [&str; 37] = [
     "BatchExecuteStatement",
     "BatchGetItem",
     "BatchWriteItem",
+    "CreateBackup",
     "CreateTable",
+    "DeleteBackup",
     "DeleteItem",
     "DeleteTable",
+    "DescribeBackup",
     "DescribeContinuousBackups",
     "DescribeEndpoints",
     "DescribeLimits",
@@ -83,16 +88,20 @@ pub const OPERATIONS: [&str; 30] = [
     "GetItem",
     "GetRecords",
     "GetShardIterator",
+    "ListBackups",
     "ListStreams",
     "ListTables",
     "ListTagsOfResource",
     "PutItem",
     "Query",
+    "RestoreTableFromBackup",
+    "RestoreTableToPointInTime",
     "Scan",
     "TagResource",
     "TransactGetItems",
     "TransactWriteItems",
     "UntagResource",
+    "UpdateContinuousBackups",
     "UpdateItem",
     "UpdateTable",
     "UpdateTimeToLive",
@@ -179,7 +188,14 @@ async fn answer_other<B: Backend>(
         "ListTagsOfResource" => tags::list(backend, request).await,
         "UpdateTimeToLive" => tables::update_ttl(backend, request).await,
         "DescribeTimeToLive" => tables::describe_ttl(backend, request).await,
-        "DescribeContinuousBackups" => tables::describe_backups(backend, request).await,
+        "CreateBackup" => backups::create(backend, caller, request).await,
+        "DescribeBackup" => backups::describe_backup(backend, caller, request).await,
+        "ListBackups" => backups::list(backend, caller, request).await,
+        "DeleteBackup" => backups::delete(backend, caller, request).await,
+        "RestoreTableFromBackup" => backups::restore_backup(backend, caller, request).await,
+        "DescribeContinuousBackups" => backups::describe_recovery(backend, request).await,
+        "UpdateContinuousBackups" => backups::update_recovery(backend, request).await,
+        "RestoreTableToPointInTime" => backups::restore_time(backend, caller, request).await,
         "ListStreams" => streams::api::list(backend, caller, request).await,
         "DescribeStream" => streams::api::describe(backend, caller, request).await,
         "GetShardIterator" => streams::api::iterator(backend, request).await,

@@ -4,9 +4,7 @@ use super::error::{DynamoError, Exception};
 use super::request::Parameters;
 
 /// Features, and their operations.
-const OPERATIONS: [(&str, &str); 8] = [
-    ("backups of tables", "CreateBackup DeleteBackup DescribeBackup ListBackups RestoreTableFromBackup"),
-    ("continuous backups", "RestoreTableToPointInTime UpdateContinuousBackups"),
+const OPERATIONS: [(&str, &str); 6] = [
     ("resource policies; `rangekv ctl key` gives permissions to access keys", "DeleteResourcePolicy GetResourcePolicy PutResourcePolicy"),
     ("Contributor Insights", "DescribeContributorInsights ListContributorInsights UpdateContributorInsights"),
     ("global tables", "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \

@@ -2,8 +2,9 @@
 
 use super::error::{DynamoError, Exception};
 use super::{indexes, streams};
-use crate::api::throughput;
+use crate::api::{backups, throughput};
 use rangekv_model_dynamo::command::Table;
+use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::plan::Plan;
 use rangekv_model_dynamo::schema::{check_key_sizes, KeyAttribute, KeySchema, KeyType, EMPTY_KEY};
 use rangekv_model_dynamo::value::{Item, Value};
@@ -54,6 +55,14 @@ pub fn plan(record: &TableRecord) -> Result<Plan> {
     })
 }
 
+/// The table's key, and its complete indexes. The error says what is wrong with the record.
+pub fn layout(record: &TableRecord) -> std::result::Result<(KeySchema, Vec<Index>), String> {
+    let table = model(record).map_err(|error| error.message)?;
+    let mut indexes = plan(record).map_err(|error| error.message)?.indexes;
+    indexes.retain(|index| !index.is_filling);
+    Ok((table.schema, indexes))
+}
+
 /// Whether all ranges of the table have the [`plan`] of this record.
 pub fn is_published(record: &TableRecord) -> bool {
     record.published_version == record.plan_version
@@ -78,7 +87,12 @@ pub(super) fn name(record: &TableRecord) -> &str {
 
 /// The table's ARN.
 pub fn arn(record: &TableRecord, region: &str) -> String {
-    format!("arn:aws:dynamodb:{region}:{ACCOUNT}:table/{}", name(record))
+    arn_of_name(name(record), region)
+}
+
+/// The ARN of the table with this name.
+pub(super) fn arn_of_name(name: &str, region: &str) -> String {
+    format!("arn:aws:dynamodb:{region}:{ACCOUNT}:table/{name}")
 }
 
 /// `TableDescription`. `size` gives the items and bytes under the id of the table or of an index.
@@ -119,6 +133,9 @@ pub fn describe(record: &TableRecord, region: &str, size: impl Fn(u32) -> (u64, 
     }
     if !record.table_class.is_empty() {
         description["TableClassSummary"] = json!({ "TableClass": record.table_class });
+    }
+    if let Some(restore) = &record.restore {
+        description["RestoreSummary"] = backups::summary(restore, region);
     }
     let provisioned = (!record.on_demand).then_some((record.read_units, record.write_units));
     throughput::describe(

@@ -224,7 +224,8 @@ pub(super) async fn forget<B: Backend>(backend: &B, record: &TableRecord) -> Res
     backend.change(remove).await?.map(drop).map_err(refused)
 }
 
-async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
+/// Removes all records under the id of a table or an index. Returns how many it has seen go.
+pub async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
     let span = keys::table_start(table)..keys::table_end(table);
     remove(backend, span, false, |_| Command::Drop {
         table,

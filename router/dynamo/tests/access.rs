@@ -42,10 +42,15 @@ fn every_operation_needs_a_grant_for_its_own_table() {
             "DescribeStream" | "GetShardIterator" => {
                 ("StreamArn", json!(format!("{ARN}/stream/1")))
             }
+            "DescribeBackup" | "DeleteBackup" | "RestoreTableFromBackup" => {
+                ("BackupArn", json!(format!("{ARN}/backup/1")))
+            }
+            "RestoreTableToPointInTime" => ("SourceTableArn", json!(ARN)),
             "GetRecords" => ("ShardIterator", json!("tab/1/0/0/0")),
             _ => ("TableName", json!(ARN)),
         };
         request[parameter] = value;
+        request["TargetTableName"] = "tab2".into();
         let denied = |grants| is_denied(&c, grants, operation, &request);
         assert!(
             denied("") && denied("all:other all:tab2 all:ar* all:tab/index/one"),

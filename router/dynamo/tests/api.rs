@@ -6,10 +6,10 @@ use serde_json::json;
 #[test]
 fn missing_features_are_refused_by_name() {
     let c = Cluster::with_table();
-    let error = c.failed("CreateBackup", json!({ "TableName": "tab" }));
+    let error = c.failed("SearchVectors", json!({ "TableName": "tab" }));
     assert_eq!(
         error["message"],
-        "CreateBackup is not supported: RangeKV has no backups of tables"
+        "SearchVectors is not supported: RangeKV has no vector indexes"
     );
     for parameter in [
         "ResourcePolicy",
@@ -159,22 +159,6 @@ fn a_key_that_does_not_fit_cancels_a_transaction_in_its_place() {
         );
     }
     assert_eq!(c.ok("Scan", json!({ "TableName": "tab" }))["Count"], 0);
-}
-
-#[test]
-fn continuous_backups_are_described_as_off_and_stay_off() {
-    let c = Cluster::with_table();
-    let describe = |table| c.ask("DescribeContinuousBackups", json!({ "TableName": table }));
-    let on = json!({ "TableName": "tab", "PointInTimeRecoverySpecification": { "PointInTimeRecoveryEnabled": true } });
-    assert_eq!(
-        c.refused("UpdateContinuousBackups", on).0,
-        "UnknownOperationException"
-    );
-    assert_eq!(
-        describe("tab").unwrap()["ContinuousBackupsDescription"]["ContinuousBackupsStatus"],
-        "DISABLED"
-    );
-    assert_eq!(describe("absent").unwrap_err().0, "TableNotFoundException");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_pd::state::{encode, PlacementModel};
+use rangekv_proto::backup::{StoredPoints, TableBackup};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
 use rangekv_proto::*;
@@ -48,6 +49,9 @@ pub struct Cluster {
     /// How many commands were sent to single ranges.
     pub commands: Mutex<u32>,
     pub cross_range_items: CrossRangeItems,
+    /// The restore points of the continuous backup, if there is one.
+    pub points: Mutex<Option<StoredPoints>>,
+    pub backups: Mutex<BTreeMap<String, TableBackup>>,
 }
 
 /// When clusters begin, in milliseconds since the Unix epoch.
@@ -327,6 +331,35 @@ impl Backend for Cluster {
         } else {
             Err(reply.error)
         })
+    }
+
+    async fn stored_points(&self) -> Result<Option<StoredPoints>, DynamoError> {
+        Ok(self.points.lock().clone())
+    }
+
+    /// It takes a second.
+    async fn restore_point(&self) -> Result<Option<u64>, DynamoError> {
+        Ok(self.points.lock().as_mut().map(|points| {
+            *self.elapsed_ms.lock() += 1_000;
+            points.newest_ms = self.now_ms();
+            points.newest_ms
+        }))
+    }
+
+    async fn table_backups(&self) -> Result<Vec<TableBackup>, DynamoError> {
+        Ok(self.backups.lock().values().cloned().collect())
+    }
+
+    async fn replace_table_backup(
+        &self,
+        old: Option<&TableBackup>,
+        new: &TableBackup,
+    ) -> Result<bool, DynamoError> {
+        let mut all = self.backups.lock();
+        if all.get(&new.id) == old {
+            all.insert(new.id.clone(), new.clone());
+        }
+        Ok(all.get(&new.id) == Some(new))
     }
 
     async fn pause(&self) {}

@@ -1,6 +1,7 @@
 //! Random and broken requests. None may cause a panic, each error must be one that DynamoDB
 //! documents and the client's own fault, and what was stored must stay readable.
 
+use super::backups::recovery;
 use super::cluster::{create, Cluster};
 use futures::executor::block_on;
 use proptest::prelude::*;
@@ -43,6 +44,7 @@ fn requests() -> Vec<(&'static str, Json)> {
         },
     });
     let arn = "arn:aws:dynamodb:eu-north-1:000000000000:table/tab";
+    let backup = format!("{arn}/backup/01700000001000-00000000");
     vec![
         ("PutItem", conditional),
         ("UpdateItem", update.clone()),
@@ -187,6 +189,25 @@ fn requests() -> Vec<(&'static str, Json)> {
             json!({ "TableName": "tab", "TimeToLiveSpecification": { "AttributeName": "ttl", "Enabled": true } }),
         ),
         ("DescribeTimeToLive", json!({ "TableName": "tab" })),
+        (
+            "CreateBackup",
+            json!({ "TableName": "tab", "BackupName": "second" }),
+        ),
+        ("DescribeBackup", json!({ "BackupArn": backup })),
+        ("DeleteBackup", json!({ "BackupArn": backup })),
+        (
+            "ListBackups",
+            json!({ "TableName": "tab", "Limit": 1, "TimeRangeLowerBound": 1.5, "ExclusiveStartBackupArn": backup }),
+        ),
+        (
+            "RestoreTableFromBackup",
+            json!({ "BackupArn": backup, "TargetTableName": "new", "GlobalSecondaryIndexOverride": [] }),
+        ),
+        ("UpdateContinuousBackups", recovery("tab", true)),
+        (
+            "RestoreTableToPointInTime",
+            json!({ "SourceTableArn": arn, "TargetTableName": "new", "RestoreDateTime": 1_700_000_002.5 }),
+        ),
         ("DescribeContinuousBackups", json!({ "TableName": "tab" })),
         (
             "ExecuteStatement",
@@ -491,6 +512,12 @@ fn with_item() -> Cluster {
         .expect("an object")
         .retain(|name, _| matches!(&**name, "TableName" | "Item"));
     c.ok(operation, put);
+    *c.points.lock() = Some(Default::default());
+    c.ok(
+        "CreateBackup",
+        json!({ "TableName": "tab", "BackupName": "first" }),
+    );
+    c.ok("UpdateContinuousBackups", recovery("tab", true));
     c
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod api;
+mod backups;
 mod cluster;
 mod cross_range;
 mod fuzz;

@@ -6,11 +6,16 @@ use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::request::Parameters;
 use std::net::SocketAddr;
 
-const CHANGES: [&str; 6] = [
+const CHANGES: [&str; 11] = [
+    "CreateBackup",
     "CreateTable",
+    "DeleteBackup",
     "DeleteTable",
+    "RestoreTableFromBackup",
+    "RestoreTableToPointInTime",
     "TagResource",
     "UntagResource",
+    "UpdateContinuousBackups",
     "UpdateTable",
     "UpdateTimeToLive",
 ];

@@ -15,13 +15,16 @@
 use super::catalog::FRESH;
 use super::ranges::Ranges;
 use crate::node::running::Running;
+use crate::operator::Cluster;
+use rangekv_backup::restore::table::is_left_over;
 use rangekv_model_dynamo::command::Command;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::token::WINDOW_MS;
+use rangekv_proto::backup::{order, Restore, SetRestore};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
-use rangekv_router_dynamo::error::DynamoError;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{streams, table, upkeep, BESIDE_FOR_MS};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -208,6 +211,15 @@ pub async fn run(node: Arc<Running>) {
             }
         };
         background_jobs.look(&ranges, &tables, &turns);
+        for (name, restore) in ranges.node.backups.closed.restores() {
+            if is_left_over(&restore, &tables, ranges.now_ms()) {
+                report(
+                    &name,
+                    "ending an abandoned restore",
+                    end_restore(&ranges, &name, restore, &tables).await,
+                );
+            }
+        }
         if swept.elapsed() >= SWEEP_EVERY {
             swept = Instant::now();
             let what = "forgetting old transactions";
@@ -226,6 +238,32 @@ fn report(table: &str, what: &str, done: Result<u64, DynamoError>) {
         Ok(records) => tracing::info!(table, records, "{what}"),
         Err(error) => tracing::warn!(table, error = error.message, "{what} failed"),
     }
+}
+
+/// Removes the record of a table's restore. If the table is deleted, it first removes what was loaded behind the deletion.
+async fn end_restore(
+    ranges: &Ranges,
+    name: &str,
+    restore: Restore,
+    tables: &[TableRecord],
+) -> Result<u64, DynamoError> {
+    let (ids, mut removed) = (restore.scope.unwrap_or_default().tables, 0);
+    if !tables
+        .iter()
+        .any(|table| ids.contains(&table.id) && !table.deleting)
+    {
+        for id in ids {
+            removed += upkeep::drop_records(ranges, id).await?;
+        }
+    }
+    let end = order::Kind::SetRestore(SetRestore {
+        name: name.to_owned(),
+        expected: restore.owner,
+        restore: None,
+    });
+    let ended = Cluster::of(&ranges.node).restore(end).await;
+    ended.map_err(|failure| DynamoError::new(Exception::Internal, failure.to_string()))?;
+    Ok(removed)
 }
 
 /// Removes the records of tokens that no longer count.

@@ -4,6 +4,7 @@ use super::catalog::Catalog;
 use super::count::Counts;
 use super::memory_budget;
 use crate::clock;
+use crate::node::backups;
 use crate::node::calls::Target;
 use crate::node::memory::request;
 use crate::node::running::Running;
@@ -11,6 +12,7 @@ use crate::node::transactions;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_model_dynamo::command::{Ended, Reply};
+use rangekv_proto::backup::{StoredPoints, TableBackup};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
@@ -110,6 +112,27 @@ impl Backend for Ranges {
 
     fn table_size(&self, table: &TableRecord, id: u32) -> (u64, u64) {
         self.counts.of(self, table, id)
+    }
+
+    async fn stored_points(&self) -> Result<Option<StoredPoints>, DynamoError> {
+        let status = backups::read_status(&self.node).await?;
+        Ok(status.continuous.and_then(|backup| backup.points))
+    }
+
+    async fn restore_point(&self) -> Result<Option<u64>, DynamoError> {
+        Ok(backups::restore_point(&self.node).await?)
+    }
+
+    async fn table_backups(&self) -> Result<Vec<TableBackup>, DynamoError> {
+        Ok(backups::table_backups(&self.node).await?)
+    }
+
+    async fn replace_table_backup(
+        &self,
+        old: Option<&TableBackup>,
+        new: &TableBackup,
+    ) -> Result<bool, DynamoError> {
+        Ok(backups::replace_table_backup(&self.node.calls, old, Some(new)).await?)
     }
 
     async fn pause(&self) {

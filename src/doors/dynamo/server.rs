@@ -51,6 +51,10 @@ impl Door {
     /// The cluster, once this store is a member of one.
     fn ranges(&self) -> Result<&Ranges, DynamoError> {
         match self.node.get() {
+            Some(node) if node.backups.closed.has_cluster() => {
+                let why = "RangeKV is restoring the dataset from a backup";
+                Err(DynamoError::new(Exception::Unavailable, why))
+            }
             Some(node) => Ok(self.ranges.get_or_init(|| Ranges::new(node.clone()))),
             None if self.membership.identity().is_some() => {
                 let why = format!("{} is starting", self.membership.name());

@@ -46,6 +46,8 @@ fn method(service: &str, name: &str) -> Method {
         )
         | ("RaftAdmin", "Leader" | "GetConfiguration" | "Configuration") => For(Role::Reader),
         ("RaftAdmin", "VerifyLeader" | "Barrier" | "Await" | "Forget") => For(Role::Operator),
+        ("rangekv.backup.Backup", "Ask") => For(Role::Backup),
+        ("rangekv.backup.Backup", "Change") => For(Role::Operator),
         ("RaftAdmin", "AddVoter") => Order(show::<AddVoterRequest>),
         ("RaftAdmin", "AddLearner") => Order(show::<AddLearnerRequest>),
         ("RaftAdmin", "AddNonvoter") => Order(show::<AddNonvoterRequest>),

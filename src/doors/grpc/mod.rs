@@ -2,8 +2,9 @@
 //!
 //! [`stores`] is for other stores. Operators have [`raft_admin`], for one Raft group at a time, and
 //! [`distribution`], for the table of all ranges; proto/proto/{raft_admin,distribution}.proto describe each
-//! call. The services convert, and call [`crate::operator`].
+//! call. [`backup`] is for backups and restores. The services convert, and call [`crate::operator`].
 
+mod backup;
 pub mod distribution;
 mod memory_budget;
 pub mod port;

@@ -1,6 +1,7 @@
 //! The gRPC port: services for stores and operators, health and reflection. Links of other stores come to the
 //! same port.
 
+use crate::doors::grpc::backup::BackupService;
 use crate::doors::grpc::distribution;
 use crate::doors::grpc::guard::guarded;
 use crate::doors::grpc::memory_budget::{bounded, Connections};
@@ -16,6 +17,7 @@ use rangekv_net::gate::{Gate, Visitor};
 use rangekv_net::stream::Stream;
 use rangekv_proto::admin::distribution_server::DistributionServer;
 use rangekv_proto::admin::raft_admin_server::RaftAdminServer;
+use rangekv_proto::backup::backup_server::BackupServer;
 use rangekv_proto::internal::internal_server::InternalServer;
 use rangekv_proto::FILE_DESCRIPTOR_SET;
 use std::sync::Arc;
@@ -76,7 +78,11 @@ pub async fn serve(
     let internal = InternalServer::new(service)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
+    let backup = BackupServer::new(BackupService(here.clone()))
+        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(usize::MAX);
     let routes = Routes::new(internal)
+        .add_service(backup)
         .add_service(RaftAdminServer::new(Groups::new(here.clone())))
         .add_service(DistributionServer::new(
             distribution::DistributionService::new(here),

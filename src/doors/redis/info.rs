@@ -1,6 +1,7 @@
 //! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
 use crate::doors::redis::node_requests::{self, Responder};
+use crate::node::backups;
 use crate::node::running::Running;
 use crate::procfs;
 use bytes::Bytes;
@@ -44,6 +45,33 @@ impl Node for NodeInfo {
             expired: counters.expired.get(),
             expired_fields: counters.expired_fields.get(),
         })
+    }
+
+    fn restore_point_ms(&self) -> u64 {
+        self.node
+            .backups
+            .status()
+            .newest()
+            .map_or(0, |points| points.newest_ms)
+    }
+
+    fn ask_for_restore_point(&self) -> bool {
+        let (node, has_backup) = (
+            self.node.clone(),
+            self.node.backups.status().continuous.is_some(),
+        );
+        if has_backup {
+            self.runtime.spawn(async move {
+                if let Err(error) = backups::restore_point(&node).await {
+                    tracing::warn!(%error, "BGSAVE has failed");
+                }
+            });
+        }
+        has_backup
+    }
+
+    fn is_loading(&self) -> bool {
+        self.node.backups.closed.has_cluster()
     }
 
     fn has_memory_for(&self, bytes: usize) -> bool {

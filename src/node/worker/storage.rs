@@ -4,9 +4,10 @@ use crate::clock;
 use crate::node::identity::membership::Membership;
 use crate::node::memory::Budget;
 use anyhow::Context;
+use rangekv_backup::closed::{Closed, GuardedRedis};
+use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_model_redis::RedisModel;
 use rangekv_pd::bootstrap::preferred_leader;
 use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId, StoreId};
@@ -35,6 +36,8 @@ pub struct Opened {
     pub shared: Arc<StoreShared>,
     /// The data models.
     pub evaluators: Evaluators,
+    /// What they heed of restores. Nothing is closed yet.
+    pub closed: Arc<Closed>,
     /// Identifies this process to other stores.
     pub boot_id: u64,
     /// It has made its first ranges just now.
@@ -59,13 +62,15 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let engine = with_write_buffer(RocksEngine::open(&state, &config)?)?;
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
+    let closed = Arc::<Closed>::default();
     let evaluators = Evaluators::new([
         (
             EvaluatorId::PLACEMENT,
             Arc::new(PlacementModel) as Arc<dyn Evaluator>,
         ),
-        (EvaluatorId::REDIS, Arc::new(RedisModel)),
+        (EvaluatorId::REDIS, Arc::new(GuardedRedis(closed.clone()))),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
+        (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
     ]);
     let shared = Arc::new(StoreShared::default());
     shared.raise_cluster_version(membership.versions().cluster);
@@ -114,6 +119,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         engine,
         shared,
         evaluators,
+        closed,
         boot_id,
         is_new: !initial.is_empty(),
     })

@@ -76,6 +76,10 @@ pub async fn run(node: Arc<Running>) {
     let mut swept: BTreeMap<RangeId, Swept> = BTreeMap::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+        // Leaders would refuse its pages (closed-while-loading).
+        if node.backups.closed.has_database() {
+            continue;
+        }
         let me = node.identity.store_id();
         let routes = node.shared.routes();
         let led: Vec<(RangeDescriptor, u64)> = routes

@@ -168,7 +168,7 @@ impl Family {
     }
 
     /// A histogram without labels.
-    pub(super) fn histogram(
+    pub fn histogram(
         name: &'static str,
         help: &'static str,
         unit: Unit,

@@ -7,6 +7,7 @@
 
 use super::{Ctx, Replica};
 use crate::backlog::Wanted;
+use crate::engine::StateEngine;
 use crate::event::{Now, Offloaded};
 use crate::log::{RaftLog, ReadWork, SharedLog};
 use crate::meta;
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 /// Bytes of entries that one read returns.
-const READ_BYTES: u64 = 1 << 20;
+pub(crate) const READ_BYTES: u64 = 1 << 20;
 
 /// Entries of this size are sent even if the range is smaller.
 const BACKLOG_MIN: u64 = 32 << 20;
@@ -87,7 +88,7 @@ impl Replica {
                 continue;
             }
             let index = wanted.index;
-            let started = self.start_reading(ctx, &mut **log.lock(), index);
+            let started = self.start_reading(&**ctx.engine, &mut **log.lock(), index);
             match started {
                 Ok(work) => {
                     ctx.metrics.backlog_reads.increment();
@@ -127,17 +128,17 @@ impl Replica {
         is_time
     }
 
-    /// An error says why the replica gets a snapshot.
-    fn start_reading(
+    /// Begins to read collected entries from `index` on. An error says why the range's records must be copied instead.
+    pub(crate) fn start_reading(
         &self,
-        ctx: &Ctx<'_>,
+        engine: &dyn StateEngine,
         log: &mut dyn RaftLog,
         index: u64,
     ) -> Result<ReadWork, String> {
         let missed = log.bytes_from(self.range, index);
         if let Some(descriptor) = self.descriptor.as_ref().filter(|_| missed > BACKLOG_MIN) {
             let (start, end) = meta::spans(descriptor).data;
-            let held = ctx.engine.approximate_size(&start, &end);
+            let held = engine.approximate_size(&start, &end);
             if missed > held.max(BACKLOG_MIN) {
                 return Err(format!(
                     "it missed {missed} bytes, and the range has {held}"

@@ -507,7 +507,7 @@ impl Replica {
     }
 
     /// The applied state that the engine stores: replay starts there after a crash (one-batch).
-    pub(super) fn replayed_from(&self) -> Applied {
+    pub(crate) fn replayed_from(&self) -> Applied {
         self.before_chunks().unwrap_or(self.applied)
     }
 }

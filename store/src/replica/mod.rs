@@ -146,7 +146,7 @@ pub struct Lead {
     /// The term in which this replica leads.
     pub term: u64,
     /// An entry of this term is applied (own-entry-first, E1).
-    has_own_entry: bool,
+    pub(crate) has_own_entry: bool,
     /// The range's locks are known as well (table-equals-span): evaluation and leases may begin.
     pub ready: bool,
     /// A lease that begins when the replica is ready counts from this time, monotonic ns; 0 = there is none.

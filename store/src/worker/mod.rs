@@ -9,13 +9,14 @@
 //!
 //! Files: `lifecycle` (messages, creation and destruction of replicas), `merge`, `recovery`,
 //! `collect` (log collection), `measure`, `quiesce` (quiescence of groups, liveness of stores), `assignments` (helpers on
-//! other threads).
+//! other threads), `backup` (what a backup asks).
 //!
 //! Invariants: a store has at most one replica per range id, ever (one-replica-per-range, I14).
 //! Initialised ranges are disjoint (ranges-never-overlap, I2). A range runs only if its descriptor
 //! is in the state engine (descriptor-before-start, I6).
 
 mod assignments;
+mod backup;
 mod collect;
 mod lifecycle;
 mod measure;
@@ -349,6 +350,7 @@ impl Worker {
             }
             Event::KeepLog(bytes) => self.log.lock().keep_collected(bytes),
             Event::Drain => self.leave(now),
+            Event::Inspect(look) => look(self),
         }
     }
 

@@ -91,7 +91,7 @@ fn redis_rs_logs_in_over_tls() {
     assert_eq!(shop.get_int("cart:1").unwrap(), Some(3));
 }
 
-/// Runs a script of tests/security.
+/// Runs a script that starts its own nodes. Its path begins at tests/security.
 pub fn check(script: &str) {
     let turn = Cluster::new(0);
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/security");

@@ -81,13 +81,25 @@ pub fn of_queues() -> Vec<&'static str> {
     Vec::new()
 }
 
+/// Names of the bugs in this build that only runs with a backup can find.
+pub fn of_backups() -> Vec<&'static str> {
+    #[cfg(feature = "planted-bugs")]
+    return rangekv_store::bugs::Bug::OF_BACKUPS
+        .map(|bug| bug.name())
+        .into();
+    #[cfg(not(feature = "planted-bugs"))]
+    Vec::new()
+}
+
 /// Plants one bug in this thread, or with `None` removes it. The error lists the known bugs.
 pub fn plant(name: Option<&str>) -> Result<(), String> {
     #[cfg(feature = "planted-bugs")]
     let is_special = name.is_some_and(|name| {
         OF_ITEMS.contains(&name)
             || OF_TABLES.contains(&name)
-            || [of_transactions(), of_queues()].concat().contains(&name)
+            || [of_transactions(), of_queues(), of_backups()]
+                .concat()
+                .contains(&name)
     });
     #[cfg(not(feature = "planted-bugs"))]
     let is_special = false;
@@ -109,7 +121,8 @@ pub fn plant(name: Option<&str>) -> Result<(), String> {
             })
         });
         let called = |bug: &str| name == Some(bug);
-        store::set(store::Bug::ALL.into_iter().find(|b| called(b.name())));
+        let mut of_stores = store::Bug::ALL.into_iter().chain(store::Bug::OF_BACKUPS);
+        store::set(of_stores.find(|b| called(b.name())));
         router::set(router::Bug::ALL.into_iter().find(|b| called(b.name())));
     }
     Ok(())

@@ -8,6 +8,7 @@
 //! hash.
 
 use crate::admin::{Admin, Led};
+use crate::backups::{BackupEvent, Backups};
 use crate::checker::refusals::Refusals;
 use crate::checks::{Changed, Checks};
 use crate::client::Client;
@@ -138,6 +139,8 @@ pub(crate) enum Event {
     Flushed { node: usize },
     /// The next piece of a snapshot arrives.
     Snapshot { id: u64 },
+    /// Something happens for the backup.
+    Backup(BackupEvent),
     /// A fault begins or ends.
     Trouble(crate::nemesis::Trouble),
     /// The regular repair after the faults have ended.
@@ -237,6 +240,16 @@ pub struct Counts {
     pub heartbeats: u64,
     /// Orders of the placement driver that were passed to replicas.
     pub orders: u64,
+    /// Restore points that were judged,
+    pub points: u64,
+    /// and their bases.
+    pub bases: u64,
+    /// Steps of tailers that have made a hole.
+    pub holes: u64,
+    /// Tailers that have stopped because another one was faster.
+    pub lost_races: u64,
+    /// Objects that retention has removed.
+    pub removed_objects: u64,
 }
 
 /// See the module's documentation.
@@ -260,6 +273,7 @@ pub struct Cluster {
     pub(crate) scan_names: BTreeSet<Bytes>,
     pub(crate) workload: Workload,
     pub(crate) tables: Option<crate::tables::Tables>,
+    pub(crate) backups: Option<Backups>,
     pub(crate) admin: Admin,
     /// Ids that range 1 has handed out.
     pub(crate) ids_given: BTreeSet<u64>,
@@ -388,6 +402,7 @@ impl Cluster {
             clients,
             workload,
             tables: None,
+            backups: None,
             admin: Admin::new(stream(seed, "admin"), FIRST_ALLOCATED_ID),
             ids_given: BTreeSet::new(),
             draining: None,
@@ -605,6 +620,7 @@ impl Cluster {
             }
             Event::Snapshot { id } => self.snapshot(id)?,
             Event::Trouble(trouble) => self.trouble(trouble)?,
+            Event::Backup(event) => self.backup_event(event),
             Event::Ending => self.repair(),
         }
         Ok(())
@@ -707,6 +723,7 @@ fn event_node(event: &Event) -> Option<usize> {
         | Event::Request { node, .. }
         | Event::Validate { node, .. }
         | Event::Doorbell { node, .. }
+        | Event::Backup(BackupEvent::Question { node, .. })
         | Event::Look { node, .. } => Some(*node),
         Event::Response {
             caller: Caller::Door(call),

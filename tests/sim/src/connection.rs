@@ -52,7 +52,7 @@ pub enum Expected {
     One(OpId),
     /// This text, or an error.
     Word(&'static str),
-    /// The value of a watched counter.
+    /// The value of a watched key.
     Seen(OpId),
     /// The reply to an `EXEC`.
     Transaction(Transaction),
@@ -398,7 +398,7 @@ impl Cluster {
     }
 
     /// Removes all keys, those that are no longer in use included. Each range is emptied at a moment of its own.
-    fn remove_all(&mut self, c: usize) {
+    pub(crate) fn remove_all(&mut self, c: usize) {
         self.workload.flushes -= 1;
         let names: Vec<Bytes> = self
             .workload

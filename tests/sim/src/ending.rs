@@ -43,6 +43,7 @@ impl Cluster {
         self.end_tables()?;
         let deadline = healed_at + WELL_WITHIN + (self.schedule.now() - stopped_at);
         self.run_until_well(deadline)?;
+        self.end_backups()?;
         self.read_everything(deadline)?;
         let through_doors = self.schedule.now() + 30 * SEC;
         self.read_through_doors(through_doors)?;
@@ -55,6 +56,7 @@ impl Cluster {
         let clients: Vec<_> = self.clients.iter().map(|c| c.names.clone()).collect();
         clients.iter().for_each(|names| self.count_found(names));
         self.judge_states()?;
+        self.judge_backups()?;
         if let Some(cross_range) = &self.workload.cross_range {
             cross_range.judge()?;
         }

@@ -9,7 +9,7 @@
 //! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
-//!   the clients with the stores. `tables` is a DynamoDB table with indexes.
+//!   the clients with the stores. `tables` is a DynamoDB table with indexes, and `backups` a continuous backup.
 //! - [`placement`] is the placement driver. [`versions`] simulates rolling upgrades. [`admin`] changes ranges, too.
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
@@ -21,6 +21,7 @@
 //! Threads, sockets and RocksDB are left out. Tests with real processes cover them.
 
 pub mod admin;
+mod backups;
 pub mod bugs;
 pub mod checker;
 pub mod checks;

@@ -59,6 +59,9 @@ struct Args {
     /// Let clients use a DynamoDB table and its stream while indexes are added, filled and removed.
     #[arg(long, conflicts_with_all = ["items", "cross_range", "queues"])]
     tables: bool,
+    /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
+    #[arg(long)]
+    backup: bool,
     /// Switch off a class of faults; may be repeated.
     #[arg(long)]
     without: Vec<Class>,
@@ -87,6 +90,7 @@ impl Args {
             cross_range: self.cross_range,
             queues: self.queues,
             tables: self.tables,
+            backup: self.backup,
             without: self.without.clone(),
             duration: self.millis.map(|ms| ms * 1_000_000),
             trace: self.trace,

@@ -4,6 +4,7 @@
 //! the product's shell (mailbox, syncs, connections) and works in virtual time. While a sync is in progress, arriving
 //! events wait.
 
+use crate::backups::Serving;
 use crate::door::Front;
 use crate::placement::Placement;
 use crate::workloads::items::Items;
@@ -112,6 +113,8 @@ pub struct Process {
     pub front: Front,
     /// The process's part of the placement driver.
     pub placement: Placement,
+    /// Its part in a backup.
+    pub(crate) serving: Serving,
 }
 
 /// See the module's documentation.
@@ -303,6 +306,7 @@ impl Node {
             reads: BTreeMap::new(),
             front,
             placement: Placement::new(self.store),
+            serving: Serving::default(),
         });
         Ok(())
     }
@@ -463,6 +467,27 @@ impl Process {
             self.syncing = true;
             must_sync
         })
+    }
+
+    /// Has the worker take all replicas back from its helpers, as it does before an [`Event::Inspect`].
+    pub fn take_back(&mut self, now: Now) -> Ran<()> {
+        guarded(|| {
+            let mut events = vec![Event::Inspect(Box::new(|_| {}))];
+            let now = self.worker.sort(now, &mut events);
+            events
+                .into_iter()
+                .for_each(|event| self.worker.handle(now, event));
+        })
+    }
+
+    /// The worker.
+    pub fn worker(&self) -> &Worker {
+        &self.worker
+    }
+
+    /// The records, with all that the process has applied.
+    pub fn state(&self) -> &dyn View {
+        &*self.state
     }
 
     /// The helpers that have got work since the last call.

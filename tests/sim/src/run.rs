@@ -22,6 +22,8 @@ pub struct Run {
     pub queues: bool,
     /// Clients use a DynamoDB table with indexes.
     pub tables: bool,
+    /// A continuous backup runs beside the clients.
+    pub backup: bool,
     /// Classes of faults that are off, whatever the seed draws.
     pub without: Vec<Class>,
     /// The faults end after this time, unless the seed ends them sooner.
@@ -39,6 +41,7 @@ impl Run {
             cross_range: false,
             queues: false,
             tables: false,
+            backup: false,
             without: Vec::new(),
             duration: None,
             trace: false,
@@ -77,10 +80,24 @@ impl Run {
         }
     }
 
+    /// The run of `seed` with a backup, and with clients of one of four kinds.
+    pub fn of_backups(seed: u64) -> Run {
+        let run = match seed % 8 {
+            0..3 => Run::of(seed),
+            3..6 => Run::of_cross_range(seed),
+            6 => Run::of_tables(seed),
+            _ => Run::of_items(seed),
+        };
+        Run {
+            backup: true,
+            ..run
+        }
+    }
+
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
-        if self.cross_range || self.queues || self.tables {
+        if self.cross_range || self.queues || self.tables || self.backup {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
@@ -107,6 +124,9 @@ impl Run {
         }
         if self.tables {
             command += " --tables";
+        }
+        if self.backup {
+            command += " --backup";
         }
         for class in &self.without {
             command += &format!(" --without {class}");
@@ -186,6 +206,9 @@ pub fn run(run: &Run) -> Report {
         let cluster = cluster.insert(new);
         if run.tables {
             cluster.begin_tables();
+        }
+        if run.backup {
+            cluster.begin_backups();
         }
         cluster.run()
     }));

@@ -84,6 +84,10 @@ impl Cluster {
         }
         process.round_at = None;
         process.pacer.waited(now / 1_000, process.called_at / 1_000);
+        if !self.serve_backup(node)? {
+            return Ok(());
+        }
+        let process = self.nodes[node].process();
         let mut out = Outbox::default();
         let must_sync = match process.begin(clock, &mut out) {
             Ran::Done(must_sync) => must_sync,

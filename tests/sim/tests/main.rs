@@ -238,6 +238,30 @@ fn a_hundred_seeds_of_tables() {
     ]);
 }
 
+/// Each restore point is a state that the cluster had between the first hold of its cut and the first release.
+#[test]
+fn eighty_seeds_of_backups() {
+    let sum = sums(80, Run::of_backups);
+    at_least(&[
+        ("restore points", sum(|r| r.counts.points), 2_000),
+        ("bases", sum(|r| r.counts.bases), 150),
+        ("holes", sum(|r| r.counts.holes), 30),
+        ("lost races", sum(|r| r.counts.lost_races), 5),
+        ("removed objects", sum(|r| r.counts.removed_objects), 200),
+        ("crashes", sum(|r| r.counts.crashes), 50),
+        ("absorbed ranges", sum(|r| r.counts.absorbed), 20),
+    ]);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn two_thousand_seeds_of_backups() {
+    none_failed(
+        &run_all(1..2_001, |seed| run(&Run::of_backups(seed))),
+        Run::of_backups,
+    );
+}
+
 /// Each element and entry reaches one client, in order.
 #[test]
 fn a_hundred_seeds_of_queues() {
@@ -267,6 +291,7 @@ fn a_seed_does_the_same_each_time() {
         9.. => run(&Run::of_items(seed)),
         7.. => run(&Run::of_queues(seed)),
         6 => run(&Run::of_tables(seed)),
+        5 => run(&Run::of_backups(seed)),
         _ => run(&Run::of(seed)),
     };
     let (first, second) = (run_all(1..13, once), run_all(1..13, once));
@@ -346,7 +371,9 @@ fn no_leader_moves_if_all_stores_limp() {
 #[cfg(feature = "planted-bugs")]
 mod planted {
     use super::*;
-    use rangekv_sim::bugs::{names, of_queues, of_transactions, plant, OF_ITEMS, OF_TABLES};
+    use rangekv_sim::bugs::{
+        names, of_backups, of_queues, of_transactions, plant, OF_ITEMS, OF_TABLES,
+    };
 
     /// The first of 2,000 seeds that finds `bug`, and the failure.
     fn found_by(bug: &'static str, of: fn(u64) -> Run) -> Option<(u64, String)> {
@@ -399,6 +426,12 @@ mod planted {
     #[ignore = "long tier"]
     fn those_of_queues_are_found_there() {
         all_are_found(of_queues(), Run::of_queues);
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn those_of_backups_are_found_there() {
+        all_are_found(of_backups(), Run::of_backups);
     }
 
     #[test]

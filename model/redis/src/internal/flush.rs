@@ -28,10 +28,16 @@ const DENSE_SLOTS: u16 = 16;
 /// A database is cleared in spans if they have so many records on average.
 const SPAN_RECORDS: usize = 8;
 
+/// Whether a page with these arguments removes the keys of all databases.
+pub(crate) fn is_of_all(args: &[Bytes]) -> bool {
+    args.get(3)
+        .is_some_and(|option| option.eq_ignore_ascii_case(b"ALL"))
+}
+
 pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     let all = match call.args.get(3) {
         None => false,
-        Some(option) if option.eq_ignore_ascii_case(b"ALL") => true,
+        Some(_) if is_of_all(call.args) => true,
         Some(option) if option.eq_ignore_ascii_case(b"ONE") => false,
         Some(_) => return Err(CommandError::Syntax),
     };

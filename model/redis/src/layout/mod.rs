@@ -1,5 +1,6 @@
 //! How values are stored as records. Nothing here knows a command.
 
+pub mod check;
 pub mod collection;
 pub mod keys;
 pub mod meta;

@@ -67,7 +67,6 @@ pub enum Upkeep {
     /// `SYNC`, `PSYNC` and `REPLCONF`.
     Replicate,
     Role,
-    Save,
     SwapDb,
 }
 
@@ -136,6 +135,7 @@ pub enum NodeCommand {
     Debug,
     Function,
     Migrate,
+    Save,
     Shutdown,
     /// `WAIT` and `WAITAOF`.
     Wait,

@@ -1,5 +1,6 @@
 //! The operations of the API, a file for each family.
 
+pub(crate) mod backups;
 pub(crate) mod batch;
 pub(crate) mod items;
 pub(crate) mod items_read;

@@ -8,6 +8,7 @@ use crate::json;
 use crate::request::{check_table_name, constraint, missing, Parameters};
 use crate::table::{describe, table_not_found};
 use crate::{streams, upkeep, Caller};
+use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -64,14 +65,19 @@ pub async fn create<B: Backend>(
             let record = published(backend, record).await;
             Ok(json!({ "TableDescription": describe(&record, &caller.region, |_| (0, 0)) }))
         }
-        Err(why) if why.ends_with(" exists") => {
-            Err(in_use(format!("Table already exists: {name}")))
-        }
-        Err(why) => Err(DynamoError::new(
-            Exception::LimitExceeded,
-            format!("Subscriber limit exceeded: {why}"),
-        )),
+        Err(why) => Err(not_created(&why, name, Exception::ResourceInUse)),
     }
+}
+
+/// The error for a table that the catalog has refused to create. It is of the kind `exists` if the name is taken.
+pub(crate) fn not_created(why: &str, name: &str, exists: Exception) -> DynamoError {
+    if why.ends_with(" exists") {
+        return DynamoError::new(exists, format!("Table already exists: {name}"));
+    }
+    DynamoError::new(
+        Exception::LimitExceeded,
+        format!("Subscriber limit exceeded: {why}"),
+    )
 }
 
 pub(crate) fn in_use(why: String) -> DynamoError {
@@ -92,7 +98,12 @@ async fn published<B: Backend>(backend: &B, record: TableRecord) -> TableRecord 
     })
 }
 
-fn read_billing(request: &Parameters<'_>, record: &mut TableRecord, create: bool) -> Result<()> {
+/// Reads `BillingMode` and `ProvisionedThroughput`. `create`: the table has neither yet.
+pub(crate) fn read_billing(
+    request: &Parameters<'_>,
+    record: &mut TableRecord,
+    create: bool,
+) -> Result<()> {
     let throughput = request
         .get("ProvisionedThroughput")
         .map(Parameters::of)
@@ -242,6 +253,16 @@ fn check_not_deleting(record: &TableRecord) -> Result<()> {
     )))
 }
 
+fn check_not_loading(record: &TableRecord) -> Result<()> {
+    if !is_loading(record) {
+        return Ok(());
+    }
+    Err(in_use(format!(
+        "Attempt to change a resource which is still in use: Table is being restored: {}",
+        record.name
+    )))
+}
+
 /// UpdateTable.
 pub async fn update_table<B: Backend>(
     backend: &B,
@@ -258,6 +279,7 @@ pub async fn update_table<B: Backend>(
         || table_not_found(name),
         |record| {
             check_not_deleting(record)?;
+            check_not_loading(record)?;
             edit(&request, record, now_ms)
         },
     )
@@ -414,6 +436,7 @@ pub async fn update_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> Res
             .ok_or_else(|| missing("Enabled"))?,
     )?;
     change(backend, name, || table_not_found(name), |record| {
+        check_not_loading(record)?;
         let was = !record.ttl_attribute.is_empty();
         let why = match (was, enabled) {
             (true, true) => Some("TimeToLive is already enabled"),
@@ -444,21 +467,6 @@ pub async fn describe_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> R
         json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": record.ttl_attribute })
     };
     Ok(json!({ "TimeToLiveDescription": description }))
-}
-
-/// DescribeContinuousBackups. No table has any. Some libraries ask this before they use a table, and fail on a refusal.
-pub async fn describe_backups<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
-    let name = request.table_name()?;
-    if latest(backend, name).await?.is_none() {
-        return Err(DynamoError::new(
-            Exception::TableNotFound,
-            format!("Table not found: {name}"),
-        ));
-    }
-    Ok(json!({ "ContinuousBackupsDescription": {
-        "ContinuousBackupsStatus": "DISABLED",
-        "PointInTimeRecoveryDescription": { "PointInTimeRecoveryStatus": "DISABLED" },
-    } }))
 }
 
 // ---- What clients ask of the service

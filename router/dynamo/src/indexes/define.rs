@@ -7,6 +7,8 @@ use crate::api::throughput;
 use crate::error::{DynamoError, Exception};
 use crate::refused;
 use crate::request::{check_table_name, constraint, missing, Parameters};
+use rangekv_model_dynamo::restored::is_defined_as;
+use rangekv_model_dynamo::schema::KeyType;
 use rangekv_proto::internal::{Backfill, IndexRecord, KeyRecord, TableRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,6 +125,36 @@ pub fn update(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> 
     if record.plan_version > version + 1 || filled.count() > 1 {
         let why = "Subscriber limit exceeded: Only 1 online index can be created or deleted simultaneously per table";
         return Err(DynamoError::new(Exception::LimitExceeded, why));
+    }
+    Ok(())
+}
+
+/// Keeps only those indexes of a restored table that the request lists, of each kind for which it has a list. They take their
+/// throughput from there.
+pub fn choose(request: &Parameters<'_>, record: &mut TableRecord) -> Result<()> {
+    let source = record.clone();
+    let kinds = used_types(&source).into_iter();
+    let types: Types<'_> = kinds
+        .filter_map(|(name, kind)| Some((name, KeyType::named(kind)?.name())))
+        .collect();
+    for (parameter, local) in [
+        ("LocalSecondaryIndexes", true),
+        ("GlobalSecondaryIndexes", false),
+    ] {
+        let Some(chosen) = request.array(parameter)? else {
+            continue;
+        };
+        record.indexes.retain(|index| index.local != local);
+        for one in chosen {
+            let index = read_index(&Parameters::of(one)?, &types, local)?;
+            if !source.indexes.iter().any(|old| is_defined_as(&index, old)) {
+                let name = index.name;
+                return Err(invalid(format!(
+                    "Index {name} does not match an existing secondary index of the source table"
+                )));
+            }
+            add(record, index)?;
+        }
     }
     Ok(())
 }

@@ -145,6 +145,21 @@ pub trait Node: Send + Sync {
         ClusterVersion::CURRENT
     }
 
+    /// The time of the newest restore point that is stored, ms since the Unix epoch; 0 = there is none.
+    fn restore_point_ms(&self) -> u64 {
+        0
+    }
+
+    /// Has the continuous backup store a restore point soon. Returns false if the cluster has no such backup. Never blocks.
+    fn ask_for_restore_point(&self) -> bool {
+        false
+    }
+
+    /// Whether a restore has closed the whole cluster.
+    fn is_loading(&self) -> bool {
+        false
+    }
+
     /// Whether the process can take so many more bytes without running short of memory. May ask the system.
     fn has_memory_for(&self, _bytes: usize) -> bool {
         true

@@ -11,9 +11,8 @@ fn what_is_always_true_is_answered_at_once() {
     let mut world = world();
     for (command, expected) in [
         ("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"),
-        ("SAVE", "+OK\r\n"),
-        ("BGSAVE", "+Background saving started\r\n"),
-        ("LASTSAVE", ":1700000000\r\n"),
+        ("SAVE", "-ERR no cluster\r\n"),
+        ("LASTSAVE", ":0\r\n"),
         (
             "BGREWRITEAOF",
             "+Background append only file rewriting started\r\n",

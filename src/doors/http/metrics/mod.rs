@@ -5,6 +5,7 @@
 //! No family has a series per range or per key, so the number of series does not grow with the
 //! data. docs/METRICS.md is generated from the same families.
 
+mod backups;
 mod doors;
 mod json;
 mod placement;
@@ -21,6 +22,7 @@ pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
 use super::site::Site;
+use crate::operator::backups::backup_info;
 use rangekv_store::metrics::{Family, Kind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -39,6 +41,8 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
         families.extend(doors::families(&site));
         if let Some(node) = site.running() {
             families.extend(store::families(node));
+            let holds = &node.backups.holds.lengths;
+            families.extend(backups::of(backup_info(node).as_ref(), holds));
             families.extend(pubsub::of(&node.hub.figures()));
             families.extend(transactions::of(&node.transactions.metrics));
             families.extend(transactions::of_doubts(&node.transactions.names.metrics));

@@ -5,7 +5,7 @@ use rangekv_router_redis::metrics::{DoorMetrics, RESP_ERRORS};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::StateEngine;
-use rangekv_store::metrics::Metrics;
+use rangekv_store::metrics::{Histogram, Metrics};
 use std::time::Duration;
 
 /// Every metric that a store can have.
@@ -27,6 +27,10 @@ fn all() -> Vec<Family> {
     let mut families = process::families(Duration::from_secs(1));
     families.extend(doors::of(&[seen]));
     families.extend(store::of(&facts));
+    families.extend(backups::of(
+        Some(&Default::default()),
+        &Histogram::new(&[1]),
+    ));
     families.extend(pubsub::of(&Default::default()));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_doubts(&Default::default()));

@@ -87,6 +87,10 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
             Cluster::of(&node).change_credentials(edit).await
         }
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
+        NodeRequest::Save => match crate::node::backups::restore_point(&node).await {
+            Ok(_) => Ok(reply::ok()),
+            Err(error) => Err(Failure::Refused(error.to_string())),
+        },
         NodeRequest::Sleep { ms } => {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             return reply::ok();

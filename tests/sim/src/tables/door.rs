@@ -89,7 +89,12 @@ impl Door {
 
     /// The table's record as it is now.
     pub fn record(&self) -> TableRecord {
-        self.place(Kind::ReadTables(ReadTables {})).tables.remove(0)
+        self.records().remove(0)
+    }
+
+    /// All records of the catalog.
+    pub fn records(&self) -> Vec<TableRecord> {
+        self.place(Kind::ReadTables(ReadTables {})).tables
     }
 
     /// A random number below `bound`.

@@ -17,6 +17,7 @@ use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
 use rangekv_model::eval::{Evaluator, View};
 use rangekv_model_dynamo::{keys, DynamoModel};
+use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{RequestError, Response};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -32,6 +33,13 @@ pub(crate) struct Tables {
     notes: Rc<Notes>,
     /// Calls without an answer, by token.
     open: BTreeMap<u64, Sender<Response>>,
+}
+
+impl Tables {
+    /// The table's record, once clients can use the table.
+    pub(crate) fn usable_record(&self) -> Option<TableRecord> {
+        self.door.records().pop().filter(|record| !record.creating)
+    }
 }
 
 impl Cluster {

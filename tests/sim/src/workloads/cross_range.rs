@@ -515,6 +515,35 @@ impl Cluster {
         Ok(())
     }
 
+    /// Judges a state of all keys that `client` has seen between two positions. `read` gives the reply to a command there.
+    pub(crate) fn read_cross_range(
+        &mut self,
+        read: &dyn Fn(&[Bytes]) -> Bytes,
+        client: u32,
+        (began, ended): (u64, u64),
+    ) -> Result<(), String> {
+        let Some(cross_range) = &mut self.workload.cross_range else {
+            return Ok(());
+        };
+        let step = |(list, name): (usize, &Bytes)| {
+            let reply = read(&["LRANGE".into(), name.clone(), "0".into(), "-1".into()]);
+            Some(Step::Read(list as u8, Some(numbers(&reply)?)))
+        };
+        let steps: Option<_> = cross_range.lists.iter().enumerate().map(step).collect();
+        cross_range.history.push(Txn {
+            connection: client.into(),
+            is_ordered: true,
+            began,
+            ended,
+            outcome: Ended::Yes,
+            steps: steps.ok_or("a list can't be read")?,
+        });
+        let [accounts, equals] =
+            [&cross_range.accounts, &cross_range.equals].map(|keys| read(&with("MGET", keys)));
+        self.cross_range_replied(&Asked::Total, &accounts, ended)?;
+        self.cross_range_replied(&Asked::Equal, &equals, ended)
+    }
+
     /// Reads all lists and jobs through a connection, after the end of all others.
     pub(crate) fn read_lists(&mut self, c: usize) {
         let lists = self

@@ -5,6 +5,7 @@
 //!   an increment if `EXEC` succeeds, and no operation if `EXEC` returns nil. If `EXEC` misses a conflict, the
 //!   counter goes back, which no order of increments explains.
 //! - An increment and a read in one transaction see the same value.
+//! - Where clients remove all keys, a transaction reads a watched key again. If `EXEC` succeeds, it must see the same value.
 
 use super::workload::Kind;
 use crate::cluster::Cluster;
@@ -24,15 +25,19 @@ pub enum Transaction {
     Raised(OpId),
     /// `SET` of a watched counter to this value.
     Swapped(OpId, i64),
+    /// `GET` of a watched key, which had this value after the `WATCH`.
+    Unchanged(OpId, Reply),
 }
 
 /// A compare-and-set in progress.
 #[derive(Clone, Debug)]
 pub enum Swap {
     /// `WATCH` and `GET` were sent.
-    Asked(Bytes),
+    Asked(Bytes, Kind),
     /// The counter's value was received.
     Seen(Bytes, i64),
+    /// The value of another key was received.
+    Read(Bytes, Reply),
 }
 
 /// Whether the connections of this seed use transactions: one in four.
@@ -69,6 +74,15 @@ impl Cluster {
                 sends.push((Expected::Transaction(swapped), words("EXEC")));
                 sends
             }
+            Some(Swap::Read(key, seen)) => {
+                if self.workload.flushes > 0 && self.connections[c].rng.random_bool(0.2) {
+                    self.remove_all(c);
+                }
+                let mut sends = queue(vec![vec!["GET".into(), key.clone()]]);
+                let unchanged = Transaction::Unchanged(self.note_begin(c, &key, Op::Get), seen);
+                sends.push((Expected::Transaction(unchanged), words("EXEC")));
+                sends
+            }
             Some(asked) => {
                 // The reply to `GET` has not arrived yet. An `EXEC` now would end the `WATCH`.
                 self.connections[c].swap = Some(asked);
@@ -95,10 +109,12 @@ impl Cluster {
         let (kind, name) = (key.kind, key.name.clone());
         let read: Vec<Bytes> = vec!["GET".into(), name.clone()];
         let (mut sends, transaction) = match kind {
-            Kind::Counter if swaps => {
+            Kind::Counter | Kind::Cas
+                if swaps && (kind == Kind::Counter || self.workload.flushes > 0) =>
+            {
                 let watch = vec!["WATCH".into(), name.clone()];
                 let id = self.note_begin(c, &name, Op::Get);
-                self.connections[c].swap = Some(Swap::Asked(name));
+                self.connections[c].swap = Some(Swap::Asked(name, kind));
                 return Some(vec![
                     (Expected::Word("+OK"), watch),
                     (Expected::Seen(id), read),
@@ -126,7 +142,7 @@ impl Cluster {
         Some(sends)
     }
 
-    /// Processes the value of a watched counter.
+    /// Processes the value of a watched key.
     pub(crate) fn watched_is(
         &mut self,
         c: usize,
@@ -143,17 +159,15 @@ impl Cluster {
             }
             return Ok(());
         }
-        let seen = match &reply {
-            Some(Reply::Nil) => Some(0),
-            Some(Reply::Bulk(text)) => std::str::from_utf8(text).ok().and_then(|t| t.parse().ok()),
+        let nonsense = || format!("connection {c}: a watched key has a strange value: {id:?}");
+        let reply = reply.ok_or_else(nonsense)?;
+        self.connections[c].swap = match swap {
+            Some(Swap::Asked(key, Kind::Counter)) => {
+                Some(Swap::Seen(key, count(&reply).ok_or_else(nonsense)?))
+            }
+            Some(Swap::Asked(key, _)) => Some(Swap::Read(key, reply.clone())),
             _ => None,
         };
-        let (Some(reply), Some(seen)) = (reply, seen) else {
-            return Err(format!("connection {c}: a counter is no number: {id:?}"));
-        };
-        if let Some(Swap::Asked(key)) = swap {
-            self.connections[c].swap = Some(Swap::Seen(key, seen));
-        }
         self.history.end(id, Outcome::Replied { at, reply }, now);
         Ok(())
     }
@@ -167,8 +181,10 @@ impl Cluster {
         at: u64,
     ) -> Result<(), String> {
         let now = self.schedule.now();
-        let (Transaction::Pair(id) | Transaction::Raised(id) | Transaction::Swapped(id, _)) =
-            transaction;
+        let (Transaction::Pair(id)
+        | Transaction::Raised(id)
+        | Transaction::Swapped(id, _)
+        | Transaction::Unchanged(id, _)) = transaction;
         // The `WATCH` may have failed.
         let refused = reply.starts_with(b"-EXECABORT ");
         let nil = reply[..] == b"*-1\r\n"[..];
@@ -189,6 +205,15 @@ impl Cluster {
     }
 }
 
+/// The value of a counter.
+fn count(reply: &Reply) -> Option<i64> {
+    match reply {
+        Reply::Nil => Some(0),
+        Reply::Bulk(text) => std::str::from_utf8(text).ok()?.parse().ok(),
+        _ => None,
+    }
+}
+
 /// Converts the array in an `EXEC` reply to the reply of the recorded operation.
 fn said(transaction: &Transaction, reply: &Bytes) -> Option<Reply> {
     let elements = reply::array(reply)?;
@@ -202,6 +227,7 @@ fn said(transaction: &Transaction, reply: &Bytes) -> Option<Reply> {
             let seen = reply::bulk(seen)??;
             (seen == raised.to_string()).then_some(Reply::Int(raised))
         }
+        (Transaction::Unchanged(_, seen), [now]) => Reply::parse(now).filter(|now| now == seen),
         (Transaction::Swapped(_, to), [done]) if done[..] == b"+OK\r\n"[..] => {
             Some(Reply::Int(*to))
         }

@@ -75,6 +75,8 @@ pub enum NodeRequest {
     Settings(crate::settings::Change),
     /// Moves keys to another server.
     Migrate(Migration),
+    /// Waits for a restore point, if the cluster has a continuous backup.
+    Save,
     /// Answers after a time, in milliseconds.
     Sleep {
         /// How long.
@@ -177,6 +179,7 @@ impl Session {
             NodeCommand::Debug => debug::start(args, context.protocol),
             NodeCommand::Migrate => migrate::parse(args, context.db)
                 .map(|job| Start::Request(NodeRequest::Migrate(job))),
+            NodeCommand::Save => Ok(Start::Request(NodeRequest::Save)),
             NodeCommand::Shutdown => migrate::shutdown(args).map(Start::Request),
             // Earlier writes must have been answered.
             NodeCommand::Wait if !self.may_start(command, WaitsFor::AllCalls) => {

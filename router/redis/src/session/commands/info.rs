@@ -182,10 +182,15 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
             ("maxmemory_policy", "noeviction".into()),
         ]),
         "persistence" => {
-            let mut all = lines(PERSISTENCE.map(|(name, value)| (name, value.into())));
-            // As `LASTSAVE`.
-            let now = door.node.unix_micros() / 1_000_000;
-            all.extend(lines([("rdb_last_save_time", now.to_string())]));
+            let mut all = lines([
+                ("loading", u8::from(door.node.is_loading()).to_string()),
+                // As `LASTSAVE`.
+                (
+                    "rdb_last_save_time",
+                    (door.node.restore_point_ms() / 1_000).to_string(),
+                ),
+            ]);
+            all.extend(lines(PERSISTENCE.map(|(name, value)| (name, value.into()))));
             all
         }
         "stats" => stats(door),
@@ -208,10 +213,9 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
     }
 }
 
-/// A node that answers has loaded its data. A write is synced on a majority before it is answered, a failed sync ends
+/// A write is synced on a majority before it is answered, a failed sync ends
 /// the process, and no data is saved or rewritten besides.
-const PERSISTENCE: [(&str, &str); 8] = [
-    ("loading", "0"),
+const PERSISTENCE: [(&str, &str); 7] = [
     ("async_loading", "0"),
     ("rdb_changes_since_last_save", "0"),
     ("rdb_bgsave_in_progress", "0"),

@@ -1,7 +1,6 @@
 //! Commands by which people keep a Redis running. Most of them have nothing to do here, and say so.
 //!
-//! - Every answered write is on the disks of a majority. So `SAVE` and `BGSAVE` are done as soon as they are asked, and
-//!   `LASTSAVE` is now. They make no file.
+//! - Every answered write is on the disks of a majority. So `BGSAVE` and `LASTSAVE` are about the restore points of backups.
 //! - Every node is a master. The cluster places replicas by itself, and no Redis can follow it.
 
 use super::connection::help;
@@ -29,6 +28,9 @@ const MODULE_HELP: &[&str] = &[
 const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no single stream of writes that a replica of \
                          Redis could follow. MIGRATE and DUMP copy keys";
 
+const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk. For restore points, start the nodes with \
+                         --backup-to, or run `rangekv backup create`";
+
 impl Session {
     pub(crate) fn upkeep_command(&self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {
         self.upkeep(action, spec, args)
@@ -41,21 +43,16 @@ impl Session {
             Err(reply::error(&format!("ERR {name} {why}")))
         };
         match action {
-            Upkeep::Save => Ok(reply::ok()),
             Upkeep::BgSave => match &args[1..] {
-                [] => Ok(reply::simple("Background saving started")),
-                [how] if how.eq_ignore_ascii_case(b"schedule") => {
-                    Ok(reply::simple("Background saving started"))
-                }
-                _ => Err(CommandError::Syntax.to_reply()),
+                [how] if !how.eq_ignore_ascii_case(b"schedule") => Err(CommandError::Syntax.to_reply()),
+                [_, _, ..] => Err(CommandError::Syntax.to_reply()),
+                _ if self.door.node.ask_for_restore_point() => Ok(reply::simple("Background saving started")),
+                _ => refused(NO_BACKUP),
             },
             Upkeep::BgRewriteAof => Ok(reply::simple(
                 "Background append only file rewriting started",
             )),
-            Upkeep::LastSave => {
-                let seconds = self.door.node.unix_micros() / 1_000_000;
-                Ok(reply::int(seconds as i64))
-            }
+            Upkeep::LastSave => Ok(reply::int((self.door.node.restore_point_ms() / 1_000) as i64)),
             Upkeep::Role => {
                 let mut reply = Reply::new(self.state.protocol);
                 reply.array(3).bulk(b"master").int(0).array(0);

@@ -12,8 +12,11 @@ import { drawAttention, drawWork, examine } from "./work.js";
 /** Longer than the store's longest turn. */
 const STALE_MS = 12_000;
 const HISTORY = 60;
+/** As the alert RangeKVBackupOld. */
+const BACKUP_OLD_MS = 120_000;
 
 const at = (id) => document.getElementById(id);
+const moment = (ms) => new Date(ms).toLocaleString();
 const history = { reads: [], writes: [] };
 let cluster = null;
 let heard = 0;
@@ -101,6 +104,17 @@ function drawVerdict() {
     const { copied_bytes: copied, left_bytes: left, left_ms: time } = cluster.moves;
     more.push(`Replicas move: ${bytes(copied)} copied, about ${bytes(left)} left${time === null ? "" : `, ${age(time)} at this pace`}.`);
   }
+  for (const restore of cluster.restores ?? []) {
+    const how = restore.is_standby ? "as a standby, at" : "for a restore to";
+    more.push(`The ${restore.into} is closed ${how} ${moment(restore.point_ms)}.`);
+    if (restore.into === "cluster" && tone === "good") [tone, text] = ["warn", "The cluster is closed to clients."];
+  }
+  const { backup } = cluster;
+  if (backup?.newest_ms) more.push(`${backup.target} has restore points from ${moment(backup.oldest_ms)} to ${moment(backup.newest_ms)}.`);
+  if (backup?.trouble) more.push(`The backup is in trouble: ${backup.trouble}.`);
+  if (backup?.store && backup.age_ms > BACKUP_OLD_MS && tone === "good") {
+    [tone, text] = ["warn", `Every range is served, but the backup has stored no restore point for ${age(backup.age_ms)}.`];
+  }
   say(at("verdict"), text);
   set(at("verdict"), "data-tone", tone);
   say(at("verdict-more"), more.join(" "));
@@ -118,6 +132,7 @@ function drawFacts() {
     { key: "across", label: "Requests across ranges", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
     { key: "leader", label: "Placement leader", text: cluster.leader ? name(cluster, cluster.leader.store) : "none" },
     { key: "version", label: "Catalog version", text: number(cluster.catalog_version) },
+    { key: "backup", label: "Newest restore point", text: cluster.backup?.newest_ms ? `${age(cluster.backup.age_ms)} old` : "none" },
   ];
   sync(at("facts"), facts, (fact) => fact.key,
     (fact) => make("div", {}, make("dt", {}, fact.label), make("dd"),

@@ -1,0 +1,186 @@
+//! An archive: one sequence of write batches with restore points, in objects that are numbered from 1.
+//!
+//! It knows keys and values, and no ranges, terms, chunks or locks. This file reads single objects. [`points`] finds restore
+//! points, [`writer`] appends objects and removes old ones, and `seal` has the bytes of an object.
+//!
+//! Invariant (chain-or-error): a reader follows numbers and checksums. A missing or damaged object is an error that names
+//! it, and names the last point that can still be restored.
+
+pub mod points;
+mod seal;
+pub mod writer;
+
+pub use seal::Keys;
+
+use crate::outside::Target;
+use crate::pb::Object;
+use crate::Error;
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Digits of an object's name.
+const NAME_DIGITS: usize = 12;
+
+/// The object by which a writer proves that the target creates a name only once.
+const MARKER: &str = "README";
+
+/// The fault of an object that is not there.
+const MISSING: &str = "is missing";
+
+/// Objects that a search for the last restorable point reads at most.
+const SEARCH_READS_MAX: usize = 64;
+
+/// The sizes of objects, bytes, by their numbers.
+pub type Listing = BTreeMap<u64, u64>;
+
+/// An object that was read.
+pub struct Stored {
+    /// Its content.
+    pub object: Object,
+    /// The next object names it by this.
+    pub checksum: Bytes,
+    /// Its size in the target.
+    pub bytes: u64,
+}
+
+/// See the module's documentation.
+pub struct Archive {
+    target: Rc<dyn Target>,
+    keys: Keys,
+    /// The last object that was read. A search, the catalog and the replay often need the same one.
+    last: RefCell<Option<Rc<Stored>>>,
+}
+
+fn name_of(number: u64) -> String {
+    format!("{number:0NAME_DIGITS$}")
+}
+
+impl Archive {
+    /// The archive in `target`, which may have no object yet.
+    pub fn new(target: Rc<dyn Target>, keys: Keys) -> Archive {
+        Archive {
+            target,
+            keys,
+            last: RefCell::default(),
+        }
+    }
+
+    /// Where it is, for people.
+    pub fn name(&self) -> &str {
+        self.target.name()
+    }
+
+    /// The objects behind number `after`. Other files don't count.
+    pub async fn list(&self, after: u64) -> Result<Listing, Error> {
+        let all = self.target.list(&name_of(after)).await;
+        let number = |name: &str| name.parse().ok().filter(|number| name_of(*number) == name);
+        let all = all.map_err(Error::Target)?.into_iter();
+        Ok(all
+            .filter_map(|(name, bytes)| Some((number(&name)?, bytes)))
+            .collect())
+    }
+
+    /// Reads an object.
+    pub async fn read(&self, number: u64) -> Result<Rc<Stored>, Error> {
+        match self.try_read(number).await? {
+            Ok(stored) => Ok(stored),
+            Err(fault) => Err(self.fault(number, fault).await),
+        }
+    }
+
+    /// Removes all objects.
+    pub async fn remove(&self) -> Result<(), Error> {
+        let names = self.list(0).await?.into_keys().map(name_of);
+        for name in names.chain([MARKER.to_owned()]) {
+            self.target.delete(&name).await.map_err(Error::Target)?;
+        }
+        Ok(())
+    }
+
+    /// The error for an object that has `fault`.
+    pub(crate) async fn fault(&self, number: u64, fault: String) -> Error {
+        self.error(number, fault, Some(number)).await
+    }
+
+    /// The error for an object that is sound, but that another cluster or writer has made.
+    async fn foreign(&self, number: u64, fault: String) -> Error {
+        self.error(number, fault, None).await
+    }
+
+    async fn error(&self, number: u64, fault: String, bad: Option<u64>) -> Error {
+        match self.last_point_without(bad).await {
+            Ok(last_point_ms) => Error::Object {
+                target: self.name().to_owned(),
+                number,
+                fault,
+                last_point_ms,
+            },
+            Err(error) => error,
+        }
+    }
+
+    /// Begins to fetch an object, for [`open`](Self::open).
+    pub(crate) fn fetch(&self, number: u64) -> LocalBoxFuture<'static, Result<Fetched, Error>> {
+        let last = self.last.borrow().clone();
+        if let Some(last) = last.filter(|last| last.object.number == number) {
+            return Box::pin(async { Ok(Fetched::Known(last)) });
+        }
+        let get = self.target.get(&name_of(number));
+        Box::pin(async move { Ok(Fetched::Sealed(number, get.await.map_err(Error::Target)?)) })
+    }
+
+    /// Decodes an object. The error is its fault, as the end of a sentence.
+    pub(crate) fn open(&self, fetched: Fetched) -> Result<Rc<Stored>, String> {
+        let (number, sealed) = match fetched {
+            Fetched::Known(stored) => return Ok(stored),
+            Fetched::Sealed(number, sealed) => (number, sealed.ok_or(MISSING)?),
+        };
+        let stored = Rc::new(Stored {
+            object: seal::open(&sealed, number, &self.keys)?,
+            checksum: seal::checksum(&sealed),
+            bytes: sealed.len() as u64,
+        });
+        self.last.replace(Some(stored.clone()));
+        Ok(stored)
+    }
+
+    /// The inner error is the object's fault.
+    async fn try_read(&self, number: u64) -> Result<Result<Rc<Stored>, String>, Error> {
+        Ok(self.open(self.fetch(number).await?))
+    }
+
+    /// The time of the newest point whose objects are all there, and which does not need the object `bad`.
+    async fn last_point_without(&self, bad: Option<u64>) -> Result<Option<u64>, Error> {
+        let mut there = self.list(0).await?;
+        there.retain(|number, _| Some(*number) != bad);
+        let mut below = u64::MAX;
+        for _ in 0..SEARCH_READS_MAX {
+            let Some((&number, _)) = there.range(..below).next_back() else {
+                break;
+            };
+            let Ok(stored) = self.try_read(number).await? else {
+                there.remove(&number);
+                continue;
+            };
+            let Some(window) = stored.object.windows.last() else {
+                break;
+            };
+            match (window.base..=window.last_object).find(|it| !there.contains_key(it)) {
+                Some(lacking) => below = lacking.min(number),
+                None => return Ok(Some(window.last_ms)),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// An object that is not decoded yet.
+pub(crate) enum Fetched {
+    /// Its number, and its bytes unless it is missing.
+    Sealed(u64, Option<Bytes>),
+    /// It was read last.
+    Known(Rc<Stored>),
+}

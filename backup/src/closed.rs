@@ -1,0 +1,193 @@
+//! The parts of the keyspace that restores have closed to clients.
+//!
+//! Each restore has a record among the cluster's credentials, of which every node keeps a copy on its disk. A store's leaders
+//! heed that copy: they refuse clients' commands inside a closed scope (closed-while-loading), and loads outside it
+//! (load-stays-inside). So a door that has not heard of a restore does no harm.
+
+use crate::pb::{Restore, Scope, SetRestore};
+use bytes::Bytes;
+use parking_lot::RwLock;
+use prost::Message;
+use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model::keyspace::TABLE_TAG;
+use rangekv_model_dynamo::keys as items;
+use rangekv_model_redis::closed::{self as redis, ALL_DATABASES};
+use rangekv_model_redis::layout::keys::{self, DATABASES, FUNCTIONS, SLOTS};
+use rangekv_model_redis::RedisModel;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
+
+/// The records of the credentials, by name.
+pub type Records = BTreeMap<String, Bytes>;
+
+/// The names of the records of restores begin with this.
+const PREFIX: &str = "restore/";
+
+/// The names of the records of Redis's users and of access keys begin with these.
+pub const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
+
+/// The name of the restore of a whole cluster.
+pub const CLUSTER: &str = "cluster";
+
+/// The restores among `records`, by name.
+pub fn restores(records: &Records) -> BTreeMap<String, Restore> {
+    let restore = |(name, record): (&String, &Bytes)| {
+        let name = name.strip_prefix(PREFIX)?.to_owned();
+        Some((name, Restore::decode(record.clone()).ok()?))
+    };
+    records.iter().filter_map(restore).collect()
+}
+
+/// Begins, changes or ends a restore. The error says why not, and nothing is changed then.
+pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String> {
+    let mut all = restores(records);
+    let (present, name) = (all.remove(&set.name), format!("{PREFIX}{}", set.name));
+    let owner = |restore: &Option<Restore>| restore.as_ref().map_or(0, |it| it.owner);
+    // The second one is a repetition.
+    if ![set.expected, owner(&set.restore)].contains(&owner(&present)) {
+        return Err(format!(
+            "another process has taken over the restore of the {}",
+            set.name
+        ));
+    }
+    let Some(mut restore) = set.restore.clone() else {
+        records.remove(&name);
+        return Ok(());
+    };
+    let mut others = all.keys();
+    if let Some(other) = others.find(|other| [*other, &set.name].iter().any(|it| *it == CLUSTER)) {
+        return Err(format!("a restore of the {other} is under way"));
+    }
+    // These are never taken back, not even by a process that has read the record before they were set.
+    restore.is_promoted |= present.as_ref().is_some_and(|it| it.is_promoted);
+    restore.is_loaded |= present.is_some_and(|it| it.is_loaded);
+    records.insert(name, restore.encode_to_vec().into());
+    Ok(())
+}
+
+/// Tells the process that loads a standby to finish. Returns false if the cluster is no standby.
+pub fn promote(records: &mut Records) -> bool {
+    let standby = restores(records).remove(CLUSTER).filter(|it| it.follows);
+    standby.is_some_and(|mut standby| {
+        standby.is_promoted = true;
+        records.insert(format!("{PREFIX}{CLUSTER}"), standby.encode_to_vec().into());
+        true
+    })
+}
+
+/// The scope of all data of clients: Redis's keys and functions, DynamoDB's items, indexes and tokens.
+pub fn whole_cluster() -> Scope {
+    Scope {
+        is_cluster: true,
+        databases: ALL_DATABASES,
+        tables: Vec::new(),
+    }
+}
+
+/// Whether `scope` has the record at `key`.
+pub fn contains(scope: &Scope, key: &[u8]) -> bool {
+    match (keys::slot_and_database(key), items::table_of(key)) {
+        (Some((_, db)), _) => scope.databases & 1 << db != 0,
+        (_, Some(table)) => scope.is_cluster || scope.tables.contains(&table),
+        _ => scope.is_cluster && key == FUNCTIONS,
+    }
+}
+
+/// The first key behind `key` at which a part of `scope` begins. Databases alternate slot by slot.
+pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
+    let slots = (keys::slot_at(key)..SLOTS).take(2);
+    let databases = slots.flat_map(|slot| {
+        let databases = (0..DATABASES).filter(|db| scope.databases & 1 << db != 0);
+        databases.map(move |db| keys::database_start(slot, db))
+    });
+    let rest = [FUNCTIONS, &[TABLE_TAG]].map(Bytes::from_static);
+    let rest = rest.into_iter().filter(|_| scope.is_cluster);
+    let tables = scope.tables.iter().map(|id| items::table_start(*id));
+    databases
+        .chain(rest)
+        .chain(tables)
+        .find(|start| &start[..] > key)
+}
+
+/// What one store heeds. The default has nothing closed.
+#[derive(Default)]
+pub struct Closed {
+    /// The bits of [`rangekv_model_redis::closed`].
+    redis: AtomicU32,
+    /// By name. Written a few times a minute during a restore, and read by loads.
+    restores: RwLock<BTreeMap<String, Restore>>,
+}
+
+impl Closed {
+    /// Heeds a new copy of the credentials.
+    pub fn follow(&self, records: &Records) {
+        let mut known = self.restores.write();
+        *known = restores(records);
+        let bits = |scope: &Scope| {
+            scope.databases
+                | if scope.is_cluster {
+                    redis::FUNCTIONS
+                } else {
+                    0
+                }
+        };
+        let scopes = known.values().filter_map(|restore| restore.scope.as_ref());
+        let closed = scopes.fold(0, |all, scope| all | bits(scope));
+        self.redis.store(closed, Ordering::SeqCst);
+    }
+
+    /// The restores that are heeded, by name.
+    pub fn restores(&self) -> BTreeMap<String, Restore> {
+        self.restores.read().clone()
+    }
+
+    /// Whether a Redis database is closed.
+    pub fn has_database(&self) -> bool {
+        self.redis.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether the whole cluster is closed.
+    pub fn has_cluster(&self) -> bool {
+        self.redis.load(Ordering::Relaxed) & redis::FUNCTIONS != 0
+    }
+
+    /// What this owner may load.
+    pub(crate) fn scope_of(&self, owner: u64) -> Option<Scope> {
+        let restores = self.restores.read();
+        let mut loading = restores.values().filter(|it| !it.is_loaded);
+        loading.find(|it| it.owner == owner)?.scope.clone()
+    }
+}
+
+/// The Redis model of a store, behind its [`Closed`].
+pub struct GuardedRedis(pub Arc<Closed>);
+
+impl Evaluator for GuardedRedis {
+    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        match self.0.redis.load(Ordering::Relaxed) {
+            0 => RedisModel.evaluate(context, command, txn),
+            closed => redis::evaluate(closed, context, command, txn),
+        }
+    }
+
+    fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
+        RedisModel.split_key(start, end, near)
+    }
+
+    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        RedisModel.unit(record)
+    }
+
+    fn named(&self, command: &Bytes) -> Vec<Bytes> {
+        RedisModel.named(command)
+    }
+
+    fn scans_keyspace(&self, command: &Bytes) -> bool {
+        RedisModel.scans_keyspace(command)
+    }
+
+    fn may_grow(&self, command: &Bytes) -> bool {
+        RedisModel.may_grow(command)
+    }
+}

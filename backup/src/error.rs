@@ -1,0 +1,57 @@
+//! Why a backup, a restore or a check has failed. Each text names the thing at fault, and the way on.
+
+use chrono::{DateTime, SecondsFormat};
+
+/// See the module's documentation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The target does not answer, or refuses. Another try may succeed.
+    #[error("{0}")]
+    Target(String),
+    /// The cluster does not answer, or is in no state for it now. Another try may succeed.
+    #[error("{0}")]
+    Cluster(String),
+    /// An object is missing or damaged, can't be decrypted, or was written by somebody else.
+    #[error("object {number:012} of {target} {fault}{}", way_on(*last_point_ms))]
+    Object {
+        /// The archive.
+        target: String,
+        /// The object's number.
+        number: u64,
+        /// What is wrong, as the end of a sentence.
+        fault: String,
+        /// The newest restore point that does not need the object, ms since the Unix epoch.
+        last_point_ms: Option<u64>,
+    },
+    /// What was asked can't be done. Another try would fail as well.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Error {
+    /// Whether another try may succeed.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Error::Target(_) | Error::Cluster(_))
+    }
+}
+
+fn way_on(last_point_ms: Option<u64>) -> String {
+    match last_point_ms {
+        Some(ms) => format!(
+            ". The last point that can still be restored is {}",
+            time_text(ms)
+        ),
+        None => ". No restore point can be read".into(),
+    }
+}
+
+/// Milliseconds since the Unix epoch as RFC 3339 has them, in UTC: `2026-03-01T14:02:59.250Z`.
+pub fn time_text(ms: u64) -> String {
+    let time = i64::try_from(ms)
+        .ok()
+        .and_then(DateTime::from_timestamp_millis);
+    time.map_or_else(
+        || format!("{ms} ms"),
+        |time| time.to_rfc3339_opts(SecondsFormat::Millis, true),
+    )
+}

@@ -1,0 +1,31 @@
+//! Backups of a running cluster, and restores to any second. `docs/design/backup.md` has the design and its invariants.
+//!
+//! As in FoundationDB's backup, pages of the keyspace are read at no particular moment, and log entries are replayed over
+//! them. The difference: there are no versions. The moment is a *cut*, for which all stores stand still for a round trip.
+//!
+//! In reading order:
+//! - [`outside`] has the traits through which this crate reaches clocks, stores and objects. It has no I/O of its own.
+//! - [`tailer`] reads a cluster into an [`archive`]. [`page`] is a store's part in that.
+//! - [`replay`] reads an archive back. [`restore`] loads that into a cluster, and [`verify`] checks it.
+//! - [`closed`] and [`load`] are a store's part in a restore.
+//! - [`spans`], [`writes`] and [`error`] serve all of them.
+
+pub mod outside;
+
+pub mod archive;
+pub mod page;
+pub mod tailer;
+
+pub mod replay;
+pub mod restore;
+pub mod verify;
+
+pub mod closed;
+pub mod load;
+
+pub mod error;
+pub mod spans;
+pub mod writes;
+
+pub use error::{time_text, Error};
+use rangekv_proto::backup as pb;

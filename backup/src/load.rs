@@ -1,0 +1,141 @@
+//! The commands of a restore, as a data model: a leader evaluates them like any other, and its log carries their writes.
+//!
+//! Invariants:
+//! - loads-use-the-log: no file is ingested, so the next backup has what a restore has written.
+//! - load-stays-inside: a load writes only records of the scope that its owner has closed.
+
+use crate::closed::{self, Closed};
+use crate::pb::load::Kind;
+use crate::pb::{Load, Loaded, Scope, Span};
+use crate::writes;
+use bytes::Bytes;
+use prost::Message;
+use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::value::Value;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Records that one command writes or looks at, at most. They fit into one entry of the log.
+pub const RECORDS_MAX: usize = 1_000;
+
+/// A command ends with the record that exceeds so many bytes.
+pub const BYTES_MAX: usize = 200 << 10;
+
+/// Commands are `Load`, replies `Loaded`, both in protobuf.
+pub struct LoadModel(pub Arc<Closed>);
+
+impl Evaluator for LoadModel {
+    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let load = Load::decode(command.clone()).map_err(|error| error.to_string());
+        let loaded = load.and_then(|load| self.execute(context, load, txn));
+        let loaded = loaded.unwrap_or_else(|refusal| {
+            txn.clear();
+            Loaded {
+                refusal,
+                ..Loaded::default()
+            }
+        });
+        loaded.encode_to_vec().into()
+    }
+
+    fn split_key(&self, _: &[u8], _: &[u8], _: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    /// A restore that has filled a disk can be aborted.
+    fn may_grow(&self, command: &Bytes) -> bool {
+        Load::decode(command.clone()).is_ok_and(|load| matches!(load.kind, Some(Kind::Put(_))))
+    }
+}
+
+impl LoadModel {
+    fn execute(
+        &self,
+        context: &Context<'_>,
+        load: Load,
+        txn: &mut Txn<'_>,
+    ) -> Result<Loaded, String> {
+        let mut span = load.span.unwrap_or_default();
+        if !context.end.is_empty() && context.end < &span.end[..] {
+            span.end = Bytes::copy_from_slice(context.end);
+        }
+        if &span.start[..] < context.start || span.start >= span.end {
+            return Err("the load begins outside this range".into());
+        }
+        let closed = self.0.scope_of(load.owner).unwrap_or_default();
+        let mut loaded = Loaded::default();
+        loaded.end = match load.kind.ok_or("a load of a newer version")? {
+            Kind::Put(records) => {
+                let is_here = |key: &Bytes| span.start <= *key && *key < span.end;
+                let decoded = writes::decode(records, |write| match write {
+                    (key, _) if !is_here(&key) => {}
+                    (key, Some(value)) => txn.put(key, value),
+                    (key, None) => txn.delete(key),
+                });
+                decoded.ok_or("the writes of a load are cut short")?;
+                span.end
+            }
+            Kind::Clear(scope) => {
+                let mut found = Vec::new();
+                let end = scan(txn, &scope, span, &mut |key, _| {
+                    found.push(Bytes::copy_from_slice(key));
+                    None
+                });
+                found.into_iter().for_each(|key| txn.delete(key));
+                end
+            }
+            Kind::Count(scope) => scan(txn, &scope, span, &mut |key, record| {
+                count(&mut loaded, key, record, context.now_ms)
+            }),
+        };
+        // load-stays-inside
+        if !txn.written().all(|key| closed::contains(&closed, key)) {
+            return Err("this store does not know that the restore has closed these keys".into());
+        }
+        Ok(loaded)
+    }
+}
+
+/// Counts the record if it is a key's own, or that of the functions. Returns the key behind the elements, if it is one of them.
+fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<Bytes> {
+    let is_own = keys::is_metadata(key);
+    if is_own && Value::parse(record).is_expired(now_ms) {
+        loaded.expired += 1;
+    } else if is_own || key == keys::FUNCTIONS && !record.is_empty() {
+        loaded.keys += 1;
+        if loaded.first.is_empty() {
+            loaded.first = Bytes::copy_from_slice(key);
+        }
+    }
+    keys::next_user_key_prefix(key).filter(|_| !is_own)
+}
+
+/// Is given a record. It may name a later key at which to go on.
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<Bytes>;
+
+/// Visits the first records of `scope` in `span`. Returns the key up to which that is done.
+fn scan(view: &dyn View, scope: &Scope, Span { mut start, end }: Span, visit: Visit<'_>) -> Bytes {
+    let (mut records, mut bytes) = (0, 0);
+    let is_full = |records, bytes| records >= RECORDS_MAX || bytes >= BYTES_MAX;
+    while start < end && !is_full(records, bytes) {
+        let mut next = None;
+        view.scan(&start, &end, &mut |key, record| {
+            next = if is_full(records, bytes) {
+                Some(Bytes::copy_from_slice(key))
+            } else if closed::contains(scope, key) {
+                visit(key, record)
+            } else {
+                Some(closed::next_part(scope, key).unwrap_or_else(|| end.clone()))
+            };
+            // Long values only take time: the command writes none of them.
+            (records, bytes) = (records + 1, bytes + key.len() + record.len() / 16);
+            match next {
+                Some(_) => ControlFlow::Break(()),
+                None => ControlFlow::Continue(()),
+            }
+        });
+        start = next.unwrap_or_else(|| end.clone());
+    }
+    start.min(end)
+}

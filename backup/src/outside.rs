@@ -1,0 +1,61 @@
+//! The traits through which backups reach clocks, stores and objects. The binary implements them with gRPC and
+//! `object_store`, the simulation with its own network.
+//!
+//! Every call ends within a bounded time. An error is a sentence for people.
+
+use crate::pb::{answer, order, question, Description, Outcome};
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use rangekv_proto::StoreId;
+
+/// The result of a call, later.
+pub type Call<T> = LocalBoxFuture<'static, Result<T, String>>;
+
+/// Time and chance.
+pub trait World {
+    /// Monotonic microseconds.
+    fn now_us(&self) -> u64;
+
+    /// Ends after so many microseconds.
+    fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()>;
+
+    /// Bits that nobody can guess.
+    fn random(&self) -> u128;
+}
+
+/// A cluster that is read.
+pub trait Source {
+    /// Asks any store about the cluster. [`ask`](Self::ask) reaches the stores of the last description.
+    fn describe(&self) -> Call<Description>;
+
+    /// Asks one store. The question leaves even if nobody waits for the answer.
+    fn ask(&self, store: StoreId, question: question::Kind) -> Call<answer::Kind>;
+}
+
+/// A cluster that is restored into.
+pub trait Destination: Source {
+    /// Gives an order to any store. After an error it may still take effect.
+    fn order(&self, order: order::Kind) -> Call<Outcome>;
+}
+
+/// A directory or a bucket: objects by name.
+pub trait Target {
+    /// Where it is, for people.
+    fn name(&self) -> &str;
+
+    /// Stores an object durably, unless the name is taken. Returns whether it was free. After an error the object may
+    /// be there or not, and may still appear.
+    fn create(&self, name: &str, bytes: Bytes) -> Call<bool>;
+
+    /// An object; `None` if there is none.
+    fn get(&self, name: &str) -> Call<Option<Bytes>>;
+
+    /// Names and sizes of the objects whose names sort behind `after`, in any order.
+    fn list(&self, after: &str) -> Call<Vec<(String, u64)>>;
+
+    /// Removes an object, if it is there.
+    fn delete(&self, name: &str) -> Call<()>;
+}
+
+/// Is told how many bytes of some long work are done, and about how many there are in all.
+pub type Progress<'a> = &'a dyn Fn(u64, u64);

@@ -1,0 +1,250 @@
+//! Reads a stretch of an archive back, as changes of a cluster, a database or a table.
+//!
+//! Batches are blind writes, and a base clears all keys. So any stretch can be replayed again, and a replay from the start of a
+//! base gives the same state whatever was there before.
+
+use crate::archive::{Archive, Fetched};
+use crate::closed;
+use crate::pb::{ArchivePosition, Batch, Scope, Span};
+use crate::spans::{intersection, span, Spans};
+use crate::writes::{self, Write};
+use crate::Error;
+use bytes::Bytes;
+use futures::stream::{self, LocalBoxStream, StreamExt};
+use rangekv_model_dynamo::keys as items;
+use rangekv_model_redis::layout::keys;
+
+/// Changes end with the object that exceeds so many bytes of batches.
+const BYTES_MAX: usize = 6 << 20;
+
+/// Objects that are fetched ahead.
+const AHEAD: usize = 4;
+
+/// Which records are replayed, and under which keys.
+#[derive(Clone, Debug)]
+pub enum Mapping {
+    /// All data of clients, under its own keys.
+    Cluster,
+    /// One Redis database, as another one.
+    Database {
+        /// Its number in the archive.
+        from: u8,
+        /// Its number in the destination.
+        to: u8,
+    },
+    /// A table and some of its indexes: their ids in the archive, and in the destination.
+    Tables(Vec<(u32, u32)>),
+}
+
+fn table_span(id: u32) -> Span {
+    span(items::table_start(id), items::table_end(id))
+}
+
+/// `key` with `part` at this offset.
+fn replaced(key: &[u8], offset: usize, part: &[u8]) -> Bytes {
+    [&key[..offset], part, &key[offset + part.len()..]]
+        .concat()
+        .into()
+}
+
+impl Mapping {
+    /// The part of the destination that is written.
+    pub fn scope(&self) -> Scope {
+        let mut scope = Scope::default();
+        match self {
+            Mapping::Cluster => scope = closed::whole_cluster(),
+            Mapping::Database { to, .. } => scope.databases = 1 << to,
+            Mapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
+        }
+        scope.tables.sort_unstable();
+        scope
+    }
+
+    /// The key of a record in the destination; `None` if it is left out.
+    fn key(&self, key: Bytes) -> Option<Bytes> {
+        match self {
+            // plans-are-made-anew: they lie where ranges began.
+            _ if items::is_plan(&key) => None,
+            Mapping::Cluster => closed::contains(&closed::whole_cluster(), &key).then_some(key),
+            Mapping::Database { from, to } => {
+                let (_, db) = keys::slot_and_database(&key)?;
+                (db == *from).then(|| replaced(&key, 3, &[*to]))
+            }
+            Mapping::Tables(ids) => {
+                let table = items::table_of(&key)?;
+                let (_, to) = ids.iter().find(|(from, _)| *from == table)?;
+                Some(replaced(&key, 1, &to.to_be_bytes()))
+            }
+        }
+    }
+
+    /// Adds the spans of the destination whose records of the [scope](Self::scope) correspond to those of `cleared`.
+    fn add_spans(&self, cleared: &Span, spans: &mut Spans) {
+        match self {
+            Mapping::Cluster => spans.add(cleared.clone()),
+            Mapping::Database { from, to } => {
+                let bound = |key: &Bytes| {
+                    let slot = keys::slot_at(key);
+                    let own = keys::database_start(slot, *from);
+                    match key {
+                        _ if slot == keys::SLOTS || *key <= own => keys::database_start(slot, *to),
+                        _ if key.starts_with(&own) => replaced(key, 3, &[*to]),
+                        _ => keys::database_start(slot, to + 1),
+                    }
+                };
+                spans.add(span(bound(&cleared.start), bound(&cleared.end)));
+            }
+            Mapping::Tables(ids) => {
+                for (from, to) in ids {
+                    let whole = table_span(*from);
+                    let bound = |key: Bytes| match key {
+                        _ if key == whole.end => items::table_end(*to),
+                        _ => replaced(&key, 1, &to.to_be_bytes()),
+                    };
+                    let part = intersection(cleared, &whole);
+                    spans.extend(part.map(|part| span(bound(part.start), bound(part.end))));
+                }
+            }
+        }
+    }
+}
+
+/// What some batches do together: first the spans are cleared, then the writes follow, in any order.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// Only the records of the mapping's scope go.
+    pub cleared: Spans,
+    /// In key order, and each key once.
+    pub writes: Vec<Write>,
+    /// The place behind the last batch.
+    pub end: ArchivePosition,
+    /// The size of the objects that were read for them.
+    pub stored_bytes: u64,
+}
+
+impl Changes {
+    fn add(&mut self, batch: &Batch, mapping: &Mapping) -> Option<()> {
+        let mut cleared = Spans::default();
+        batch
+            .cleared
+            .iter()
+            .for_each(|span| mapping.add_spans(span, &mut cleared));
+        if !cleared.is_empty() {
+            self.writes.retain(|(key, _)| !cleared.contains(key));
+            self.cleared.extend(cleared.iter());
+        }
+        writes::decode(batch.writes.clone(), |(key, value)| {
+            self.writes.extend(mapping.key(key).map(|key| (key, value)));
+        })
+    }
+
+    /// Keeps the last write of each key.
+    fn sort(&mut self) {
+        self.writes.sort_by(|(a, _), (b, _)| a.cmp(b));
+        self.writes.dedup_by(|later, kept| {
+            let is_same = later.0 == kept.0;
+            if is_same {
+                std::mem::swap(later, kept);
+            }
+            is_same
+        });
+    }
+}
+
+/// The order of places in an archive.
+pub fn order(position: ArchivePosition) -> (u64, u32) {
+    (position.object, position.batches)
+}
+
+/// See the module's documentation.
+pub struct Replay<'a> {
+    archive: &'a Archive,
+    mapping: &'a Mapping,
+    fetched: LocalBoxStream<'a, (u64, Result<Fetched, Error>)>,
+    /// The archive's random number.
+    id: u64,
+    from: ArchivePosition,
+    to: ArchivePosition,
+    /// The checksum of the last object.
+    previous: Option<Bytes>,
+    /// The pages of later bases than this are left out.
+    base_max: u64,
+}
+
+impl<'a> Replay<'a> {
+    /// Replays the batches from `from` up to `to` of the archive with the random number `id`.
+    pub fn new(
+        archive: &'a Archive,
+        id: u64,
+        mapping: &'a Mapping,
+        from: ArchivePosition,
+        to: ArchivePosition,
+    ) -> Replay<'a> {
+        let fetch = move |number| async move { (number, archive.fetch(number).await) };
+        let numbers = stream::iter(from.object..=to.object);
+        Replay {
+            archive,
+            mapping,
+            fetched: numbers.map(fetch).buffered(AHEAD).boxed_local(),
+            id,
+            from,
+            to,
+            previous: None,
+            base_max: u64::MAX,
+        }
+    }
+
+    /// Leaves out the pages of all bases but the first. The result must be the same.
+    pub fn of_one_base(self) -> Self {
+        let base_max = self.from.object;
+        Replay { base_max, ..self }
+    }
+
+    /// The next changes; `None` at the end. After an error the replay must not go on.
+    pub async fn next(&mut self) -> Result<Option<Changes>, Error> {
+        let (mut changes, mut bytes) = (None::<Changes>, 0);
+        while bytes < BYTES_MAX {
+            let Some((number, fetched)) = self.fetched.next().await else {
+                break;
+            };
+            match self.add(fetched?, changes.get_or_insert_default()) {
+                Ok(more) => bytes += more,
+                Err(fault) => return Err(self.archive.fault(number, fault).await),
+            }
+        }
+        changes.iter_mut().for_each(Changes::sort);
+        Ok(changes)
+    }
+
+    /// Returns the bytes of the object's batches. The error is its fault.
+    fn add(&mut self, fetched: Fetched, changes: &mut Changes) -> Result<usize, String> {
+        let stored = self.archive.open(fetched)?;
+        let object = &stored.object;
+        // chain-or-error
+        let previous = self.previous.replace(stored.checksum.clone());
+        if object.archive != self.id || previous.is_some_and(|it| it != object.previous) {
+            return Err(
+                "does not follow the object before it: it comes from another archive".into(),
+            );
+        }
+        let within =
+            |at: ArchivePosition| (at.object == object.number).then_some(at.batches as usize);
+        let (first, end) = (within(self.from).unwrap_or(0), within(self.to));
+        let end = end.unwrap_or(object.batches.len());
+        let damaged = || "is damaged: its batches do not decode".to_owned();
+        let batches = object.batches.get(first..end).ok_or_else(damaged)?;
+        for batch in batches
+            .iter()
+            .filter(|batch| batch.of_base <= self.base_max)
+        {
+            changes.add(batch, self.mapping).ok_or_else(damaged)?;
+        }
+        changes.stored_bytes += stored.bytes;
+        changes.end = ArchivePosition {
+            object: object.number,
+            batches: end as u32,
+        };
+        // Keys and values keep the whole object in memory.
+        Ok(prost::Message::encoded_len(object))
+    }
+}

@@ -1,0 +1,127 @@
+//! Adds the tables of a restore point to the catalog of a cluster whose records are loaded.
+//!
+//! Invariant (plans-are-made-anew): plans lie where ranges begin, so none is loaded. A table is `creating` until its plan is
+//! published. An index that was being filled begins again, and a stream begins anew under a new ARN.
+
+use super::loader::{Loader, Site};
+use crate::closed::whole_cluster;
+use crate::pb::{order, Catalog, Scope};
+use crate::spans::{span, Spans};
+use crate::Error;
+use rangekv_model_dynamo::keys::{self, table_end, table_start};
+use rangekv_model_dynamo::restored::is_loading;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables, RestoreTable};
+use rangekv_proto::internal::{Backfill, Generation, PlacementCommand, StreamRecord, TableRecord};
+
+/// The order for a command about tables.
+pub(super) fn command(kind: Kind) -> order::Kind {
+    order::Kind::Catalog(PlacementCommand { kind: Some(kind) })
+}
+
+/// All records in the destination's catalog.
+pub(super) async fn tables(site: Site<'_>) -> Result<Vec<TableRecord>, Error> {
+    Ok(site
+        .order(command(Kind::ReadTables(ReadTables {})))
+        .await?
+        .tables)
+}
+
+/// Whether clients had the table with all its items.
+pub(crate) fn is_whole(table: &TableRecord) -> bool {
+    !table.deleting && !is_loading(table)
+}
+
+/// The ids of a table and of its indexes.
+pub(super) fn ids(table: &TableRecord) -> impl Iterator<Item = u32> + '_ {
+    let indexes = table.indexes.iter().map(|index| index.id);
+    std::iter::once(table.id).chain(indexes)
+}
+
+/// Has the plan of a loaded table published.
+pub(super) fn make_plan(table: &mut TableRecord) {
+    table.creating = !table.indexes.is_empty() || !table.streams.is_empty();
+    (table.plan_version, table.published_version) = (table.creating.into(), 0);
+}
+
+/// Waits until clients can use these tables. The leader of range 1 publishes their plans.
+pub(super) async fn published(site: Site<'_>, ids: &[u32]) -> Result<(), Error> {
+    let look = || async {
+        let mut tables = tables(site).await?.into_iter();
+        match tables.find(|it| it.creating && !it.deleting && ids.contains(&it.id)) {
+            Some(table) => Err(Error::Cluster(format!(
+                "the table {} is still being created",
+                table.name
+            ))),
+            None => Ok(()),
+        }
+    };
+    site.persist(look).await
+}
+
+/// The record that a table has in the restored cluster.
+fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
+    let mut table = table.clone();
+    table.indexes.retain(|index| !index.deleting);
+    let filling = table
+        .indexes
+        .iter_mut()
+        .filter_map(|index| index.backfill.as_mut());
+    filling.for_each(|backfill| *backfill = Backfill::default());
+    let enabled = table.streams.pop().filter(|stream| !stream.disabled);
+    let anew = |stream: StreamRecord| StreamRecord {
+        created_ms: now_ms,
+        generations: vec![Generation {
+            number: 1,
+            shards: 1,
+            plan_version: 1,
+            opened_ms: now_ms,
+            ..Generation::default()
+        }],
+        ..stream
+    };
+    table.streams = enabled.map(anew).into_iter().collect();
+    if table.recovery_since_ms != 0 {
+        table.recovery_since_ms = now_ms;
+    }
+    make_plan(&mut table);
+    table
+}
+
+/// Removes the records that clients could not see, and adds the tables. Returns their names. It may be repeated.
+pub(super) async fn restore(
+    site: Site<'_>,
+    loader: &mut Loader<'_>,
+    catalog: &Catalog,
+) -> Result<Vec<String>, Error> {
+    let tables = catalog.tables.iter().filter(|table| is_whole(table));
+    let tables: Vec<_> = tables
+        .map(|table| revived(table, loader.time_ms()))
+        .collect();
+    let kept: Vec<u32> = tables.iter().flat_map(ids).collect();
+    if !loader.record.is_loaded {
+        let mut unused = Spans::from_iter([span(table_end(keys::TOKENS), &keys::END[..])]);
+        kept.iter()
+            .for_each(|id| unused.remove(&span(table_start(*id), table_end(*id))));
+        loader.clear(&whole_cluster(), unused.iter()).await?;
+        if catalog.closed_databases != 0 {
+            let half_restored = Scope {
+                databases: catalog.closed_databases,
+                ..Scope::default()
+            };
+            loader.clear(&half_restored, [super::everything()]).await?;
+        }
+        loader.record.is_loaded = true;
+        loader.note().await?;
+    }
+    let next_id = kept.iter().max().map_or(0, |id| u64::from(*id) + 1);
+    for table in &tables {
+        let record = Some(table.clone());
+        site.order(command(Kind::RestoreTable(RestoreTable {
+            record,
+            next_id,
+        })))
+        .await?;
+    }
+    published(site, &kept).await?;
+    Ok(tables.into_iter().map(|table| table.name).collect())
+}

@@ -1,0 +1,352 @@
+//! Closes a scope of the destination, loads an archive into it, and opens it again.
+//!
+//! The restore's record in the destination says how far the load is, so another process can take it up. The record's *owner* is
+//! a fencing token: leaders take loads only from the present one. After a load whose outcome is unknown, the owner changes
+//! before any later changes are sent. So a late copy never overwrites newer records.
+
+use crate::archive::points::RestorePoint;
+use crate::archive::{Archive, Listing};
+use crate::load::{BYTES_MAX, RECORDS_MAX};
+use crate::outside::{Destination, Progress, World};
+use crate::pb::load::Kind;
+use crate::pb::{
+    answer, order, question, Describe, Load, Loaded, Outcome, Restore, Scope, SetRestore, Span,
+};
+use crate::replay::{self, Changes, Mapping, Replay};
+use crate::spans::{span, successor};
+use crate::writes::{self, Write};
+use crate::{tailer, Error};
+use futures::future::{join, join_all};
+use futures::{stream, StreamExt, TryStreamExt};
+use rangekv_pd::keys::PLACEMENT_END;
+use rangekv_proto::StoreId;
+use rangekv_store::meta::USER_END;
+use std::future::Future;
+
+/// Loads that are under way at the same time.
+const LOADS_MAX: usize = 16;
+
+/// The record is written this often while the load goes on, µs.
+const NOTE_EVERY_US: u64 = 2_000_000;
+
+/// What fails is tried again after this time, µs,
+pub(super) const PAUSE_US: u64 = 250_000;
+/// and for this long.
+const TRY_FOR_US: u64 = 60_000_000;
+
+/// All stores have this long to confirm the closing, µs.
+const CONFIRM_FOR_US: u64 = 10_000_000;
+
+/// The keys of all data.
+pub(super) fn everything() -> Span {
+    span(PLACEMENT_END, USER_END)
+}
+
+/// The place where a restore goes.
+#[derive(Clone, Copy)]
+pub struct Site<'a> {
+    /// The cluster that is restored site.
+    pub destination: &'a dyn Destination,
+    /// The clock of this process.
+    pub world: &'a dyn World,
+}
+
+impl Site<'_> {
+    /// Calls `attempt` again after errors that pass, for a minute.
+    pub(super) async fn persist<T, F: Future<Output = Result<T, Error>>>(
+        self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let until_us = self.world.now_us() + TRY_FOR_US;
+        loop {
+            match attempt().await {
+                Err(error) if error.is_passing() && self.world.now_us() < until_us => {}
+                result => return result,
+            }
+            self.world.sleep(PAUSE_US).await;
+        }
+    }
+
+    /// Gives an order once.
+    pub(super) async fn order_once(self, order: order::Kind) -> Result<Outcome, Error> {
+        match self
+            .destination
+            .order(order)
+            .await
+            .map_err(Error::Cluster)?
+        {
+            outcome if outcome.refusal.is_empty() => Ok(outcome),
+            refused => Err(Error::Refused(refused.refusal)),
+        }
+    }
+
+    /// Gives an order that may take effect twice.
+    pub(super) async fn order(self, order: order::Kind) -> Result<Outcome, Error> {
+        self.persist(|| self.order_once(order.clone())).await
+    }
+
+    /// The record of the restore that is called `name`.
+    pub(super) async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
+        let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
+        Ok(all.remove(name))
+    }
+
+    /// Sends a load to the range in which `span` begins.
+    async fn load(self, owner: u64, span: &Span, kind: &Kind) -> Result<Loaded, Error> {
+        let load = Load {
+            owner,
+            span: Some(span.clone()),
+            kind: Some(kind.clone()),
+        };
+        let loaded = self.order_once(order::Kind::Load(load)).await?.loaded;
+        match loaded.unwrap_or_default() {
+            loaded if loaded.end > span.start => Ok(loaded),
+            // The leader hears of the owner in a moment.
+            refused => Err(Error::Cluster(refused.refusal)),
+        }
+    }
+
+    /// Sends a load to all ranges of `span`.
+    async fn load_all(self, owner: u64, mut span: Span, kind: Kind) -> Result<(), Error> {
+        while span.start < span.end {
+            span.start = self.load(owner, &span, &kind).await?.end;
+        }
+        Ok(())
+    }
+
+    /// Counts the Redis keys of `scope`. Unless `all`, it ends soon after the first one.
+    pub(super) async fn count(self, scope: &Scope, all: bool) -> Result<Loaded, Error> {
+        let end = rangekv_model::keyspace::TABLE_TAG;
+        let (mut span, kind) = (span(PLACEMENT_END, vec![end]), Kind::Count(scope.clone()));
+        let mut sum = Loaded::default();
+        while span.start < span.end && (all || sum.keys == 0) {
+            let counted = self.persist(|| self.load(0, &span, &kind)).await?;
+            span.start = counted.end.clone();
+            sum = Loaded {
+                keys: sum.keys + counted.keys,
+                expired: sum.expired + counted.expired,
+                ..counted
+            };
+        }
+        Ok(sum)
+    }
+}
+
+/// The process that owns a restore.
+pub(super) struct Loader<'a> {
+    site: Site<'a>,
+    name: String,
+    /// As it was last written, or is to be.
+    pub record: Restore,
+    /// The owner from the next write of the record on.
+    next_owner: u64,
+    /// The time of the restore point whose state the scope has, if it has that of one.
+    pub reached_ms: Option<u64>,
+    noted_us: u64,
+    /// The time of the destination, less that of [`World::now_us`], ms.
+    clock_ms: u64,
+}
+
+impl<'a> Loader<'a> {
+    /// Writes `record` under a new owner. Its present owner is the one in the destination, or 0.
+    pub async fn take_over(
+        site: Site<'a>,
+        name: &str,
+        record: Restore,
+    ) -> Result<Loader<'a>, Error> {
+        let time_ms = site
+            .persist(|| tailer::describe(site.destination))
+            .await?
+            .time_ms;
+        let mut loader = Loader {
+            site,
+            name: name.to_owned(),
+            record,
+            next_owner: 0,
+            reached_ms: None,
+            noted_us: 0,
+            clock_ms: time_ms.wrapping_sub(site.world.now_us() / 1_000),
+        };
+        loader.fence();
+        loader.note().await?;
+        Ok(loader)
+    }
+
+    /// The time of the destination, ms since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.clock_ms.wrapping_add(self.site.world.now_us() / 1_000)
+    }
+
+    /// Has the next [`note`](Self::note) change the owner. No load that has been sent can take effect after that.
+    fn fence(&mut self) {
+        self.next_owner = (self.site.world.random() as u64).max(1);
+    }
+
+    /// Writes the record. Fails for good if another process has taken the restore over.
+    pub async fn note(&mut self) -> Result<(), Error> {
+        (self.noted_us, self.record.noted_ms) = (self.site.world.now_us(), self.time_ms());
+        let set = order::Kind::SetRestore(SetRestore {
+            name: self.name.clone(),
+            expected: self.record.owner,
+            restore: Some(Restore {
+                owner: self.next_owner,
+                ..self.record.clone()
+            }),
+        });
+        let stored = self.site.order(set).await?.restores.remove(&self.name);
+        let stored = stored.unwrap_or_default();
+        self.record.owner = self.next_owner;
+        self.record.is_promoted |= stored.is_promoted;
+        self.record.is_loaded |= stored.is_loaded;
+        Ok(())
+    }
+
+    /// Ends the restore. Its scope is open afterwards.
+    pub async fn open(self) -> Result<(), Error> {
+        let set = SetRestore {
+            name: self.name,
+            expected: self.record.owner,
+            restore: None,
+        };
+        self.site
+            .order(order::Kind::SetRestore(set))
+            .await
+            .map(drop)
+    }
+
+    /// Waits until all stores heed the closing (closed-while-loading).
+    pub async fn confirm(&self) -> Result<(), Error> {
+        let Site { destination, world } = self.site;
+        let until_us = world.now_us() + CONFIRM_FOR_US;
+        let mut stores = self
+            .site
+            .persist(|| tailer::describe(destination))
+            .await?
+            .stores;
+        loop {
+            let ask =
+                |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
+            let answers = join_all(stores.iter().map(|it| ask(it.store))).await;
+            let mut heeds = answers.iter().map(|answer| {
+                matches!(answer, Ok(answer::Kind::Description(it)) if it.restores.contains_key(&self.name))
+            });
+            stores.retain(|_| heeds.next() == Some(false));
+            match stores.first() {
+                None => return Ok(()),
+                Some(store) if world.now_us() >= until_us => {
+                    return Err(Error::Refused(format!(
+                        "{0} at {1} has not confirmed that the {2} is closed, so it might serve half a restore. \
+                         Start it, or remove it with `rangekv ctl store remove {0}`",
+                        store.name, store.grpc_address, self.name
+                    )))
+                }
+                Some(_) => world.sleep(PAUSE_US).await,
+            }
+        }
+    }
+
+    /// Brings the scope to the state at `point`. It goes on from the record's place if that lies on the way.
+    pub async fn load(
+        &mut self,
+        archive: &Archive,
+        (point, listing): (&RestorePoint, &Listing),
+        mapping: &Mapping,
+        progress: Progress<'_>,
+    ) -> Result<(), Error> {
+        // Changes behind the record's place may be loaded too, up to the record's point.
+        let noted = self
+            .record
+            .loaded
+            .filter(|_| self.record.point_ms <= point.time_ms);
+        let from = std::cmp::max_by_key(noted.unwrap_or_default(), point.start, |it| {
+            replay::order(*it)
+        });
+        (self.record.loaded, self.record.point_ms) = (Some(from), point.time_ms);
+        self.note().await?;
+
+        let bytes = |first, last| {
+            listing
+                .range(first..=last)
+                .map(|(_, bytes)| bytes)
+                .sum::<u64>()
+        };
+        let total = bytes(point.start.object, point.end.object);
+        let mut done = total - bytes(from.object, point.end.object);
+        progress(done, total);
+        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
+        let mut next = replay.next().await?;
+        while let Some(changes) = next {
+            let (applied, read) = join(self.apply(&changes, &mapping.scope()), replay.next()).await;
+            applied?;
+            self.record.loaded = Some(changes.end);
+            if !matches!(read, Ok(Some(_)))
+                || self.site.world.now_us() >= self.noted_us + NOTE_EVERY_US
+            {
+                self.note().await?;
+            }
+            done += changes.stored_bytes;
+            progress(done, total);
+            next = read?;
+        }
+        self.reached_ms = Some(point.time_ms);
+        Ok(())
+    }
+
+    /// Removes the records of `scope` in these spans.
+    pub async fn clear(
+        &mut self,
+        scope: &Scope,
+        spans: impl IntoIterator<Item = Span>,
+    ) -> Result<(), Error> {
+        let changes = Changes {
+            cleared: spans.into_iter().collect(),
+            ..Changes::default()
+        };
+        self.apply(&changes, scope).await
+    }
+
+    async fn apply(&mut self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
+        let mut until_us = None;
+        self.reached_ms = None;
+        loop {
+            let error = match self.try_to_apply(changes, scope).await {
+                Err(error) if error.is_passing() => error,
+                result => return result,
+            };
+            self.fence();
+            let now_us = self.site.world.now_us();
+            if now_us >= *until_us.get_or_insert(now_us + TRY_FOR_US) {
+                return Err(error);
+            }
+            self.site.world.sleep(PAUSE_US).await;
+            self.note().await?;
+        }
+    }
+
+    async fn try_to_apply(&self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
+        let load = |(span, kind)| self.site.load_all(self.record.owner, span, kind);
+        let clears = changes
+            .cleared
+            .iter()
+            .map(|span| (span, Kind::Clear(scope.clone())));
+        let clears = stream::iter(clears).map(load).buffer_unordered(LOADS_MAX);
+        clears.try_collect::<()>().await?;
+        let puts = stream::iter(pieces(&changes.writes)).map(load);
+        puts.buffer_unordered(LOADS_MAX).try_collect().await
+    }
+}
+
+/// Cuts writes that are in key order into loads.
+fn pieces(mut writes: &[Write]) -> impl Iterator<Item = (Span, Kind)> + '_ {
+    std::iter::from_fn(move || {
+        let (mut encoded, mut count) = (Vec::new(), 0);
+        while count < writes.len().min(RECORDS_MAX) && encoded.len() < BYTES_MAX {
+            writes::put(&mut encoded, &writes[count].0, writes[count].1.as_deref());
+            count += 1;
+        }
+        let (piece, rest) = writes.split_at(count);
+        writes = rest;
+        let span = span(piece.first()?.0.clone(), successor(&piece.last()?.0));
+        Some((span, Kind::Put(encoded.into())))
+    })
+}

@@ -1,0 +1,266 @@
+//! Restores one table into a new one, beside the destination's clients. Also copies a table to an archive of its own.
+//!
+//! The new table is in the catalog from the start, as `creating`, so no client can use it. Its ids are new. An index gets its
+//! entries from the archive if it was complete there, and by a backfill otherwise. Deleting the table aborts its restore.
+
+use super::catalog::{self, command, ids, is_whole};
+use super::loader::{everything, Loader, Site};
+use super::{find, Observer, Restored};
+use crate::archive::points::RestorePoint;
+use crate::archive::writer::Writer;
+use crate::archive::{Archive, Listing};
+use crate::outside::World;
+use crate::pb::{Catalog, Restore};
+use crate::replay::{Mapping, Replay};
+use crate::spans::span;
+use crate::{tailer, time_text, Error};
+use rangekv_model_dynamo::keys::{table_end, table_start};
+use rangekv_model_dynamo::restored::{copy_of, is_defined_as, is_loading};
+use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
+use rangekv_proto::internal::{Backfill, IndexRecord, TableRecord};
+use std::rc::Rc;
+
+/// An object of a table's own archive ends with the changes that exceed so many bytes.
+const OBJECT_BYTES: usize = 4 << 20;
+
+/// A process that loads writes its record more often than this, ms.
+const LEFT_OVER_MS: u64 = 120_000;
+
+/// The table that `is_meant`, as it was at `point`. `name` is for the error.
+fn source<'a>(
+    point: &'a RestorePoint,
+    name: &str,
+    is_meant: impl Fn(&TableRecord) -> bool,
+) -> Result<&'a TableRecord, Error> {
+    let tables = || point.catalog.tables.iter().filter(|table| is_whole(table));
+    tables().find(|table| is_meant(table)).ok_or_else(|| {
+        let names: Vec<&str> = tables().take(20).map(|table| &table.name[..]).collect();
+        let others = match &names[..] {
+            [] => "It has no tables".to_owned(),
+            names => format!("It has {}", names.join(", ")),
+        };
+        let time = time_text(point.time_ms);
+        Error::Refused(format!(
+            "the restore point of {time} has no table {name}. {others}"
+        ))
+    })
+}
+
+/// Restores the table `name` as the new table `new_name`, or takes up such a restore. `uuid` is for the new table.
+pub async fn restore(
+    site: Site<'_>,
+    archive: &Archive,
+    (name, new_name, uuid): (&str, &str, String),
+    at_ms: Option<u64>,
+    observer: &dyn Observer,
+) -> Result<Restored, Error> {
+    let now_ms = tailer::describe(site.destination).await?.time_ms;
+    let mut tables = catalog::tables(site).await?.into_iter();
+    let existing = tables.find(|table| table.name == new_name);
+    let earlier = existing
+        .as_ref()
+        .filter(|table| !table.deleting)
+        .and_then(|table| table.restore.as_ref());
+    let earlier = earlier.filter(|it| it.in_progress && !it.is_job && it.source_name == name);
+    if existing.is_some() && earlier.is_none() {
+        return Err(Error::Refused(format!(
+            "the table {new_name} exists. Name a new one with --as"
+        )));
+    }
+    let (point, listing) = find(site, archive, at_ms.or(earlier.map(|it| it.time_ms))).await?;
+    if let Some(earlier) = earlier.filter(|it| it.time_ms != point.time_ms) {
+        return Err(Error::Refused(format!(
+            "the table {new_name} is being restored to {}. Run that command again, or delete the table",
+            time_text(earlier.time_ms)
+        )));
+    }
+    let table = match existing {
+        Some(table) => table,
+        None => {
+            let mut table = copy_of(
+                source(&point, name, |it| it.name == name)?,
+                new_name,
+                uuid,
+                now_ms,
+            );
+            table
+                .restore
+                .iter_mut()
+                .for_each(|it| it.time_ms = point.time_ms);
+            let create = command(Kind::CreateTable(CreateTable {
+                record: Some(table),
+            }));
+            site.order_once(create)
+                .await?
+                .tables
+                .pop()
+                .unwrap_or_default()
+        }
+    };
+    load(site, archive, (&point, &listing), &table, observer).await?;
+    Ok(Restored {
+        time_ms: point.time_ms,
+        tables: vec![table.name],
+        keys: None,
+    })
+}
+
+/// Loads a table that DynamoDB's door has made for a restore.
+pub async fn restore_job(
+    site: Site<'_>,
+    archive: &Archive,
+    table: &TableRecord,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let wanted = table.restore.as_ref().filter(|it| it.backup.is_empty());
+    let (point, listing) = find(site, archive, wanted.map(|it| it.time_ms)).await?;
+    load(site, archive, (&point, &listing), table, observer).await
+}
+
+/// Whether an index of a restored table has the same entries as `old`.
+fn has_entries_of(index: &IndexRecord, old: &IndexRecord) -> bool {
+    old.backfill.is_none() && !old.deleting && is_defined_as(index, old)
+}
+
+/// The name of the record of a table's restore.
+fn record_name(table: u32) -> String {
+    format!("table {table}")
+}
+
+/// Whether the record of a restore is left over: its process has ended long ago, and its table is complete or deleted.
+pub fn is_left_over(restore: &Restore, tables: &[TableRecord], now_ms: u64) -> bool {
+    let ids = restore
+        .scope
+        .as_ref()
+        .map_or(&[][..], |scope| &scope.tables);
+    let waits =
+        |table: &TableRecord| ids.contains(&table.id) && is_loading(table) && !table.deleting;
+    !ids.is_empty() && !tables.iter().any(waits) && now_ms > restore.noted_ms + LEFT_OVER_MS
+}
+
+async fn load(
+    site: Site<'_>,
+    archive: &Archive,
+    (point, listing): (&RestorePoint, &Listing),
+    table: &TableRecord,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let wanted = table.restore.clone().unwrap_or_default();
+    let source = source(point, &wanted.source_name, |it| it.id == wanted.source_id)?;
+    let pair = |index: &IndexRecord| {
+        let old = source
+            .indexes
+            .iter()
+            .find(|old| has_entries_of(index, old))?;
+        Some((old.id, index.id))
+    };
+    let pairs = table
+        .indexes
+        .iter()
+        .filter_map(pair)
+        .chain([(source.id, table.id)]);
+    let mapping = Mapping::Tables(pairs.collect());
+    let (name, scope) = (record_name(table.id), mapping.scope());
+
+    let earlier = site.record(&name).await?.unwrap_or_default();
+    let record = Restore {
+        scope: Some(scope.clone()),
+        is_checked: true,
+        archive: point.archive,
+        what: format!("table {} as {}", source.name, table.name),
+        loaded: earlier.loaded.filter(|_| earlier.archive == point.archive),
+        ..earlier
+    };
+    observer.chosen(point.time_ms, record.loaded.is_some());
+    let mut loader = Loader::take_over(site, &name, record).await?;
+    let current = || async {
+        let mut tables = catalog::tables(site).await?.into_iter();
+        Ok::<_, Error>(tables.find(|it| it.id == table.id && !it.deleting))
+    };
+    let deleted = || {
+        Error::Refused(format!(
+            "the table {} was deleted during its restore",
+            table.name
+        ))
+    };
+    // Another process may have finished the restore since `table` was read.
+    if !loader.record.is_loaded && current().await?.as_ref().is_some_and(is_loading) {
+        let progress = |done, all| observer.progress(done, all);
+        loader
+            .load(archive, (point, listing), &mapping, &progress)
+            .await?;
+    }
+    if current().await?.is_none() && !loader.record.is_loaded {
+        // Loads may have come after the table's records were removed.
+        loader.clear(&scope, [everything()]).await?;
+    }
+    // First, so that no load follows a client's write.
+    loader.record.is_loaded = true;
+    loader.note().await?;
+    let finish = || async {
+        let mut record = current().await?.ok_or_else(deleted)?;
+        if is_loading(&record) {
+            let unloaded = record
+                .indexes
+                .iter_mut()
+                .filter(|it| !scope.tables.contains(&it.id));
+            unloaded.for_each(|index| index.backfill = Some(Backfill::default()));
+            record
+                .restore
+                .iter_mut()
+                .for_each(|it| (it.in_progress, it.time_ms) = (false, point.time_ms));
+            catalog::make_plan(&mut record);
+            let update = command(Kind::UpdateTable(UpdateTable {
+                record: Some(record),
+            }));
+            // Somebody else has changed the record meanwhile.
+            site.order_once(update)
+                .await
+                .map_err(|error| Error::Cluster(error.to_string()))?;
+        }
+        Ok(())
+    };
+    let finished = site.persist(finish).await;
+    if !finished.as_ref().is_err_and(Error::is_passing) {
+        loader.open().await?;
+    }
+    finished?;
+    catalog::published(site, &[table.id]).await
+}
+
+/// Copies a table, as it was at the last point not after `at_ms`, to the archive `to`. It may be repeated.
+pub async fn copy(
+    from: &Archive,
+    (table, at_ms): (&TableRecord, u64),
+    to: Rc<Archive>,
+    world: Rc<dyn World>,
+) -> Result<(), Error> {
+    let point = from.point(&from.list(0).await?, Some(at_ms)).await?;
+    let table = source(&point, &table.name, |it| it.id == table.id)?;
+    let (mut writer, _) = Writer::open(to, world, point.cluster, "a table's backup".into()).await?;
+    if !writer.stored().is_empty() {
+        return Ok(());
+    }
+    let (base, mapping) = (
+        writer.number(),
+        Mapping::Tables(ids(table).map(|id| (id, id)).collect()),
+    );
+    ids(table).for_each(|id| writer.clear(span(table_start(id), table_end(id))));
+    let mut replay = Replay::new(from, point.archive, &mapping, point.start, point.end);
+    while let Some(changes) = replay.next().await? {
+        changes.cleared.iter().for_each(|span| writer.clear(span));
+        changes
+            .writes
+            .iter()
+            .for_each(|(key, value)| writer.write(key, value.as_deref()));
+        if writer.bytes() >= OBJECT_BYTES {
+            writer.store(None).await?;
+        }
+    }
+    let catalog = Catalog {
+        tables: vec![table.clone()],
+        ..Catalog::default()
+    };
+    writer.point(point.time_ms, base, point.cluster_version, catalog);
+    writer.store(None).await
+}

@@ -1,0 +1,151 @@
+//! Takes a cut: the applied indexes that all ranges had at one instant.
+//!
+//! All stores are asked to stand still and to report their replicas. Nobody sees a write before its leader has applied it, and
+//! no follower is ahead of its leader. So the leaders' indexes include all that was acknowledged, and all that a client could
+//! have seen.
+//!
+//! Invariants:
+//! - held-together: a report counts only if it arrived before the first release left, and its store held until the release
+//!   came. So one instant lies inside all counted holds. No clocks are compared.
+//! - leader-proven: a range counts only if counted stores with a quorum of its voters know no later term than its leader. This
+//!   is the proof of Raft's ReadIndex (Ongaro's thesis, §6.4), and it wakes no range.
+//! - cut-tiles: the counted ranges cover the keyspace exactly.
+
+use crate::outside::{Source, World};
+use crate::pb::{answer, question, Held, Hold, Led};
+use futures::future::{join_all, select, Either};
+use futures::stream::{FuturesUnordered, StreamExt};
+use rangekv_proto::{RangeDescriptor, StoreId};
+use rangekv_store::bugs::{self, Bug};
+use rangekv_store::recover::has_quorum;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// See the module's documentation. The default has no range.
+#[derive(Default)]
+pub(super) struct Cut {
+    /// In key order.
+    pub ranges: Vec<Led>,
+    /// The stores whose reports count.
+    pub stores: BTreeSet<StoreId>,
+    /// By the cluster's clocks, ms since the Unix epoch.
+    pub time_ms: u64,
+    pub cluster_version: u32,
+}
+
+/// The bounds and members of a range of a cut.
+pub(super) fn descriptor(led: &Led) -> RangeDescriptor {
+    led.range.as_ref().map(Into::into).unwrap_or_default()
+}
+
+impl Cut {
+    /// The stores with a replica of a range, in the order in which to ask them. Those that have not answered come last.
+    pub fn holders(&self, led: &Led, leader_first: bool) -> Vec<StoreId> {
+        let replicas = descriptor(led).replicas;
+        let mut stores: Vec<StoreId> = replicas.iter().map(|r| r.store).collect();
+        stores.sort_by_key(|s| (!self.stores.contains(s), (s.0 == led.store) != leader_first));
+        stores
+    }
+}
+
+/// Tries once. Stores hold for `limit_us` at most, and have half of that time to report. The error says why there is no cut.
+pub(super) async fn take(
+    source: &dyn Source,
+    world: &dyn World,
+    stores: &[StoreId],
+    limit_us: u64,
+) -> Result<Cut, String> {
+    let id = world.random() as u64;
+    let hold = |store: &StoreId| {
+        let (store, hold) = (*store, question::Kind::Hold(Hold { id, limit_us }));
+        let asked = source.ask(store, hold);
+        async move { (store, asked.await) }
+    };
+    let mut asked: FuturesUnordered<_> = stores.iter().map(hold).collect();
+    let mut time_is_up = world.sleep(limit_us / 2);
+    let mut reports = BTreeMap::new();
+    let mut silent: BTreeMap<_, _> = stores
+        .iter()
+        .map(|s| (*s, "no answer in time".to_owned()))
+        .collect();
+    while let Either::Left((Some((store, answer)), _)) = select(asked.next(), &mut time_is_up).await
+    {
+        match answer {
+            Ok(answer::Kind::Held(held)) => {
+                silent.remove(&store);
+                reports.insert(store, held);
+            }
+            other => drop(silent.insert(store, super::failure(other))),
+        }
+        if 2 * reports.len() > stores.len() && prove(&reports).is_ok() {
+            break;
+        }
+    }
+
+    // held-together
+    let release = |store: &StoreId| (*store, source.ask(*store, question::Kind::Release(id)));
+    let released: Vec<_> = stores.iter().map(release).collect();
+    let counted = released
+        .into_iter()
+        .filter(|(store, _)| reports.contains_key(store));
+    let counted = counted.map(|(store, released)| async move { (store, released.await) });
+    for (store, released) in join_all(counted).await {
+        if released != Ok(answer::Kind::Released(true)) && !bugs::active(Bug::HoldNotConfirmed) {
+            reports.remove(&store);
+            silent.insert(store, "its hold ended too early".into());
+        }
+    }
+    prove(&reports).map_err(|why| {
+        let silent = silent
+            .iter()
+            .map(|(store, why)| format!("; store {store}: {why}"));
+        format!("no cut of the cluster: {why}{}", silent.collect::<String>())
+    })
+}
+
+/// The cut that these reports of one instant prove.
+fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
+    let replicas = reports.values().flat_map(|held| &held.replicas);
+    let terms: BTreeMap<u64, u64> = replicas.map(|r| (r.replica, r.term)).collect();
+    // leader-proven
+    let is_proven = |(led, range): &(&Led, RangeDescriptor)| {
+        let term = led.applied.unwrap_or_default().term;
+        let agrees = |r: &&rangekv_proto::Replica| terms.get(&r.id.0).is_some_and(|it| *it <= term);
+        let agreeing = range.replicas.iter().filter(agrees).map(|r| r.store);
+        has_quorum(range, &agreeing.collect()) || bugs::active(Bug::CutWithoutQuorum)
+    };
+    let led = reports.values().flat_map(|held| &held.led);
+    let mut ranges: Vec<_> = led
+        .map(|led| (led, descriptor(led)))
+        .filter(is_proven)
+        .collect();
+    ranges.sort_by(|(_, a), (_, b)| a.start.cmp(&b.start));
+
+    // cut-tiles
+    let mut next: Option<&[u8]> = Some(b"");
+    for (_, range) in &ranges {
+        match next {
+            Some(key) if key == range.start => {}
+            Some(key) if key < &range.start[..] && bugs::active(Bug::CutWithGap) => {}
+            Some(key) if key < &range.start[..] => break,
+            _ => return Err(format!("range {} is being merged", range.id)),
+        }
+        next = Some(&range.end[..]).filter(|end| !end.is_empty());
+    }
+    if let Some(key) = next {
+        let hex: String = key
+            .iter()
+            .take(16)
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+        return Err(format!(
+            "no leader with a majority has answered for the range from 0x{hex} on"
+        ));
+    }
+    let latest = |of: fn(&Held) -> u64| reports.values().map(of).max().unwrap_or(0);
+    Ok(Cut {
+        ranges: ranges.into_iter().map(|(led, _)| led.clone()).collect(),
+        stores: reports.keys().copied().collect(),
+        time_ms: latest(|held| held.time_ms),
+        cluster_version: latest(|held| held.cluster_version.into()) as u32,
+    })
+}

@@ -1,0 +1,222 @@
+//! Follows the logs of all ranges from one cut to the next.
+//!
+//! Invariants:
+//! - entries-without-a-gap: a range's entries begin before the first chunk of a large write that was under way at the last cut,
+//!   because a page may show half of it. Chunks are passed on when the last has come, and dropped at a later term. A split adds
+//!   its right half, behind the parent's entries.
+//! - break-makes-a-hole: the keys of a range that can't be followed are a hole. So are those of an absorbed range, whose log is
+//!   gone.
+
+use super::cut::{descriptor, Cut};
+use super::sink::Sink;
+use super::spans_of;
+use crate::pb::read_entries::Stretch;
+use crate::pb::{answer, entries, Led, LogPosition};
+use crate::spans::{span, Spans};
+use crate::writes::Write;
+use crate::Error;
+use bytes::Bytes;
+use rangekv_proto::{RangeDescriptor, StoreId, INITIAL_INDEX, INITIAL_TERM};
+use rangekv_store::bugs::{self, Bug};
+use rangekv_store::payload::{self, Payload};
+use std::collections::BTreeMap;
+
+/// See the module's documentation.
+pub(super) struct Logs<'a> {
+    cut: &'a Cut,
+    /// The ranges of the new cut, by id. A range is removed when its log is taken up.
+    unreached: BTreeMap<u64, &'a Led>,
+    /// The ranges that are being followed, by id.
+    cursors: BTreeMap<u64, Cursor<'a>>,
+    holes: Spans,
+}
+
+/// A place in the log of one range.
+struct Cursor<'a> {
+    goal: &'a Led,
+    /// The last entry that was taken.
+    at: LogPosition,
+    /// The end of the range's keys at that entry.
+    end: Bytes,
+    /// The chunks of a large write, and their term.
+    chunks: (Vec<Write>, u64),
+    /// The stores that may have the next entries. The first is asked.
+    holders: Vec<StoreId>,
+    /// A store has said that it lacks them.
+    is_refused: bool,
+}
+
+impl<'a> Logs<'a> {
+    /// Begins at the ranges of `last`.
+    pub fn new(last: &Cut, cut: &'a Cut) -> Logs<'a> {
+        let mut logs = Logs {
+            cut,
+            unreached: cut
+                .ranges
+                .iter()
+                .map(|led| (descriptor(led).id.0, led))
+                .collect(),
+            cursors: BTreeMap::new(),
+            holes: Spans::default(),
+        };
+        for led in &last.ranges {
+            let RangeDescriptor { id, end, .. } = descriptor(led);
+            let forgets = bugs::active(Bug::EntriesFromApplied);
+            let from = if forgets {
+                led.applied
+            } else {
+                led.replayed_from
+            };
+            logs.take_up(id.0, from.unwrap_or_default(), end);
+        }
+        logs
+    }
+
+    /// Follows a range from the entry behind `at` on, unless it is absorbed before the new cut.
+    fn take_up(&mut self, range: u64, at: LogPosition, end: Bytes) {
+        if let Some(goal) = self.unreached.remove(&range) {
+            let cursor = Cursor {
+                goal,
+                at,
+                end,
+                chunks: Default::default(),
+                holders: self.cut.holders(goal, true),
+                is_refused: false,
+            };
+            self.go_on(range, cursor);
+        }
+    }
+
+    /// Keeps a cursor, unless it has arrived or never will.
+    fn go_on(&mut self, range: u64, cursor: Cursor<'a>) {
+        let (goal, bounds) = (
+            cursor.goal.applied.unwrap_or_default(),
+            descriptor(cursor.goal),
+        );
+        if cursor.at.index < goal.index && !cursor.holders.is_empty() {
+            self.cursors.insert(range, cursor);
+        } else if cursor.at != goal || cursor.end != bounds.end {
+            self.holes.extend(spans_of(&bounds));
+        }
+    }
+
+    /// What to ask of each store next; empty = all logs are read.
+    pub fn questions(&self) -> BTreeMap<StoreId, Vec<Stretch>> {
+        let mut questions: BTreeMap<StoreId, Vec<Stretch>> = BTreeMap::new();
+        for (range, cursor) in &self.cursors {
+            questions
+                .entry(cursor.holders[0])
+                .or_default()
+                .push(Stretch {
+                    range: *range,
+                    after: Some(cursor.at),
+                    last: cursor.goal.applied,
+                });
+        }
+        questions
+    }
+
+    /// Takes in a store's answer. Fails if no store with a range has answered: its entries may well be there.
+    pub fn take(
+        &mut self,
+        asked: &[Stretch],
+        answer: Result<answer::Kind, String>,
+        sink: &mut Sink,
+    ) -> Result<(), Error> {
+        let (ranges, why) = match answer {
+            Ok(answer::Kind::Entries(it)) if it.ranges.len() == asked.len() => {
+                (it.ranges, String::new())
+            }
+            other => (Vec::new(), super::failure(other)),
+        };
+        let mut ranges = ranges.into_iter();
+        for Stretch { range, .. } in asked {
+            let mut cursor = self.cursors.remove(range).expect("it was asked for");
+            match ranges.next() {
+                Some(found) if found.refusal.is_empty() => {
+                    for entry in found.entries {
+                        self.pass_on(&mut cursor, entry, sink).map_err(|why| {
+                            Error::Refused(format!(
+                                "entry {} of range {range}: {why}",
+                                cursor.at.index
+                            ))
+                        })?;
+                    }
+                }
+                found => {
+                    cursor.is_refused |= found.is_some();
+                    cursor.holders.remove(0);
+                    if cursor.holders.is_empty() && !cursor.is_refused {
+                        return Err(Error::Cluster(format!(
+                            "no store has sent the log of range {range}: {why}"
+                        )));
+                    }
+                }
+            }
+            self.go_on(*range, cursor);
+        }
+        Ok(())
+    }
+
+    fn pass_on(
+        &mut self,
+        cursor: &mut Cursor<'a>,
+        entry: entries::Entry,
+        sink: &mut Sink,
+    ) -> Result<(), String> {
+        cursor.at = LogPosition {
+            index: cursor.at.index + 1,
+            term: entry.term,
+        };
+        if entry.term != cursor.chunks.1 {
+            cursor.chunks = (Vec::new(), entry.term);
+        }
+        if entry.payload.is_empty() {
+            return Ok(());
+        }
+        match payload::decode(entry.payload).map_err(|error| error.to_string())? {
+            Payload::Data { writes, .. } => sink.write_all(writes),
+            Payload::Clear { .. } if bugs::active(Bug::ClearNotPassed) => {}
+            Payload::Clear { spans, .. } => {
+                for (start, end) in spans {
+                    sink.clear(span(start, end));
+                }
+            }
+            Payload::Chunk(mut chunk) => {
+                if chunk.number == 0 {
+                    cursor.chunks.0.clear();
+                }
+                cursor.chunks.0.append(&mut chunk.writes);
+                if chunk.is_last || bugs::active(Bug::ChunksPassedEarly) {
+                    sink.write_all(std::mem::take(&mut cursor.chunks.0));
+                }
+            }
+            Payload::Split(split) => {
+                let born = LogPosition {
+                    index: INITIAL_INDEX,
+                    term: INITIAL_TERM,
+                };
+                let end = std::mem::replace(&mut cursor.end, split.key);
+                self.take_up(split.new_range, born, end);
+            }
+            Payload::MergeCommit(commit) => {
+                let absorbed =
+                    RangeDescriptor::from(&commit.source.ok_or("a merge without a source")?);
+                if !bugs::active(Bug::MergeWithoutHole) {
+                    self.holes.extend(spans_of(&absorbed));
+                }
+                cursor.end = absorbed.end;
+            }
+            Payload::Merge(_) => {}
+        }
+        Ok(())
+    }
+
+    /// The keys whose state at the new cut is not known.
+    pub fn into_holes(mut self) -> Spans {
+        for led in self.unreached.into_values() {
+            self.holes.extend(spans_of(&descriptor(led)));
+        }
+        self.holes
+    }
+}

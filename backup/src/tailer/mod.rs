@@ -1,0 +1,479 @@
+//! The tailer reads a running cluster into an archive. The cluster keeps nothing for it, and never waits for it.
+//!
+//! One *step* reads pages of the keyspace, takes a `cut`, and reads the log `entries` since the last cut. Entries are blind
+//! writes. So pages with the entries replayed over them give exactly the state at the cut. Keys whose entries can't be had are
+//! a *hole*, and their pages are read again. A cut without holes is a restore point. A *base* is a run of steps whose pages
+//! cover the whole keyspace; a restore begins there.
+//!
+//! Invariants:
+//! - pages-then-entries: a step has the pages that were read between its two cuts, and then all entries between them. No page is
+//!   under way during a hold.
+//! - A step that fails is made again from the same cut, by this tailer or by another one. The checkpoint of each object allows
+//!   that.
+//! - backup-pins-nothing: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
+
+mod cut;
+mod entries;
+mod sink;
+
+use self::cut::{descriptor, Cut};
+use self::entries::Logs;
+use self::sink::Sink;
+use crate::archive::writer::Writer;
+use crate::archive::Archive;
+use crate::outside::{Source, World};
+use crate::pb::{
+    answer, question, Checkpoint, Description, Led, Page, ReadEntries, ReadPage, Span, Window,
+};
+use crate::spans::{span, Spans};
+use crate::Error;
+use futures::future::join_all;
+use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
+use rangekv_store::bugs::{self, Bug};
+use rangekv_store::meta;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+/// A store holds for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
+const HOLD_US: std::ops::RangeInclusive<u64> = 10_000..=HOLD_MAX_US;
+
+/// The longest hold that a store grants, µs.
+pub const HOLD_MAX_US: u64 = 80_000;
+
+/// The least time between two cuts, µs.
+const PAUSE_MIN_US: u64 = 100_000;
+
+/// Pages that are read at the same time, of different ranges.
+const PAGES_MAX: usize = 4;
+
+/// The list of stores is read again after this time, and after a failed cut, µs.
+const DESCRIBE_EVERY_US: u64 = 10_000_000;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// Sizes and times of a tailer.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Who writes, for people.
+    pub name: String,
+    /// Whether to go on from the archive's last checkpoint. Otherwise the tailer begins with a base.
+    pub resumes: bool,
+    /// How far back restores must reach, ms; `None` = nothing is removed.
+    pub keep_ms: Option<u64>,
+    /// Time between two cuts.
+    pub cut_every_us: u64,
+    /// Time between two objects, unless they are full sooner.
+    pub store_every_us: u64,
+    /// Time between two looks at the list of objects, for old and for missing ones.
+    pub tidy_every_us: u64,
+    /// An object is full with so many bytes, before compression.
+    pub object_bytes: usize,
+    /// Bytes of a page.
+    pub page_bytes: u64,
+    /// Bytes of entries in one answer of a store.
+    pub entries_bytes: u64,
+    /// A new base begins when the bytes since the last one exceed both that base and this.
+    pub base_after_bytes: u64,
+}
+
+impl Settings {
+    /// The settings of a single backup.
+    pub fn single(name: String) -> Settings {
+        Settings {
+            name,
+            resumes: false,
+            keep_ms: None,
+            cut_every_us: 1_000_000,
+            store_every_us: 7_500_000,
+            tidy_every_us: 300_000_000,
+            object_bytes: 8 << 20,
+            page_bytes: 1 << 20,
+            entries_bytes: 2 << 20,
+            base_after_bytes: 1 << 30,
+        }
+    }
+
+    /// The settings of a continuous backup.
+    pub fn continuous(name: String, keep_ms: u64) -> Settings {
+        let single = Settings::single(name);
+        Settings {
+            resumes: true,
+            keep_ms: Some(keep_ms),
+            tidy_every_us: single.tidy_every_us.min(keep_ms.saturating_mul(1_000)),
+            ..single
+        }
+    }
+}
+
+/// Counts since a tailer began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Figures {
+    /// Cuts that were taken.
+    pub cuts: u64,
+    /// Tries that gave no cut.
+    pub failed_cuts: u64,
+    /// Restore points, stored or not.
+    pub points: u64,
+    /// Bases that were completed.
+    pub bases: u64,
+    /// Steps that have made a hole, except for the first.
+    pub breaks: u64,
+    /// The space that the pages take on the stores' disks, approximately.
+    pub disk_bytes: u64,
+}
+
+/// When things are next due, monotonic µs.
+#[derive(Default)]
+struct Due {
+    cut_us: u64,
+    /// The earliest time of the next cut.
+    hurried_cut_us: u64,
+    store_us: u64,
+    tidy_us: u64,
+    describe_us: u64,
+}
+
+/// See the module's documentation.
+pub struct Tailer {
+    source: Rc<dyn Source>,
+    world: Rc<dyn World>,
+    settings: Settings,
+    sink: Sink,
+    stores: Vec<StoreId>,
+    /// The last cut whose entries are all written.
+    cut: Cut,
+    holes: Spans,
+    /// What the base that is being read still lacks.
+    unread: Spans,
+    /// The rest of the checkpoint: its cut and its spans are empty.
+    bases: Checkpoint,
+    due: Due,
+    hold_us: u64,
+    /// Tries in a row that gave no cut.
+    failures: u32,
+    figures: Figures,
+}
+
+/// The keys of a range's locks and data.
+fn spans_of(range: &RangeDescriptor) -> [Span; 2] {
+    meta::spans(range)
+        .all()
+        .map(|(start, end)| span(start, end))
+}
+
+/// What is wrong with an answer that is not the expected one.
+fn failure(answer: Result<answer::Kind, String>) -> String {
+    answer
+        .err()
+        .unwrap_or_else(|| "an answer of another kind".into())
+}
+
+/// Describes a cluster. Fails unless both the cluster and this program understand backups of its version.
+pub async fn describe(source: &dyn Source) -> Result<Description, Error> {
+    let description = source.describe().await.map_err(Error::Cluster)?;
+    let (version, least) = (
+        ClusterVersion(description.cluster_version),
+        ClusterVersion::BACKUPS,
+    );
+    if version < least {
+        return Err(Error::Cluster(format!(
+            "the cluster has version {version}, and backups need version {least}: upgrade all nodes first"
+        )));
+    }
+    Ok(description)
+}
+
+impl Tailer {
+    /// Prepares to write behind the archive's newest object.
+    pub async fn open(
+        source: Rc<dyn Source>,
+        archive: Rc<Archive>,
+        world: Rc<dyn World>,
+        settings: Settings,
+    ) -> Result<Tailer, Error> {
+        let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
+        let (writer, checkpoint) = Writer::open(archive, world.clone(), cluster, name).await?;
+        let mut bases = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
+        let mut tailer = Tailer {
+            source,
+            world,
+            settings,
+            sink: Sink::new(writer),
+            stores: Vec::new(),
+            cut: Cut {
+                ranges: std::mem::take(&mut bases.cut),
+                ..Cut::default()
+            },
+            holes: bases.holes.drain(..).collect(),
+            unread: bases.unread.drain(..).collect(),
+            bases,
+            due: Due::default(),
+            hold_us: *HOLD_US.start(),
+            failures: 0,
+            figures: Figures::default(),
+        };
+        if !bugs::active(Bug::LocksNotReadAgain) {
+            tailer.holes.add(sink::in_memory());
+        }
+        if tailer.cut.ranges.is_empty() {
+            tailer.begin_base();
+        }
+        Ok(tailer)
+    }
+
+    /// The windows of the points that are stored, oldest first.
+    pub fn stored(&self) -> &[Window] {
+        self.sink.writer.stored()
+    }
+
+    /// The time of the newest point, whether it is stored or not, ms since the Unix epoch; 0 = there is none.
+    pub fn newest_ms(&self) -> u64 {
+        self.sink.writer.newest_ms()
+    }
+
+    /// Counts since the tailer began.
+    pub fn figures(&self) -> Figures {
+        self.figures
+    }
+
+    /// Makes one step, which takes about the time between two cuts. Returns whether its cut is a restore point. With `hurry`, the
+    /// cut is taken as soon as it can be a point, and that point is stored at once.
+    ///
+    /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the tailer must end.
+    pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
+        self.sink.writer.retry().await?;
+        self.tidy().await?;
+        if self.world.now_us() >= self.due.describe_us {
+            let stores = describe(&*self.source).await?.stores;
+            self.stores = stores.iter().map(|it| StoreId(it.store)).collect();
+            self.due.describe_us = self.world.now_us() + DESCRIBE_EVERY_US;
+        }
+        let hurry_cut = hurry || !self.holes.is_empty();
+        self.read_pages(hurry_cut).await?;
+        let due_us = if hurry_cut {
+            self.due.hurried_cut_us
+        } else {
+            self.due.cut_us
+        };
+        self.world
+            .sleep(due_us.saturating_sub(self.world.now_us()))
+            .await;
+        let cut = self.take_cut().await?;
+        self.read_entries(cut).await?;
+        if bugs::active(Bug::PageAfterCut) {
+            self.read_pages(true).await?;
+        }
+        let is_point = self.end_step()?;
+        let is_first = is_point && self.figures.points == 1;
+        if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
+            self.store().await?;
+        }
+        Ok(is_point)
+    }
+
+    /// Reads pages of the holes, or else of the base, until the next cut is due.
+    async fn read_pages(&mut self, holes_only: bool) -> Result<(), Error> {
+        // Ranges by their places in the cut: those that no replica has served, and the first that may lack pages.
+        let (mut failed, mut first) = (BTreeSet::new(), 0);
+        loop {
+            let wanted = if holes_only {
+                &self.holes
+            } else {
+                &self.unread
+            };
+            let ranges = self.cut.ranges.iter().enumerate().skip(first);
+            let part = |(at, led): (usize, &Led)| {
+                let mut spans = spans_of(&descriptor(led)).into_iter();
+                Some((at, spans.find_map(|span| wanted.first_in(&span))?))
+            };
+            let parts = ranges
+                .filter(|(at, _)| !failed.contains(at))
+                .filter_map(part);
+            let parts: Vec<(usize, Span)> = parts.take(PAGES_MAX).collect();
+            let Some((at, _)) = parts.first() else {
+                return Ok(());
+            };
+            first = *at;
+            let read = |(at, span): &(usize, Span)| {
+                self.read_page(&self.cut.ranges[*at], span.clone(), holes_only)
+            };
+            let pages = join_all(parts.iter().map(read)).await;
+            for ((at, asked), page) in parts.into_iter().zip(pages) {
+                let Some(page) = page else {
+                    // The next cut has newer bounds and members.
+                    failed.insert(at);
+                    continue;
+                };
+                let read = span(asked.start, page.end.clone());
+                self.holes.remove(&read);
+                self.unread.remove(&read);
+                self.figures.disk_bytes += page.disk_bytes;
+                *match self.bases.next_base {
+                    0 => &mut self.bases.other_bytes,
+                    _ => &mut self.bases.base_bytes,
+                } += page.writes.len() as u64;
+                let of_base = if holes_only { 0 } else { self.bases.next_base };
+                self.sink.page(read, page.writes, of_base)?;
+            }
+            self.store_if_full().await?;
+            if self.world.now_us() >= self.due.cut_us {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Asks the followers first, since leaders have more to do. `None` if no replica serves the page.
+    async fn read_page(&self, led: &Led, span: Span, is_urgent: bool) -> Option<Page> {
+        let is_inside = |page: &Page| span.start < page.end && page.end <= span.end;
+        let wanted = ReadPage {
+            range: descriptor(led).id.0,
+            index_min: led.replayed_from.unwrap_or_default().index,
+            span: Some(span.clone()),
+            bytes_max: self.settings.page_bytes,
+            is_urgent,
+        };
+        for store in self.cut.holders(led, false) {
+            match self
+                .source
+                .ask(store, question::Kind::Page(wanted.clone()))
+                .await
+            {
+                Ok(answer::Kind::Page(page)) if is_inside(&page) => return Some(page),
+                _ => {}
+            }
+        }
+        None
+    }
+
+    async fn take_cut(&mut self) -> Result<Cut, Error> {
+        let began_us = self.world.now_us();
+        let cut = cut::take(&*self.source, &*self.world, &self.stores, self.hold_us).await;
+        let now_us = self.world.now_us();
+        if cut.is_ok() {
+            if now_us - began_us < self.hold_us / 4 {
+                self.hold_us -= self.hold_us / 8;
+            }
+            (self.failures, self.figures.cuts) = (0, self.figures.cuts + 1);
+            self.due.cut_us = began_us + self.settings.cut_every_us;
+            self.due.hurried_cut_us = now_us + PAUSE_MIN_US;
+        } else {
+            self.hold_us *= 2;
+            // Clients pay for each try, also while a range has no majority for hours.
+            let pause_us = PAUSE_MIN_US << (self.failures / 2).min(4);
+            // Two tailers whose holds have met must not meet again.
+            let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
+            (self.failures, self.figures.failed_cuts) =
+                (self.failures + 1, self.figures.failed_cuts + 1);
+            (self.due.cut_us, self.due.hurried_cut_us) = (now_us + pause_us, now_us + pause_us);
+            self.due.describe_us = 0;
+        }
+        self.hold_us = self.hold_us.clamp(*HOLD_US.start(), *HOLD_US.end());
+        cut.map_err(Error::Cluster)
+    }
+
+    /// Reads all entries up to `cut`, which then becomes the last cut.
+    async fn read_entries(&mut self, cut: Cut) -> Result<(), Error> {
+        let mut logs = Logs::new(&self.cut, &cut);
+        loop {
+            let questions = logs.questions();
+            if questions.is_empty() {
+                break;
+            }
+            let ask = |(store, stretches): (&StoreId, &Vec<_>)| {
+                let wanted = ReadEntries {
+                    stretches: stretches.clone(),
+                    bytes_max: self.settings.entries_bytes,
+                };
+                self.source.ask(*store, question::Kind::Entries(wanted))
+            };
+            let answers = join_all(questions.iter().map(ask)).await;
+            for (asked, answer) in questions.values().zip(answers) {
+                logs.take(asked, answer, &mut self.sink)?;
+            }
+            self.store_if_full().await?;
+        }
+        let holes = logs.into_holes();
+        self.figures.breaks += u64::from(!holes.is_empty() && !self.cut.ranges.is_empty());
+        self.holes.extend(holes.iter());
+        self.holes.remove(&sink::left_out());
+        self.cut = cut;
+        Ok(())
+    }
+
+    /// Makes the last cut a restore point, if it is one. Ends and begins bases.
+    fn end_step(&mut self) -> Result<bool, Error> {
+        let (bases, time_ms) = (&mut self.bases, self.cut.time_ms);
+        bases.other_bytes += std::mem::take(&mut self.sink.bytes);
+        if bases.next_base != 0 && self.unread.is_empty() {
+            (bases.base, bases.next_base, bases.base_ms) = (bases.next_base, 0, time_ms);
+            self.figures.bases += 1;
+        }
+        // break-makes-a-hole
+        if bases.base == 0 || !self.holes.is_empty() && !bugs::active(Bug::PointWithHoles) {
+            return Ok(false);
+        }
+        self.sink.point(&self.cut, bases.base)?;
+        self.figures.points += 1;
+        if let Some(keep_ms) = self.settings.keep_ms {
+            // A restore that runs may still need what was promised when it began.
+            let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS));
+            self.sink
+                .writer
+                .forget_before(time_ms.saturating_sub(kept_ms));
+            let is_old = time_ms >= bases.base_ms + keep_ms.min(7 * DAY_MS);
+            let is_outweighed =
+                bases.other_bytes > bases.base_bytes.max(self.settings.base_after_bytes);
+            if bases.next_base == 0 && (is_old || is_outweighed) {
+                self.begin_base();
+            }
+        }
+        Ok(true)
+    }
+
+    fn begin_base(&mut self) {
+        self.unread = sink::archived().into_iter().collect();
+        self.bases.next_base = self.sink.writer.number();
+        (self.bases.base_bytes, self.bases.other_bytes) = (0, 0);
+    }
+
+    /// Removes old objects. Begins anew if somebody has removed one that new points would need.
+    async fn tidy(&mut self) -> Result<(), Error> {
+        if self.world.now_us() < self.due.tidy_us {
+            return Ok(());
+        }
+        let first = [self.bases.base, self.bases.next_base]
+            .into_iter()
+            .find(|it| *it != 0);
+        let first = first.expect("a base is complete or being read");
+        if !self
+            .sink
+            .writer
+            .tidy(self.settings.keep_ms.is_some(), first)
+            .await?
+        {
+            self.bases.base = 0;
+            self.begin_base();
+            self.holes.extend(sink::archived());
+        }
+        self.due.tidy_us = self.world.now_us() + self.settings.tidy_every_us;
+        Ok(())
+    }
+
+    async fn store_if_full(&mut self) -> Result<(), Error> {
+        if self.sink.writer.bytes() >= self.settings.object_bytes {
+            self.store().await?;
+        }
+        Ok(())
+    }
+
+    async fn store(&mut self) -> Result<(), Error> {
+        self.due.store_us = self.world.now_us() + self.settings.store_every_us;
+        let checkpoint = Checkpoint {
+            cut: self.cut.ranges.clone(),
+            holes: self.holes.iter().collect(),
+            unread: self.unread.iter().collect(),
+            ..self.bases.clone()
+        };
+        self.sink.writer.store(Some(checkpoint)).await
+    }
+}

@@ -1,0 +1,188 @@
+//! Sends each write to its place: the clients' data to the archive, locks and range 1 to the tailer's memory.
+//!
+//! Locks never reach the archive: they name ranges and terms of this cluster. Shards of DynamoDB's streams are left out.
+//!
+//! Invariant (settled-at-each-point): a restore point ends with the new values in the locks of all transactions that are
+//! committed at its cut. Their `Commit` writes the same values again later.
+
+use super::cut::Cut;
+use crate::archive::writer::Writer;
+use crate::closed::{self, USER_PREFIXES};
+use crate::pb::{Catalog, Span};
+use crate::spans::span;
+use crate::writes::{self, Write};
+use crate::Error;
+use bytes::Bytes;
+use prost::Message;
+use rangekv_model::keyspace::STREAM_TAG;
+use rangekv_pd::keys::{CREDENTIALS, PLACEMENT_END, TABLES, TABLES_END};
+use rangekv_proto::internal::lock_record::Participant;
+use rangekv_proto::internal::{CredentialSet, LockRecord, TableRecord};
+use rangekv_store::bugs::{self, Bug};
+use rangekv_store::locks::{self, Attempt};
+use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
+use rangekv_store::payload;
+use std::collections::BTreeMap;
+
+/// See the module's documentation.
+pub(super) struct Sink {
+    pub writer: Writer,
+    /// The records of [`in_memory`].
+    memory: BTreeMap<Bytes, Bytes>,
+    /// Bytes that have gone to the archive since this was last taken.
+    pub bytes: u64,
+}
+
+/// The keys of the locks, and of range 1.
+pub(super) fn in_memory() -> Span {
+    span(LOCKS_START, PLACEMENT_END)
+}
+
+/// The keys of the archive.
+pub(super) fn archived() -> [Span; 2] {
+    let streams = left_out();
+    [
+        span(PLACEMENT_END, streams.start),
+        span(streams.end, USER_END),
+    ]
+}
+
+/// The keys that are not read.
+pub(super) fn left_out() -> Span {
+    span(vec![STREAM_TAG], vec![STREAM_TAG + 1])
+}
+
+fn damaged(what: &str) -> Error {
+    Error::Refused(format!(
+        "{what} does not decode: the backup needs a newer version of rangekv"
+    ))
+}
+
+impl Sink {
+    pub fn new(writer: Writer) -> Sink {
+        Sink {
+            writer,
+            memory: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+
+    pub fn write_all(&mut self, writes: Vec<Write>) {
+        writes.into_iter().for_each(|write| self.write(write));
+    }
+
+    fn write(&mut self, (key, value): Write) {
+        if &key[..] < PLACEMENT_END {
+            // Copies, so that the message in which they came can go.
+            match value {
+                Some(value) => self
+                    .memory
+                    .insert(key.to_vec().into(), value.to_vec().into()),
+                None => self.memory.remove(&key),
+            };
+        } else if key[0] != STREAM_TAG {
+            self.bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
+            self.writer.write(&key, value.as_deref());
+        }
+    }
+
+    /// Removes the records of a span that lies in one range.
+    pub fn clear(&mut self, span: Span) {
+        if &span.start[..] >= PLACEMENT_END {
+            return self.writer.clear(span);
+        }
+        let inside = self.memory.range(span.start..span.end);
+        for key in inside.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.memory.remove(&key);
+        }
+    }
+
+    /// A span of one range has these records, and no others.
+    pub fn page(&mut self, span: Span, records: Bytes, of_base: u64) -> Result<(), Error> {
+        if &span.start[..] >= PLACEMENT_END {
+            self.writer.page(span, records, of_base);
+            return Ok(());
+        }
+        self.clear(span);
+        writes::decode(records, |write| self.write(write)).ok_or_else(|| damaged("a page"))
+    }
+
+    /// Makes `cut` a restore point. All up to the cut has been written.
+    pub fn point(&mut self, cut: &Cut, base: u64) -> Result<(), Error> {
+        let catalog = self.catalog()?;
+        if !bugs::active(Bug::LocksNotSettled) {
+            self.write_all(self.committed()?);
+        }
+        self.writer
+            .point(cut.time_ms, base, cut.cluster_version, catalog);
+        Ok(())
+    }
+
+    fn catalog(&self) -> Result<Catalog, Error> {
+        let credentials = self.memory.get(CREDENTIALS).cloned().unwrap_or_default();
+        let credentials = CredentialSet::decode(credentials);
+        let mut records = credentials
+            .map_err(|_| damaged("the record of users"))?
+            .records;
+        let scopes = closed::restores(&records)
+            .into_values()
+            .filter_map(|it| it.scope);
+        let scopes: Vec<_> = scopes.collect();
+        if scopes.iter().any(|scope| scope.is_cluster) {
+            let why = "the cluster is being restored, so it has no restore points of its own";
+            return Err(Error::Cluster(why.into()));
+        }
+        records.retain(|name, _| USER_PREFIXES.iter().any(|it| name.starts_with(it)));
+        let tables = self
+            .memory
+            .range(Bytes::from(TABLES)..Bytes::from(TABLES_END));
+        let tables = tables.map(|(_, record)| TableRecord::decode(record.clone()));
+        Ok(Catalog {
+            tables: tables
+                .collect::<Result<_, _>>()
+                .map_err(|_| damaged("a table's record"))?,
+            users: records,
+            closed_databases: scopes.iter().fold(0, |all, scope| all | scope.databases),
+        })
+    }
+
+    /// The new values in the locks of committed transactions. A transaction is committed if its head's record is there, and each
+    /// participant that this lists has a lock or a mark at its anchor (committed-means-all, mark-until-resolved).
+    fn committed(&self) -> Result<Vec<Write>, Error> {
+        let mut attempts: BTreeMap<Attempt, Vec<LockRecord>> = BTreeMap::new();
+        for (key, record) in self
+            .memory
+            .range(Bytes::from(LOCKS_START)..Bytes::from(USER_START))
+        {
+            let lock = locks::parse(key).zip(locks::decode(record.clone()).ok());
+            let ((_, attempt, _), record) = lock.ok_or_else(|| damaged("a lock"))?;
+            attempts.entry(attempt).or_default().push(record);
+        }
+        let mut values = Vec::new();
+        for (attempt, records) in attempts {
+            let is_there = |anchor: &Bytes| {
+                let record = self.memory.get(&locks::key(anchor, attempt, 0));
+                let record = record.and_then(|record| locks::decode(record.clone()).ok());
+                record.is_some_and(|record| record.participant.is_some())
+            };
+            let is_complete = |head: &Participant| {
+                let all = &head.participants;
+                !all.is_empty() && all.iter().all(|address| is_there(&address.anchor))
+            };
+            let mut anchors = records
+                .iter()
+                .filter_map(|record| record.participant.as_ref());
+            if !anchors.any(is_complete) && !bugs::active(Bug::UnpreparedSettled) {
+                continue;
+            }
+            for record in records
+                .into_iter()
+                .filter(|record| !record.writes.is_empty())
+            {
+                values
+                    .extend(payload::decode_writes(record.writes).map_err(|_| damaged("a lock"))?);
+            }
+        }
+        Ok(values)
+    }
+}

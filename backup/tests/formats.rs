@@ -1,0 +1,30 @@
+//! old-archives-restore: `archives/` has a backup of a real cluster in each format. They are never made anew.
+
+use super::memory::{archive, replay, Memory};
+use futures::executor::block_on;
+use rangekv_backup::replay::Mapping;
+use rangekv_model_redis::layout::check::check_all;
+use std::rc::Rc;
+
+#[test]
+fn format_1() {
+    let target = Rc::<Memory>::default();
+    let object = include_bytes!("archives/format-1/000000000001");
+    target
+        .objects
+        .borrow_mut()
+        .insert("000000000001".into(), object[..].into());
+    let archive = archive(&target, "the key of the archives in the tests");
+    let (_, records) = replay(&archive, None, &Mapping::Cluster).unwrap();
+    assert_eq!(check_all(&records), Ok(6));
+    let point = block_on(async { archive.point(&archive.list(0).await?, None).await }).unwrap();
+    assert_eq!(
+        (point.cluster_version, &point.catalog.tables[0].name[..]),
+        (10, "orders")
+    );
+    assert!(point
+        .catalog
+        .users
+        .keys()
+        .any(|name| name.ends_with("shop")));
+}

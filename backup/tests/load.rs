@@ -1,0 +1,133 @@
+//! What a leader does while a restore has closed a database.
+
+use super::memory::Records;
+use bytes::Bytes;
+use prost::Message;
+use rangekv_backup::closed::{self, Closed, GuardedRedis};
+use rangekv_backup::load::LoadModel;
+use rangekv_backup::spans::span;
+use rangekv_backup::writes;
+use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys::record_key;
+use rangekv_proto::backup::load::Kind;
+use rangekv_proto::backup::{Load, Loaded, Restore, Scope, SetRestore};
+use rangekv_proto::ClusterVersion;
+use std::sync::Arc;
+
+#[derive(Default)]
+struct Store {
+    records: Records,
+    credentials: closed::Records,
+    closed: Arc<Closed>,
+}
+
+fn database(db: u8) -> Scope {
+    Scope {
+        databases: 1 << db,
+        ..Scope::default()
+    }
+}
+
+impl Store {
+    /// Hands the restore of database 1 from one owner to another; 0 = none.
+    fn hand_over(&mut self, expected: u64, owner: u64) -> Result<(), String> {
+        let restore = (owner != 0).then(|| Restore {
+            owner,
+            scope: Some(database(1)),
+            ..Restore::default()
+        });
+        closed::set_restore(
+            &mut self.credentials,
+            &SetRestore {
+                name: "database 1".into(),
+                expected,
+                restore,
+            },
+        )?;
+        self.closed.follow(&self.credentials);
+        Ok(())
+    }
+
+    fn evaluate(&mut self, model: &dyn Evaluator, command: Bytes) -> Bytes {
+        let context = Context {
+            now_ms: 1,
+            latest_ms: 1,
+            seed: 0,
+            start: b"",
+            end: b"",
+            cluster: ClusterVersion::CURRENT,
+        };
+        let mut txn = Txn::new(&self.records);
+        let reply = model.evaluate(&context, &command, &mut txn);
+        for (key, value) in txn.into_writes() {
+            self.records.remove(&key);
+            self.records.extend(value.map(|value| (key, value)));
+        }
+        reply
+    }
+
+    fn redis(&mut self, db: u8, words: &[&'static str]) -> String {
+        let args: Vec<Bytes> = words.iter().map(|word| Bytes::from(*word)).collect();
+        let reply = self.evaluate(
+            &GuardedRedis(self.closed.clone()),
+            encode_command(Protocol::Resp2, db, &args),
+        );
+        String::from_utf8_lossy(&reply).into_owned()
+    }
+
+    /// Whether the load is taken.
+    fn load(&mut self, owner: u64, kind: Kind) -> bool {
+        let load = Load {
+            owner,
+            span: Some(span(vec![0], vec![0xff])),
+            kind: Some(kind),
+        };
+        let reply = self.evaluate(&LoadModel(self.closed.clone()), load.encode_to_vec().into());
+        Loaded::decode(reply).unwrap().refusal.is_empty()
+    }
+}
+
+#[test]
+fn no_command_reaches_a_closed_database() {
+    let mut store = Store::default();
+    store.redis(0, &["SET", "key", "value"]);
+    store.hand_over(0, 7).unwrap();
+    let before = store.records.clone();
+    for (db, command) in [
+        (1, &["GET", "key"][..]),
+        (1, &["SET", "key", "other"]),
+        (0, &["MOVE", "key", "1"]),
+        (0, &["COPY", "key", "key", "DB", "1"]),
+    ] {
+        let reply = store.redis(db, command);
+        assert!(reply.contains("LOADING"), "{command:?}: {reply}");
+    }
+    assert_eq!(store.records, before);
+    assert_eq!(store.redis(0, &["APPEND", "key", "s"]), ":6\r\n");
+    store.hand_over(7, 0).unwrap();
+    assert_eq!(store.redis(0, &["MOVE", "key", "1"]), ":1\r\n");
+}
+
+#[test]
+fn only_the_present_owner_loads_and_only_inside_its_scope() {
+    let mut store = Store::default();
+    store.redis(0, &["SET", "key", "value"]);
+    let (before, value) = (
+        store.records.clone(),
+        store.records[&record_key(0, b"key")].clone(),
+    );
+    let put = |db| {
+        let mut encoded = Vec::new();
+        writes::put(&mut encoded, &record_key(db, b"key"), Some(&value));
+        Kind::Put(encoded.into())
+    };
+    assert!(!store.load(7, put(1)));
+    store.hand_over(0, 7).unwrap();
+    assert!(store.load(7, put(1)));
+    assert!(!store.load(7, put(2)) && !store.load(7, Kind::Clear(database(0))));
+    store.hand_over(7, 8).unwrap();
+    assert!(store.hand_over(7, 0).is_err() && !store.load(7, put(1)));
+    assert!(store.load(8, Kind::Clear(database(1))));
+    assert_eq!(store.records, before);
+}

@@ -1,0 +1,6 @@
+//! Archives and loads without a cluster. The simulation tests the tailer, and tests/backup restores real clusters.
+
+mod archive;
+mod formats;
+mod load;
+mod memory;

@@ -1,0 +1,116 @@
+//! A target in memory, and helpers to write and to replay archives.
+
+use bytes::Bytes;
+use futures::executor::block_on;
+use futures::future::{ready, LocalBoxFuture};
+use rangekv_backup::archive::writer::Writer;
+use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::outside::{Call, Target, World};
+use rangekv_backup::replay::{Mapping, Replay};
+use rangekv_backup::{verify, Error};
+use rangekv_model::eval::View;
+use rangekv_store::engine::mem::MemEngine;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+pub type Records = BTreeMap<Bytes, Bytes>;
+
+#[derive(Default)]
+pub struct Memory {
+    pub objects: RefCell<BTreeMap<String, Bytes>>,
+    /// It has no conditional writes.
+    pub overwrites: Cell<bool>,
+}
+
+impl Target for Memory {
+    fn name(&self) -> &str {
+        "memory"
+    }
+
+    fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+        let is_free = self.overwrites.get() || !self.objects.borrow().contains_key(name);
+        self.objects
+            .borrow_mut()
+            .extend(is_free.then(|| (name.to_owned(), bytes)));
+        Box::pin(ready(Ok(is_free)))
+    }
+
+    fn get(&self, name: &str) -> Call<Option<Bytes>> {
+        Box::pin(ready(Ok(self.objects.borrow().get(name).cloned())))
+    }
+
+    fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+        let objects = self.objects.borrow();
+        let later = objects.iter().filter(|(name, _)| &name[..] > after);
+        Box::pin(ready(Ok(later
+            .map(|(name, bytes)| (name.clone(), bytes.len() as u64))
+            .collect())))
+    }
+
+    fn delete(&self, name: &str) -> Call<()> {
+        self.objects.borrow_mut().remove(name);
+        Box::pin(ready(Ok(())))
+    }
+}
+
+/// Its random numbers count up, in each thread.
+struct Counting;
+
+impl World for Counting {
+    fn now_us(&self) -> u64 {
+        unreachable!("a writer has no clock")
+    }
+
+    fn sleep(&self, _: u64) -> LocalBoxFuture<'static, ()> {
+        unreachable!("a writer does not wait")
+    }
+
+    fn random(&self) -> u128 {
+        thread_local!(static LAST: Cell<u128> = const { Cell::new(0) });
+        LAST.replace(LAST.get() + 1)
+    }
+}
+
+/// The archive in `target`. `keys` is the text of a key file; empty = there is none.
+pub fn archive(target: &Rc<Memory>, keys: &str) -> Archive {
+    let keys = if keys.is_empty() {
+        Keys::default()
+    } else {
+        Keys::parse(keys.as_bytes()).unwrap()
+    };
+    Archive::new(target.clone(), keys)
+}
+
+pub fn writer(target: &Rc<Memory>, keys: &str, cluster: u64, name: &str) -> Result<Writer, Error> {
+    let opened = Writer::open(
+        Rc::new(archive(target, keys)),
+        Rc::new(Counting),
+        cluster,
+        name.into(),
+    );
+    block_on(opened).map(|(writer, _)| writer)
+}
+
+/// The time and the records of the last point that is not after `at_ms`.
+pub fn replay(
+    archive: &Archive,
+    at_ms: Option<u64>,
+    mapping: &Mapping,
+) -> Result<(u64, Records), Error> {
+    let (engine, mut records) = (MemEngine::new(), Records::new());
+    let time_ms = block_on(async {
+        let point = archive.point(&archive.list(0).await?, at_ms).await?;
+        let mut replay = Replay::new(archive, point.archive, mapping, point.start, point.end);
+        while let Some(changes) = replay.next().await? {
+            verify::apply(changes, &engine);
+        }
+        Ok::<_, Error>(point.time_ms)
+    })?;
+    engine.scan(&[], &[], &mut |key, value| {
+        records.insert(key.to_vec().into(), value.to_vec().into());
+        ControlFlow::Continue(())
+    });
+    Ok((time_ms, records))
+}

@@ -1,0 +1,111 @@
+#!/usr/bin/env python3
+"""Measures backups and restores on five stores that are 1 ms apart: backup.py [MIB]
+
+  holds    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
+  age      the newest stored restore point, under load, and after the node that runs the backup is killed
+  restore  MIB of random values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
+
+lab.py says where the binaries come from.
+"""
+import concurrent.futures
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+import urllib.request
+
+from lab import RANGEKV, Failure, Lab
+from report import table
+
+ROUNDS, SECONDS = 5, 5
+LOAD = ["--command", "set", "--clients", 64, "--warmup", "500ms"]
+
+
+def spread(values, digits=2):
+    return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f}–{max(values):.{digits}f})"
+
+
+def holds(cluster):
+    """The number of all stores' holds that were no longer than each bound, by the bound in seconds."""
+    counts = {}
+    for store in cluster.running:
+        with urllib.request.urlopen(f"http://{store.http}/metrics") as page:
+            [sample] = json.load(page)["rangekv_backup_hold_seconds"]["samples"]
+        for bound, count in [*sample["at_most"], (float("inf"), sample["count"])]:
+            counts[bound] = counts.get(bound, 0) + count
+    return counts
+
+
+def compare(plain, backed, flags):
+    """A row of the table, and the median rate without a backup."""
+    pairs, counts = [], dict.fromkeys(holds(backed), 0)
+    for _ in range(ROUNDS):
+        without = plain.bench(*LOAD, *flags, "--duration", f"{SECONDS}s")
+        before = holds(backed)
+        pairs.append((backed.bench(*LOAD, *flags, "--duration", f"{SECONDS}s"), without))
+        counts = {bound: counts[bound] + count - before[bound] for bound, count in holds(backed).items()}
+    total = counts[float("inf")]
+    quantiles = [f"≤ {next(bound for bound, count in counts.items() if count >= share * total) * 1000:g} ms" for share in (0.5, 0.9)]
+    rate = statistics.median(without["throughput"] for _, without in pairs)
+    ratios = [spread([figure(one) / figure(other) for one, other in pairs])
+              for figure in (lambda it: it["throughput"], lambda it: it["latency_ms"]["p99"])]
+    return [f"{rate:,.0f}", *ratios, *quantiles, f"{total / len(backed.stores) / ROUNDS / (SECONDS + 0.5):.1f}"], rate
+
+
+def oldest_age(cluster, seconds):
+    """The greatest age of the newest stored point during a load, in seconds."""
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        load, ages = pool.submit(cluster.bench, *LOAD, "--duration", f"{seconds}s"), []
+        while not load.done():
+            ages.append(cluster.running[0].metric("rangekv_backup_age_seconds"))
+            time.sleep(0.2)
+    return max(ages)
+
+
+def continuous():
+    with Lab(rtt_ms=1) as lab:
+        plain, backed = lab.cluster("plain"), lab.cluster("backed", flags=["--backup-to", lab.work / "archive"])
+        for cluster in plain, backed:
+            cluster.bench(*LOAD, "--duration", "10s")
+        full, rate = compare(plain, backed, [])
+        half, _ = compare(plain, backed, ["--rate", round(rate / 2)])
+        header = ["load", "SETs a second", "with ÷ without", "p99, with ÷ without", "median hold", "90 % of holds", "holds a second"]
+        print(table(header, [["full", *full], ["half", *half]]))
+        usual, tailer = oldest_age(backed, 20), backed.ctl("status")["backup"]["store"]
+        name = next(store["name"] for store in backed.ctl("store", "list") if store["id"] == tailer)
+        next(store for store in backed.stores if store.name == name).stop()
+        print(f"\nThe newest stored point was at most {usual:.1f} s old, and {oldest_age(backed, 30):.1f} s after the tailer's node was killed.\n")
+
+
+def timed(cluster, *words):
+    """Runs a command. Returns its seconds, and its peak memory in MiB."""
+    began, endpoints = time.monotonic(), ",".join(store.grpc for store in cluster.running)
+    process = subprocess.Popen([RANGEKV, *map(str, words), "--endpoints", endpoints], stdout=sys.stderr)
+    _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        raise Failure(f"{words[0]} has failed")
+    return time.monotonic() - began, usage.ru_maxrss >> 10
+
+
+def restore(total_bytes, value_bytes):
+    """A row of the table."""
+    keys = total_bytes // value_bytes
+    with Lab(rtt_ms=1) as lab:
+        source, began = lab.cluster("source"), time.monotonic()
+        source.bench("--preload", "--command", "get", "--keys", keys, "--value-size", value_bytes, "--pipeline", 32, "--clients", 16,
+                     "--warmup", "0s", "--requests", 1)
+        loading = time.monotonic() - began
+        backing, backing_mib = timed(source, "backup", "create", "--to", lab.work / "archive")
+        for store in source.running:
+            store.stop()
+        restoring, restoring_mib = timed(lab.cluster("destination"), "restore", "--from", lab.work / "archive")
+        return [f"{keys:,} × {value_bytes:,} B", f"{loading:.1f} s", f"{backing:.1f} s, {backing_mib} MiB", f"{restoring:.1f} s, {restoring_mib} MiB",
+                f"{loading / restoring:.1f}"]
+
+
+if __name__ == "__main__":
+    continuous()
+    mib = int(sys.argv[1]) if len(sys.argv) > 1 else 256
+    print(table(["values", "pipelined SETs", "backup create", "restore", "SETs ÷ restore"], [restore(mib << 20, size) for size in (128, 4096)]))

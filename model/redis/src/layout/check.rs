@@ -1,0 +1,57 @@
+//! Checks stored records without a command, for `rangekv backup verify --deep`.
+
+use super::keys;
+use super::meta::Meta;
+use super::value::{Kind, Value};
+use bytes::Bytes;
+use rangekv_model::eval::View;
+use std::ops::ControlFlow;
+
+/// Counts the keys of all databases, expired ones included. The error names the first key whose own record does not
+/// decode, or whose collection has another number of elements than that record says.
+pub fn check_all(view: &dyn View) -> Result<u64, String> {
+    let (mut count, mut result) = (0, Ok(()));
+    let (start, end) = (keys::slot_start(0), keys::slot_start(keys::SLOTS));
+    view.scan(&start, &end, &mut |key, record| {
+        if keys::is_metadata(key) {
+            count += 1;
+            result = check(view, key, record).map_err(|why| {
+                let (_, db, name) = keys::decode(key).expect("it is a key's own record");
+                format!("the key \"{}\" of database {db} {why}", name.escape_ascii())
+            });
+        }
+        match result {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        }
+    });
+    result.map(|()| count)
+}
+
+fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
+    let value = Value::parse(record);
+    let sub_keys: &[u8] = match value.kind {
+        Kind::Unknown => return Err("has a type that this version does not know".into()),
+        Kind::Hash | Kind::Set => &[keys::MEMBERS],
+        Kind::SortedSet => &[keys::MEMBERS, keys::SCORES],
+        Kind::List => &[keys::POSITIONS],
+        _ => return Ok(()),
+    };
+    let meta = Meta::parse(&value).ok_or("has a record that does not decode")?;
+    // The sweep removes the elements of an expired key in several steps, but its own record in the first.
+    for sub_key in sub_keys.iter().filter(|_| !value.is_packed()) {
+        let bound = |sub_key| -> Bytes {
+            let prefix = keys::version_prefix(key, meta.version);
+            [&prefix[..], &[sub_key]].concat().into()
+        };
+        let mut found = 0;
+        view.scan(&bound(*sub_key), &bound(sub_key + 1), &mut |_, _| {
+            found += 1;
+            ControlFlow::Continue(())
+        });
+        if found != meta.size {
+            return Err(format!("has {found} of its {} elements", meta.size));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The command lines of `rangekv backup` and `rangekv restore`, and a node's flags for backups.
+
+use super::target::Location;
+use crate::ctl::args::ClusterArgs;
+use crate::node::options::BackupOptions;
+use crate::terminal::Invalid;
+use clap::{Args, Subcommand};
+use rangekv_bench::args::parse_duration;
+use rangekv_model_redis::layout::keys::DATABASES;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const AFTER_HELP: &str = "\
+A target is a directory, or s3://BUCKET/PREFIX. S3 takes its credentials from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or
+from the machine's role, and its region from AWS_REGION. For another server than Amazon's, set AWS_ENDPOINT_URL_S3, or append
+?endpoint=URL to the target.
+
+Exit status: 0 done; 1 refused, or the archive is damaged; 2 wrong command line; 3 the cluster or the target did not answer.";
+
+/// Makes, lists and checks backups.
+///
+/// For a continuous backup, start the nodes with --backup-to. `rangekv restore` brings a backup back.
+#[derive(Args, Debug)]
+#[command(after_long_help = AFTER_HELP)]
+pub struct BackupArgs {
+    #[command(flatten)]
+    pub common: CommonArgs,
+
+    #[command(subcommand)]
+    pub command: BackupCommand,
+}
+
+// This is no doc comment: clap would show it as the help of each command that has these flags.
+#[derive(Args, Debug)]
+pub struct CommonArgs {
+    /// File with the archive's key, as from `openssl rand -hex 32`. The first line encrypts. Further lines are older keys
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "RANGEKV_BACKUP_KEY",
+        hide_env_values = true,
+        global = true
+    )]
+    pub backup_key: Option<PathBuf>,
+
+    /// Print the result as JSON, and the progress as JSON lines on standard error
+    #[arg(long, global = true)]
+    pub json: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Back up the whole running cluster, as it is at one moment at the end of the backup
+    #[command(after_long_help = AFTER_HELP)]
+    Create {
+        /// A directory, or s3://BUCKET/PREFIX. It may hold earlier backups of this cluster
+        #[arg(long, value_name = "TARGET")]
+        to: Location,
+
+        /// Allow a backup without --backup-key under --secure. It holds the secrets of access keys
+        #[arg(long, conflicts_with = "backup_key")]
+        backup_unencrypted: bool,
+
+        #[command(flatten)]
+        cluster: ClusterArgs,
+    },
+    /// Show which times can be restored. Needs no cluster
+    List {
+        /// A directory, or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "TARGET")]
+        from: Location,
+    },
+    /// Read all objects, and check their checksums and their order. Needs no cluster
+    Verify {
+        /// A directory, or s3://BUCKET/PREFIX
+        #[arg(long, value_name = "TARGET")]
+        from: Location,
+
+        /// Also restore the newest point on this machine, and check its keys, items and indexes
+        #[arg(long)]
+        deep: bool,
+
+        /// Where --deep keeps that copy meanwhile [default: the directory for temporary files]
+        #[arg(long, value_name = "DIR", requires = "deep")]
+        scratch: Option<PathBuf>,
+    },
+}
+
+/// Restores a whole cluster, one Redis database, or one table.
+///
+/// The destination must be empty. It is closed to clients while it is loaded, and opens by itself. Other databases and tables
+/// serve meanwhile. If the command is interrupted, run it again: it goes on where it was.
+#[derive(Args, Debug)]
+#[command(after_long_help = AFTER_HELP)]
+pub struct RestoreArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "TARGET", required_unless_present = "abort")]
+    pub from: Option<Location>,
+
+    /// Take the last restore point that is not after this time: 2026-03-01T14:02:59Z, '2026-03-01 14:02:59' or 14:02:59 in
+    /// this machine's time zone, '10m ago', or @SECONDS since 1970 [default: the newest point]
+    #[arg(long, value_name = "TIME", value_parser = |typed: &str| super::times::parse(typed, &chrono::Local::now()))]
+    pub at: Option<u64>,
+
+    /// Restore only this Redis database
+    #[arg(long, value_name = "N", group = "part", value_parser = database)]
+    pub database: Option<u8>,
+
+    /// Restore only this DynamoDB table. The new table has no time to live, stream or tags
+    #[arg(long, value_name = "NAME", group = "part")]
+    pub table: Option<String>,
+
+    /// The number of the database, or the name of the table, in the destination [default: the same]
+    #[arg(long = "as", value_name = "N|NAME", requires = "part")]
+    pub renamed: Option<String>,
+
+    /// Also restore Redis's users and DynamoDB's access keys. They replace those of the same names
+    #[arg(long, conflicts_with = "part")]
+    pub users: bool,
+
+    /// Make the cluster a standby: load each new restore point, until `rangekv ctl promote` opens the cluster
+    #[arg(long, conflicts_with_all = ["part", "at"])]
+    pub follow: bool,
+
+    /// Give up an interrupted restore of the cluster or of --database: remove what it has loaded, and open the destination.
+    /// To give up that of a table, delete the table
+    #[arg(long, conflicts_with_all = ["table", "at", "users", "follow"])]
+    pub abort: bool,
+
+    #[command(flatten)]
+    pub common: CommonArgs,
+
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+}
+
+/// Accepts the number of a Redis database.
+pub fn database(typed: &str) -> Result<u8, String> {
+    let number = typed.parse().ok().filter(|number| *number < DATABASES);
+    number.ok_or_else(|| format!("expected a database from 0 to {}", DATABASES - 1))
+}
+
+/// Refuses a backup of a secured cluster that anybody could read, unless that is `allowed`.
+pub fn check_encrypted(is_secure: bool, has_key: bool, allowed: bool) -> Result<(), Invalid> {
+    if is_secure && !has_key && !allowed {
+        return Err(Invalid(
+            "a backup holds all data and the secrets of access keys: under --secure, give --backup-key FILE, or else \
+             --backup-unencrypted"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+const HEADING: &str = "Backup";
+
+// A node's flags. This is no doc comment, as above.
+#[derive(Args, Debug, Clone, Default)]
+pub struct ContinuousArgs {
+    /// Back the cluster up continuously, with a restore point each second, to a directory or s3://BUCKET/PREFIX. One of the nodes
+    /// with this flag does the work. Give a directory that is not shared to one node only.
+    #[arg(long, value_name = "TARGET", env = "RANGEKV_BACKUP_TO", hide_env_values = true, help_heading = HEADING)]
+    backup_to: Option<String>,
+
+    /// How far back restores must reach, such as 36h or 30d. Older objects are removed [default: 7d].
+    #[arg(long, value_name = "DURATION", env = "RANGEKV_BACKUP_KEEP", hide_env_values = true, value_parser = keep, requires = "backup_to", help_heading = HEADING)]
+    backup_keep: Option<Duration>,
+
+    /// Encrypt the backup with the key in this file, as from `openssl rand -hex 32`. Further lines are older keys.
+    #[arg(long, value_name = "FILE", env = "RANGEKV_BACKUP_KEY", hide_env_values = true, help_heading = HEADING)]
+    backup_key: Option<PathBuf>,
+
+    /// Allow a backup without --backup-key under --secure.
+    #[arg(long, requires = "backup_to", conflicts_with = "backup_key", help_heading = HEADING)]
+    backup_unencrypted: bool,
+}
+
+/// Accepts a time with its unit. A bare 7 is not meant as seconds.
+fn keep(typed: &str) -> Result<Duration, String> {
+    let has_unit = typed.ends_with(char::is_alphabetic);
+    let keep = parse_duration(typed)
+        .ok()
+        .filter(|keep| has_unit && keep.as_secs() >= 1);
+    keep.ok_or_else(|| "expected a time of 1s or more with its unit, such as 36h or 7d".into())
+}
+
+impl ContinuousArgs {
+    /// `None` = the node makes no backups.
+    pub fn plan(&self, is_secure: bool) -> Result<Option<BackupOptions>, Invalid> {
+        let Some(target) = self.backup_to.clone().filter(|typed| !typed.is_empty()) else {
+            return Ok(None);
+        };
+        let invalid = |why| Invalid(format!("--backup-to '{target}': {why}"));
+        target.parse::<Location>().map_err(invalid)?;
+        check_encrypted(
+            is_secure,
+            self.backup_key.is_some(),
+            self.backup_unencrypted,
+        )?;
+        Ok(Some(BackupOptions {
+            target,
+            keep: self.backup_keep.unwrap_or(Duration::from_secs(7 * 86_400)),
+            key_file: self.backup_key.clone(),
+        }))
+    }
+}

@@ -1,0 +1,293 @@
+//! The continuous backup of a node with `--backup-to`: a thread that runs the tailer while this node has the lease.
+//!
+//! The lease is the record `status/continuous` of range 1. Its holder writes it every two seconds. Another node takes it over when
+//! it has not changed for a while by that node's own clock. The lease only saves work: of two tailers, one loses the race for an
+//! object, and stops (created-once).
+
+use super::jobs;
+use super::remote::Remote;
+use super::target::{self, Location};
+use super::world::Process;
+use crate::clock;
+use crate::ctl::login::Login;
+use crate::node::backups::{read_status, replace, CONTINUOUS};
+use crate::node::options::BackupOptions;
+use crate::node::running::Running;
+use anyhow::Context;
+use parking_lot::Mutex;
+use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::Error;
+use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
+use rangekv_proto::ClusterVersion;
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The holder looks at the records this often, for requests of a restore point. The others look once a second.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The holder writes its record at least this often.
+const RENEW_EVERY: Duration = Duration::from_secs(2);
+
+/// A record that has not changed for this long has no holder.
+const LEASE: Duration = Duration::from_secs(7);
+
+/// Errors of the cluster count as trouble after this time. A change of leaders causes some.
+const TROUBLE_AFTER: Duration = Duration::from_secs(5);
+
+/// The pause after an error of the target, and after the tailer has ended.
+const TARGET_PAUSE: Duration = Duration::from_secs(1);
+const ENDED_PAUSE: Duration = Duration::from_secs(5);
+
+/// What the threads of a node's backup share.
+pub struct Continuous {
+    pub(super) location: Location,
+    keys: Keys,
+    keep: Duration,
+    /// This node has the lease.
+    pub(super) is_chosen: AtomicBool,
+    /// Why a job for a table has failed; empty = none has.
+    pub(super) job_trouble: Mutex<String>,
+}
+
+impl Continuous {
+    /// Reads the keys. It does not touch the target: a node starts while that is down.
+    pub fn new(options: &BackupOptions) -> anyhow::Result<Arc<Continuous>> {
+        Ok(Arc::new(Continuous {
+            location: options.target.parse().map_err(anyhow::Error::msg)?,
+            keys: target::keys(options.key_file.as_deref()).map_err(anyhow::Error::msg)?,
+            keep: options.keep,
+            is_chosen: AtomicBool::new(false),
+            job_trouble: Mutex::default(),
+        }))
+    }
+
+    /// Starts the threads. They run until the process ends.
+    pub fn start(self: Arc<Self>, node: &Arc<Running>) -> anyhow::Result<()> {
+        let (this, own) = (self.clone(), node.clone());
+        spawn("backup", || async move { this.run(&own).await })?;
+        // Apart, so that a job never keeps the tailer from ending a hold.
+        let node = node.clone();
+        spawn(
+            "backup-jobs",
+            || async move { jobs::run(&self, &node).await },
+        )
+    }
+
+    /// The archive at `location`, under this node's keys.
+    pub(super) fn archive(&self, location: &Location) -> Result<Rc<Archive>, Error> {
+        let target = location.open(true).map_err(Error::Target)?;
+        Ok(Rc::new(Archive::new(Rc::new(target), self.keys.clone())))
+    }
+
+    async fn run(&self, node: &Running) {
+        loop {
+            let record = self.await_lease(node).await;
+            tracing::info!(target = %self.location, "this node runs the continuous backup");
+            self.is_chosen.store(true, Ordering::Relaxed);
+            let (next, requested) = (RefCell::new(record.clone()), Cell::new(0));
+            tokio::select! {
+                () = self.keep_lease(node, record, &next, &requested) => {}
+                () = self.tail_for_ever(node, &next, &requested) => {}
+            }
+            self.is_chosen.store(false, Ordering::Relaxed);
+            tracing::info!("another node has taken the continuous backup over");
+        }
+    }
+
+    /// Waits until the lease is free, and takes it. Returns the record.
+    async fn await_lease(&self, node: &Running) -> ContinuousBackup {
+        let (me, target) = (node.identity.store, self.location.to_string());
+        let mut seen = (None, Instant::now());
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let old = node.backups.status().continuous;
+            if old != seen.0 {
+                seen = (old.clone(), Instant::now());
+            }
+            let is_free = old.as_ref().is_none_or(|it| it.store == me) || seen.1.elapsed() >= LEASE;
+            if !is_free || node.shared.cluster_version() < ClusterVersion::BACKUPS {
+                continue;
+            }
+            let mut new = old.clone().unwrap_or_default();
+            (new.store, new.beat) = (me, new.beat + 1);
+            if new
+                .points
+                .as_ref()
+                .is_none_or(|points| points.target != target)
+            {
+                new.since_ms = node.shared.time_ms(clock::now());
+                new.points = Some(StoredPoints {
+                    target: target.clone(),
+                    ..StoredPoints::default()
+                });
+            }
+            if replace(&node.calls, CONTINUOUS, old.as_ref(), Some(&new)).await == Ok(true) {
+                return new;
+            }
+        }
+    }
+
+    /// Writes `next` whenever it has changed, and reads the number of `requested` points. Ends when the lease is lost.
+    async fn keep_lease(
+        &self,
+        node: &Running,
+        mut written: ContinuousBackup,
+        next: &RefCell<ContinuousBackup>,
+        requested: &Cell<u64>,
+    ) {
+        let mut renewed = Instant::now();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let Ok(status) = read_status(node).await else {
+                continue;
+            };
+            let Some(old) = status.continuous.filter(|it| it.store == written.store) else {
+                return;
+            };
+            requested.set(status.requested);
+            let mut new = next.borrow().clone();
+            if new.trouble.is_empty() {
+                new.trouble.clone_from(&self.job_trouble.lock());
+            }
+            new.beat = written.beat;
+            if new != written || renewed.elapsed() >= RENEW_EVERY {
+                new.beat = old.beat + 1;
+                if replace(&node.calls, CONTINUOUS, Some(&old), Some(&new)).await == Ok(true) {
+                    (written, renewed) = (new, Instant::now());
+                }
+            }
+        }
+    }
+
+    async fn tail_for_ever(
+        &self,
+        node: &Running,
+        next: &RefCell<ContinuousBackup>,
+        requested: &Cell<u64>,
+    ) {
+        let source = Rc::new(remote(node));
+        loop {
+            let Err(error) = self.tail(node, source.clone(), next, requested).await;
+            note_trouble(next, Some(&error));
+            tokio::time::sleep(if error.is_passing() {
+                TARGET_PAUSE
+            } else {
+                ENDED_PAUSE
+            })
+            .await;
+        }
+    }
+
+    /// Runs one tailer until it must end.
+    async fn tail(
+        &self,
+        node: &Running,
+        source: Rc<Remote>,
+        next: &RefCell<ContinuousBackup>,
+        requested: &Cell<u64>,
+    ) -> Result<std::convert::Infallible, Error> {
+        let keep_ms = u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX);
+        let settings = Settings::continuous(format!("store {}", node.identity.name), keep_ms);
+        let mut tailer = Tailer::open(
+            source,
+            self.archive(&self.location)?,
+            Rc::new(Process),
+            settings,
+        )
+        .await?;
+        let mut worked = Instant::now();
+        loop {
+            // Before the cut, so that its point has all that was written before these requests.
+            let serving = requested.get();
+            let hurry = serving > next.borrow().served;
+            let stepped = tailer.step(hurry).await;
+            if let Some((oldest, newest)) = tailer.stored().first().zip(tailer.stored().last()) {
+                let mut next = next.borrow_mut();
+                let points = next.points.get_or_insert_default();
+                (points.oldest_ms, points.newest_ms) = (oldest.first_ms, newest.last_ms);
+            }
+            match stepped {
+                Ok(is_point) => {
+                    worked = Instant::now();
+                    note_trouble(next, None);
+                    if is_point && hurry {
+                        next.borrow_mut().served = serving;
+                    }
+                }
+                Err(Error::Cluster(_)) if worked.elapsed() < TROUBLE_AFTER => {}
+                Err(error @ Error::Cluster(_)) => {
+                    note_trouble(next, Some(&error));
+                    tokio::time::sleep(LOOK_EVERY).await;
+                }
+                Err(error @ Error::Target(_)) => {
+                    note_trouble(next, Some(&error));
+                    tokio::time::sleep(TARGET_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Logs when trouble begins and ends.
+fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
+    let trouble = error.map(Error::to_string).unwrap_or_default();
+    let before = std::mem::replace(&mut record.borrow_mut().trouble, trouble);
+    match (before.is_empty(), error) {
+        (true, Some(error)) => tracing::warn!(%error, "the backup makes no restore points"),
+        (false, None) => tracing::info!("the backup goes on"),
+        _ => {}
+    }
+}
+
+/// This node's own cluster, under its certificate.
+pub(super) fn remote(node: &Running) -> Remote {
+    let endpoints = vec![node.membership.addresses().grpc.clone()];
+    Remote::new(
+        Login::of_node(node.membership.dialer().clone()),
+        endpoints,
+        TARGET_PAUSE,
+    )
+}
+
+/// Runs `work` on a thread and a runtime of its own.
+fn spawn<F: Future<Output = ()>>(
+    name: &str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .thread_name(name)
+        .enable_all()
+        .build()?;
+    let thread = std::thread::Builder::new().name(name.into());
+    thread
+        .spawn(move || runtime.block_on(work()))
+        .context("a thread for the backup")?;
+    Ok(())
+}
+
+/// For a node without `--backup-to`: says that the continuous backup has ended, if this node ran it last. If another node has the
+/// flag, that one begins again.
+pub async fn resign(node: Arc<Running>) {
+    loop {
+        let ended = async {
+            let own = read_status(&node)
+                .await?
+                .continuous
+                .filter(|it| it.store == node.identity.store);
+            match own {
+                Some(own) => replace(&node.calls, CONTINUOUS, Some(&own), None).await,
+                None => Ok(true),
+            }
+        };
+        if ended.await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(RENEW_EVERY).await;
+    }
+}

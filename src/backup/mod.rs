@@ -1,0 +1,19 @@
+//! Backups and restores in a real process. The crate `rangekv-backup` has the logic.
+//!
+//! [`remote`] reaches a cluster by gRPC, [`target`] a directory or S3, and [`world`] the clock. [`args`] is the command line of
+//! `rangekv backup` and `rangekv restore`, and [`commands`] carries it out, with a [`progress`] bar and [`times`] as people type
+//! them. In a node with `--backup-to`, [`continuous`] runs the tailer, and [`jobs`] the work for DynamoDB's operations.
+
+pub mod remote;
+pub mod target;
+mod world;
+
+pub mod args;
+mod commands;
+mod progress;
+mod times;
+
+pub mod continuous;
+mod jobs;
+
+pub use commands::{backup, restore};

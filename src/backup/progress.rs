@@ -1,0 +1,118 @@
+//! Shows how long work goes, on standard error: a bar on a terminal, otherwise a line now and then.
+
+use crate::ctl::table::{bytes, duration};
+use indicatif::{ProgressBar, ProgressStyle};
+use rangekv_backup::restore::Observer;
+use rangekv_backup::{time_text, Error};
+use serde_json::{json, Value as Json};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+const TEMPLATE: &str =
+    "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left";
+
+/// Without a terminal, a line is written this often.
+const LINE_EVERY: Duration = Duration::from_secs(5);
+
+/// See the module's documentation. The bar goes when this is dropped.
+pub struct Display {
+    bar: ProgressBar,
+    doing: &'static str,
+    /// Lines are JSON.
+    json: bool,
+    /// When the last line was written.
+    shown: Cell<Instant>,
+}
+
+impl Display {
+    pub fn new(doing: &'static str, json: bool) -> Display {
+        let bar = if json {
+            ProgressBar::hidden()
+        } else {
+            ProgressBar::no_length()
+        };
+        bar.set_style(ProgressStyle::with_template(TEMPLATE).expect("our own template"));
+        Display {
+            bar: bar.with_message(doing),
+            doing,
+            json,
+            shown: Cell::new(Instant::now()),
+        }
+    }
+
+    /// Writes a line above the bar: the text, or else the JSON.
+    pub fn say(&self, text: &str, json: &Json) {
+        let line = if self.json { &json.to_string() } else { text };
+        self.bar.suspend(|| eprintln!("{line}"));
+    }
+
+    /// Says that something has failed, and is tried again.
+    pub fn warn(&self, warning: &dyn std::fmt::Display) {
+        let warning = warning.to_string();
+        self.say(
+            &format!("warning: {warning}"),
+            &json!({ "warning": warning }),
+        );
+    }
+
+    /// So many bytes are done, of about `total`.
+    pub fn set(&self, done: u64, total: u64) {
+        let (is_first, total) = (self.bar.length().is_none(), total.max(done));
+        self.bar.set_length(total);
+        self.bar.set_position(done);
+        if is_first {
+            // What an earlier run has done says nothing about the rate.
+            self.bar.reset_eta();
+        }
+        if self.bar.is_hidden() && self.shown.get().elapsed() >= LINE_EVERY {
+            self.shown.set(Instant::now());
+            let (doing, rate, left_ms) = (
+                self.doing,
+                self.bar.per_sec() as u64,
+                self.bar.eta().as_millis() as u64,
+            );
+            self.say(
+                &format!("{doing}: {} of {}, {}/s, {} left", bytes(done), bytes(total), bytes(rate), duration(left_ms)),
+                &json!({ "doing": doing, "done_bytes": done, "total_bytes": total, "bytes_per_second": rate, "left_ms": left_ms }),
+            );
+        }
+    }
+}
+
+impl Drop for Display {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Observer for Display {
+    fn chosen(&self, time_ms: u64, resumes: bool) {
+        let (time, how) = (
+            time_text(time_ms),
+            if resumes {
+                "going on with"
+            } else {
+                "restoring"
+            },
+        );
+        self.say(
+            &format!("{how} the point of {time}"),
+            &json!({ "point": time, "resumes": resumes }),
+        );
+    }
+
+    fn progress(&self, done_bytes: u64, total_bytes: u64) {
+        self.set(done_bytes, total_bytes);
+    }
+
+    fn followed(&self, result: Result<u64, &Error>) {
+        self.bar.finish_and_clear();
+        match result.map(time_text) {
+            Ok(time) => self.say(
+                &format!("the standby is at {time}"),
+                &json!({ "standby": time }),
+            ),
+            Err(error) => self.warn(error),
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! The place of an archive: a directory, or a prefix in an S3 bucket.
+
+use super::world::begin;
+use crate::terminal::with_causes;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Name;
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use rangekv_backup::archive::Keys;
+use rangekv_backup::outside::{Call, Target};
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// One request to S3 takes no longer. An object has some 8 MiB.
+const REQUEST_MAX: Duration = Duration::from_secs(60);
+
+/// A call takes no longer, with all its retries. A directory may lie on a file server that hangs.
+const CALL_MAX: Duration = Duration::from_secs(150);
+
+/// A target, as it was typed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// An absolute path.
+    Directory(PathBuf),
+    S3 {
+        bucket: String,
+        prefix: Name,
+        /// From the URL's query. They come before the environment's.
+        settings: Vec<(AmazonS3ConfigKey, String)>,
+    },
+}
+
+impl std::str::FromStr for Location {
+    type Err = String;
+
+    fn from_str(typed: &str) -> Result<Location, String> {
+        const EXPECTED: &str =
+            "expected a directory, or s3://BUCKET/PREFIX[?endpoint=URL&region=REGION]";
+        let (scheme, rest) = typed.split_once("://").unwrap_or(("file", typed));
+        if scheme == "file" {
+            return std::path::absolute(rest)
+                .map(Location::Directory)
+                .map_err(|_| EXPECTED.into());
+        }
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        if scheme != "s3" || bucket.is_empty() || !bucket.chars().all(is_name) {
+            return Err(EXPECTED.into());
+        }
+        let setting = |pair: &str| match pair.split_once('=') {
+            Some(("endpoint", url)) => Ok((AmazonS3ConfigKey::S3Endpoint, url.to_owned())),
+            Some(("region", region)) => Ok((AmazonS3ConfigKey::Region, region.to_owned())),
+            _ => Err(format!("'{pair}' is no setting; {EXPECTED}")),
+        };
+        Ok(Location::S3 {
+            bucket: bucket.to_owned(),
+            prefix: Name::parse(prefix).map_err(|error| format!("{error}; {EXPECTED}"))?,
+            settings: query
+                .split('&')
+                .filter(|pair| !pair.is_empty())
+                .map(setting)
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl std::fmt::Display for Location {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Location::Directory(path) => path.display().fmt(f),
+            Location::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+impl Location {
+    /// The place of a table's backup, within this one.
+    pub fn of_table_backup(&self, id: &str) -> Location {
+        let mut inner = self.clone();
+        match &mut inner {
+            Location::Directory(path) => path.extend(["tables", id]),
+            Location::S3 { prefix, .. } => *prefix = prefix.clone().join("tables").join(id),
+        }
+        inner
+    }
+
+    /// Opens the target. With `create`, a missing directory is made. The error names the place.
+    pub fn open(&self, create: bool) -> Result<Objects, String> {
+        let opened = match self {
+            Location::Directory(path) => {
+                directory(path, create).map(|store| (store, Name::default()))
+            }
+            Location::S3 {
+                bucket,
+                prefix,
+                settings,
+            } => s3(bucket, settings).map(|store| (store, prefix.clone())),
+        };
+        let (store, prefix) = opened.map_err(|error| format!("{self}: {}", with_causes(&error)))?;
+        let name = self.to_string();
+        Ok(Objects {
+            store,
+            prefix,
+            name,
+        })
+    }
+}
+
+fn directory(path: &Path, create: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    if create {
+        use std::os::unix::fs::DirBuilderExt;
+        // An archive has all data, and the secrets of access keys.
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)?;
+    }
+    std::fs::read_dir(path)?;
+    let store = LocalFileSystem::new_with_prefix(path)?.with_automatic_cleanup(true);
+    Ok(Arc::new(store.with_fsync(true)))
+}
+
+fn s3(
+    bucket: &str,
+    settings: &[(AmazonS3ConfigKey, String)],
+) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    // The second call finds it installed.
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; docs/SECURITY.md says so"
+    )]
+    drop(rustls::crypto::ring::default_provider().install_default());
+    // Only an endpoint that somebody has named can be http://.
+    let client = ClientOptions::new()
+        .with_timeout(REQUEST_MAX)
+        .with_allow_http(true);
+    let retry = RetryConfig {
+        max_retries: 3,
+        retry_timeout: REQUEST_MAX,
+        ..RetryConfig::default()
+    };
+    let mut builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_client_options(client)
+        .with_retry(retry);
+    for (key, value) in settings {
+        builder = builder.with_config(*key, value);
+    }
+    Ok(Arc::new(builder.build()?))
+}
+
+/// Reads the file of `--backup-key`; without one, there are no keys.
+pub fn keys(file: Option<&Path>) -> Result<Keys, String> {
+    let Some(file) = file else {
+        return Ok(Keys::default());
+    };
+    let keys = std::fs::read(file).map_err(|error| error.to_string());
+    let keys = keys.and_then(|bytes| Keys::parse(&bytes));
+    keys.map_err(|why| format!("--backup-key '{}': {why}", file.display()))
+}
+
+/// A [`Target`] by `object_store`.
+pub struct Objects {
+    store: Arc<dyn ObjectStore>,
+    prefix: Name,
+    name: String,
+}
+
+impl Objects {
+    /// Begins a call about the object `name`. `doing` is for the error.
+    fn call<T: Send + 'static, F>(
+        &self,
+        doing: &str,
+        name: &str,
+        call: impl FnOnce(Arc<dyn ObjectStore>, Name) -> F,
+    ) -> Call<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let doing = format!("{doing} {}", self.name);
+        let late = format!("{doing}: no answer within {CALL_MAX:?}");
+        let call = call(self.store.clone(), self.prefix.clone().join(name));
+        let failed =
+            move |error: object_store::Error| format!("{doing}: {}", with_causes(&error.into()));
+        begin(CALL_MAX, || late, async { call.await.map_err(failed) })
+    }
+}
+
+impl Target for Objects {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn create(&self, name: &str, bytes: Bytes) -> Call<bool> {
+        self.call(
+            &format!("writing object {name} to"),
+            name,
+            |store, name| async move {
+                match store
+                    .put_opts(&name, bytes.into(), PutMode::Create.into())
+                    .await
+                {
+                    Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                    result => result.map(|_| true),
+                }
+            },
+        )
+    }
+
+    fn get(&self, name: &str) -> Call<Option<Bytes>> {
+        self.call(
+            &format!("reading object {name} of"),
+            name,
+            |store, name| async move {
+                match store.get(&name).await {
+                    Err(object_store::Error::NotFound { .. }) => Ok(None),
+                    result => result?.bytes().await.map(Some),
+                }
+            },
+        )
+    }
+
+    fn list(&self, after: &str) -> Call<Vec<(String, u64)>> {
+        let prefix = self.prefix.clone();
+        self.call("listing", after, |store, after| async move {
+            let all: Vec<_> = store
+                .list_with_offset(Some(&prefix), &after)
+                .try_collect()
+                .await?;
+            let own = |object: object_store::ObjectMeta| {
+                let name = object.location.filename()?.to_owned();
+                (prefix.clone().join(&name[..]) == object.location).then_some((name, object.size))
+            };
+            Ok(all.into_iter().filter_map(own).collect())
+        })
+    }
+
+    fn delete(&self, name: &str) -> Call<()> {
+        self.call(
+            &format!("removing object {name} of"),
+            name,
+            |store, name| async move {
+                match store.delete(&name).await {
+                    Err(object_store::Error::NotFound { .. }) => Ok(()),
+                    result => result,
+                }
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_as_they_are_typed() {
+        for (typed, shown) in [
+            ("/backups/kv", "/backups/kv"),
+            ("file:///backups/kv", "/backups/kv"),
+            ("s3://bucket", "s3://bucket/"),
+            (
+                "s3://bucket/a/b/?endpoint=http://s3.example.com:9000&region=eu",
+                "s3://bucket/a/b",
+            ),
+        ] {
+            assert_eq!(typed.parse::<Location>().unwrap().to_string(), shown);
+        }
+        for typed in [
+            "",
+            "s3://",
+            "gs://bucket",
+            "s3://key:secret@bucket",
+            "s3://bucket?secret=x",
+            "s3://bucket/a//b",
+        ] {
+            let error = typed.parse::<Location>().unwrap_err();
+            assert!(error.contains("expected a directory"), "{typed}: {error}");
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Metrics of backups. Every node has the age of the newest restore point, so that a dead tailer shows.
+
+use super::{Family, Kind, Unit, Value};
+use crate::operator::wire::BackupInfo;
+use rangekv_store::metrics::Histogram;
+
+/// `holds` has the lengths of this store's holds, ns.
+pub(super) fn of(backup: Option<&BackupInfo>, holds: &Histogram) -> [Family; 4] {
+    let flag = |name, help, is: fn(&BackupInfo) -> bool| {
+        let value = Value::Whole(backup.is_some_and(is).into());
+        Family::new(name, Kind::Gauge, Unit::Count, help).with(value)
+    };
+    let mut age = Family::new(
+        "rangekv_backup_age_seconds",
+        Kind::Gauge,
+        Unit::Seconds,
+        "Age of the newest restore point that is stored, or of a continuous backup that has none yet. Absent without backups.",
+    );
+    if let Some(backup) = backup {
+        age = age.with(Value::Number(backup.age_ms as f64 / 1e3));
+    }
+    [
+        age,
+        flag("rangekv_backup_continuous", "1 if the cluster has a continuous backup.", |backup| backup.store.is_some()),
+        flag(
+            "rangekv_backup_trouble",
+            "1 if the continuous backup, or a job for a table's backup or restore, fails. `rangekv ctl status` says why.",
+            |backup| backup.trouble.is_some(),
+        ),
+        Family::histogram("rangekv_backup_hold_seconds", "How long this store's writes have stood still for a backup's cut.", Unit::Seconds, holds),
+    ]
+}

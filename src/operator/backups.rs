@@ -1,0 +1,144 @@
+//! Backups and restores, as operators see them, and the orders of a restore.
+
+use super::failure::Failure;
+use super::wire::{BackupInfo, Promotion, RestoreInfo};
+use super::{Cluster, CALL_TIME_MAX};
+use crate::clock;
+use crate::node::running::Running;
+use prost::Message;
+use rangekv_backup::closed::{self, CLUSTER, USER_PREFIXES};
+use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_router::dispatch::Destination;
+use std::time::Duration;
+
+/// A load has this long. It may wait for a split, or for a new leader.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// A process that follows an archive writes its record more often than this, ms.
+const FOLLOWER_SILENT_MS: u64 = 10_000;
+
+impl Cluster<'_> {
+    /// Has a standby load the newest restore point, and open.
+    pub async fn promote(self) -> Result<Promotion, Failure> {
+        let promote = |records: &mut _| {
+            Ok((
+                closed::promote(records),
+                closed::restores(records).remove(CLUSTER),
+            ))
+        };
+        let waits_for = match self.change_credentials(promote).await? {
+            (_, None) => String::new(),
+            (false, Some(_)) => {
+                let why = "the cluster is being restored without --follow: it opens by itself";
+                return Err(Failure::Refused(why.into()));
+            }
+            (true, Some(standby)) if now_ms(self.node) > standby.noted_ms + FOLLOWER_SILENT_MS => {
+                "`rangekv restore --follow` does not run; start it again, and it finishes the promotion".into()
+            }
+            (true, Some(_)) => "`rangekv restore --follow` loads the last changes".into(),
+        };
+        Ok(Promotion {
+            done: waits_for.is_empty(),
+            waits_for,
+        })
+    }
+
+    /// Carries out an order of a restore.
+    pub async fn restore(self, order: order::Kind) -> Result<Outcome, Failure> {
+        let (node, mut outcome) = (self.node, Outcome::default());
+        if node.shared.cluster_version() < ClusterVersion::BACKUPS {
+            return Err(Failure::Unavailable(
+                "not all nodes are upgraded yet".into(),
+            ));
+        }
+        match order {
+            order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
+            order::Kind::ReadRestores(_) => {
+                let credentials = node.credentials.read(node, CALL_TIME_MAX).await?;
+                outcome.restores = closed::restores(&credentials.records);
+            }
+            order::Kind::SetRestore(set) => {
+                let change = |records: &mut _| {
+                    closed::set_restore(records, &set).map_err(Failure::Refused)?;
+                    Ok(closed::restores(records))
+                };
+                outcome.restores = self.change_credentials(change).await?;
+            }
+            order::Kind::AddUsers(mut added) => {
+                added
+                    .users
+                    .retain(|name, _| USER_PREFIXES.iter().any(|it| name.starts_with(it)));
+                let add = |records: &mut closed::Records| {
+                    records.extend(added.users.clone());
+                    Ok(())
+                };
+                self.change_credentials(add).await?;
+            }
+            order::Kind::Catalog(command) => {
+                let Some(
+                    kind @ (Kind::ReadTables(_)
+                    | Kind::CreateTable(_)
+                    | Kind::UpdateTable(_)
+                    | Kind::RestoreTable(_)),
+                ) = command.kind
+                else {
+                    return Err(Failure::Invalid("a restore changes only tables".into()));
+                };
+                let reply = node.calls.placement_once(kind, CALL_TIME_MAX).await?;
+                (outcome.refusal, outcome.tables) = (reply.error, reply.tables);
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn load(self, load: Load) -> Result<Loaded, Failure> {
+        let to = Destination::At(load.span.clone().unwrap_or_default().start);
+        let read_only = matches!(load.kind, Some(load::Kind::Count(_)));
+        let (calls, command) = (&self.node.calls, load.encode_to_vec().into());
+        let reply = calls.evaluate(to, EvaluatorId::LOAD, read_only, command, LOAD_TIME_MAX);
+        Loaded::decode(reply.await?).map_err(|error| Failure::Unknown(error.to_string()))
+    }
+}
+
+fn now_ms(node: &Running) -> u64 {
+    node.shared.time_ms(clock::now())
+}
+
+/// The backups, as this node has last heard of them; `None` = there never was one.
+pub fn backup_info(node: &Running) -> Option<BackupInfo> {
+    let status = node.backups.status();
+    let age_ms = status.age_ms(now_ms(node))?;
+    let continuous = status.continuous.as_ref();
+    let points = status
+        .newest()
+        .or(continuous.and_then(|it| it.points.as_ref()))?;
+    Some(BackupInfo {
+        target: points.target.clone(),
+        store: continuous.map(|it| it.store),
+        oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
+        newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
+        age_ms,
+        trouble: continuous
+            .map(|it| it.trouble.clone())
+            .filter(|why| !why.is_empty()),
+    })
+}
+
+/// The restores that this node heeds.
+pub fn restore_infos(node: &Running) -> Vec<RestoreInfo> {
+    let info = |(into, restore): (String, Restore)| RestoreInfo {
+        into,
+        what: restore.what,
+        point_ms: restore.point_ms,
+        is_standby: restore.follows,
+        heard_ms_ago: now_ms(node).saturating_sub(restore.noted_ms),
+    };
+    node.backups
+        .closed
+        .restores()
+        .into_iter()
+        .map(info)
+        .collect()
+}

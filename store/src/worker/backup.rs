@@ -1,0 +1,126 @@
+//! What a backup asks of a worker: the state of its replicas at one instant, and entries of their logs.
+//!
+//! Both are for an [`Event::Inspect`](crate::event::Event::Inspect), when the worker has all its replicas. Neither wakes a
+//! range, and nothing is kept for the backup (backup-pins-nothing).
+
+use super::Worker;
+use crate::bugs::{self, Bug};
+use crate::log::entry_bytes;
+use crate::meta::Applied;
+use crate::replica::catch_up::READ_BYTES;
+use crate::replica::Replica;
+use raft::eraftpb::{Entry, EntryType};
+use rangekv_proto::backup::read_entries::Stretch;
+use rangekv_proto::backup::{entries, Entries, Held, Led, LogPosition, ReadEntries, ReplicaTerm};
+use rangekv_proto::RangeId;
+
+/// Yields the first entries of a stretch, or says why it can't. It may wait for the disk.
+type Reading = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
+
+impl Worker {
+    /// The terms of all replicas, and how far the leaders are. The caller adds the time.
+    pub fn held(&self) -> Held {
+        assert!(self.assignments.is_empty(), "a hold without all replicas");
+        let term = |r: &Replica| ReplicaTerm {
+            replica: r.id.0,
+            term: r.raw.raft.term,
+        };
+        Held {
+            replicas: self.replicas.values().map(term).collect(),
+            led: self.replicas.values().filter_map(led).collect(),
+            time_ms: 0,
+            cluster_version: self.shared.cluster_version().0,
+        }
+    }
+
+    /// Returns work that yields the entries, for another thread. It may wait for the disk.
+    pub fn entries(&self, wanted: &ReadEntries) -> impl FnOnce() -> Entries + Send + 'static {
+        let mut bytes_left = wanted.bytes_max;
+        let stretches = wanted.stretches.iter();
+        let readings: Vec<_> = stretches.map(|s| self.read(s, &mut bytes_left)).collect();
+        move || {
+            let of_range = |reading: Result<Reading, String>| match reading.and_then(|read| read())
+            {
+                Ok(entries) => entries::OfRange {
+                    entries: entries.into_iter().map(payload).collect(),
+                    refusal: String::new(),
+                },
+                Err(refusal) => entries::OfRange {
+                    entries: Vec::new(),
+                    refusal,
+                },
+            };
+            Entries {
+                ranges: readings.into_iter().map(of_range).collect(),
+            }
+        }
+    }
+
+    /// A log that has both ends of a stretch has the same entries in between as the leader's (Raft's log matching). So
+    /// this replica need not know that they are committed.
+    fn read(&self, stretch: &Stretch, bytes_left: &mut u64) -> Result<Reading, String> {
+        let replica = self.replicas.get(&RangeId(stretch.range));
+        let replica = replica.ok_or("the range is not here")?;
+        let storage = replica.raw.store();
+        let (after, last) = (
+            stretch.after.unwrap_or_default(),
+            stretch.last.unwrap_or_default(),
+        );
+        // entries-without-a-gap
+        for LogPosition { index, term } in [after, last] {
+            if storage.term_at(index) != Some(term) {
+                return Err(format!("the log has no entry {index} of term {term}"));
+            }
+        }
+        let (truncated, _) = storage.truncated();
+        if after.index >= truncated || *bytes_left == 0 {
+            let fits = |entry: &&Entry| {
+                let fits = entry.index <= last.index && *bytes_left > 0;
+                *bytes_left = bytes_left.saturating_sub(entry_bytes(entry));
+                fits
+            };
+            let entries = storage.entries_from(after.index + 1).take_while(fits);
+            let entries: Vec<Entry> = entries.cloned().collect();
+            return Ok(Box::new(move || Ok(entries)));
+        }
+        let (first, mut log) = (after.index + 1, self.log.lock());
+        let bytes = log.bytes_from(replica.range, first).min(READ_BYTES);
+        *bytes_left = bytes_left.saturating_sub(bytes);
+        let work = replica.start_reading(&*self.engine, &mut **log, first)?;
+        let collected = storage.backlog.terms();
+        Ok(Box::new(move || {
+            let mut entries = work().map_err(|error| error.to_string())?;
+            entries.retain(|entry| entry.index <= last.index.min(truncated));
+            let is_ours = |(index, entry): (u64, &Entry)| {
+                entry.index == index && collected.term_at(index) == Some(entry.term)
+            };
+            if entries.is_empty() || !(first..).zip(&entries).all(is_ours) {
+                return Err("the log has other entries".into());
+            }
+            Ok(entries)
+        }))
+    }
+}
+
+/// The range, if this replica leads it and has applied all that earlier leaders have committed (leader-proven).
+fn led(replica: &Replica) -> Option<Led> {
+    let lead = replica.lead()?;
+    if !lead.has_own_entry && !bugs::active(Bug::CutBeforeFirstEntry) {
+        return None;
+    }
+    let position = |Applied { index, term, .. }| Some(LogPosition { index, term });
+    Some(Led {
+        range: replica.descriptor.as_ref().map(Into::into),
+        store: replica.store().0,
+        applied: position(replica.applied),
+        replayed_from: position(replica.replayed_from()),
+    })
+}
+
+fn payload(entry: Entry) -> entries::Entry {
+    let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
+    entries::Entry {
+        term: entry.term,
+        payload: Some(entry.data).filter(|_| is_normal).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,29 @@
+//! Backups and restores of real clusters. The scripts in tests/backup start their own nodes.
+
+use crate::interfaces::security::check;
+use rangekv_testing::skip;
+use std::process::Command;
+
+#[test]
+fn points_of_a_run_under_faults_are_restored_into_another_cluster() {
+    check("../backup/points.py");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn twenty_points_of_a_run_under_faults() {
+    check("../backup/twenty_points.py");
+}
+
+#[test]
+fn an_operator_restores_beside_clients_and_promotes_a_standby() {
+    check("../backup/restores.py");
+}
+
+#[test]
+fn a_secure_cluster_backs_its_tables_up_to_s3() {
+    if let Err(error) = Command::new("weed").arg("version").output() {
+        skip!("needs seaweedfs from conda-forge: {error}");
+    }
+    check("../backup/s3.py");
+}

@@ -1,0 +1,347 @@
+//! A continuous backup beside the clients, by the product's own tailer. Each restore point counts as a read of all keys.
+//!
+//! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
+//! carries the calls, and is the stores' part in a hold. `outside.rs` has the tailer's end of them, and a target that fails.
+//! `judge.rs` replays the archive.
+
+mod judge;
+mod outside;
+
+use crate::cluster::{trace, Cluster, Event};
+use crate::node::Ran;
+use crate::world::random::{exponential, log_uniform, stream};
+use crate::world::schedule::{Time, MS, SEC};
+use futures::channel::oneshot::Sender;
+use futures::executor::LocalPool;
+use futures::future::select;
+use futures::task::LocalSpawnExt;
+use outside::{Call, Outside, Shared, EPOCH_MS};
+use rand::Rng;
+use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::outside::World;
+use rangekv_backup::tailer::{Settings, Tailer};
+use rangekv_backup::{page, Error};
+use rangekv_proto::backup::{answer, question, Held};
+use rangekv_proto::internal::TableRecord;
+use rangekv_store::event::Event as StoreEvent;
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+
+/// A question without an answer counts as lost after this time.
+const ANSWER_TIME_MAX: Time = SEC;
+
+/// A healthy cluster has a new restore point in the target within this time.
+const POINT_WITHIN: Time = 30 * SEC;
+
+type Answer = Result<answer::Kind, String>;
+
+/// The events of a run with a backup.
+pub(crate) enum BackupEvent {
+    /// A question arrives at a store.
+    Question {
+        node: usize,
+        token: u64,
+        question: question::Kind,
+    },
+    /// An answer arrives at the tailer, or it stops waiting.
+    Answer(u64, Answer),
+    /// The time of a hold is up.
+    Expired { node: usize, id: u64 },
+}
+
+/// A try at a cut.
+struct Cut {
+    tailer: Rc<str>,
+    /// When the first hold left, by the clocks of restore points.
+    time_ms: u64,
+    /// The positions in the history at which the first hold left, and the first release.
+    positions: (u64, u64),
+    /// The table of the run, with the indexes that were complete all that time.
+    table: Option<TableRecord>,
+}
+
+/// What a store's process does for the backup.
+#[derive(Default)]
+pub(crate) struct Serving {
+    /// Questions for the worker, with their tokens.
+    waiting: Vec<(u64, question::Kind)>,
+    /// The id of the hold in which it stands still.
+    holding: Option<u64>,
+}
+
+/// The tasks of a run with a backup.
+pub(crate) struct Backups {
+    pool: LocalPool,
+    shared: Shared,
+    /// Calls without an answer, by token.
+    open: BTreeMap<u64, Sender<Answer>>,
+    /// By the ids of their holds.
+    cuts: BTreeMap<u64, Cut>,
+}
+
+fn draw_settings(seed: u64) -> Settings {
+    let rng = &mut stream(seed, "tailer");
+    let keep_ms = [2_000, 5_000, 3_600_000][rng.random_range(0..3)];
+    Settings {
+        cut_every_us: log_uniform(rng, 100_000, 800_000),
+        store_every_us: log_uniform(rng, 100_000, 2_000_000),
+        object_bytes: log_uniform(rng, 500, 50_000) as usize,
+        page_bytes: log_uniform(rng, 30, 3_000),
+        entries_bytes: log_uniform(rng, 300, 30_000),
+        base_after_bytes: log_uniform(rng, 500, 100_000),
+        ..Settings::continuous(String::new(), keep_ms)
+    }
+}
+
+/// Runs one tailer after the other. They are killed while the faults last. A `rival` runs only then, and seldom.
+async fn tail(shared: Shared, settings: Settings, is_rival: bool) {
+    for n in 0.. {
+        let name = format!("{} {n}", if is_rival { "rival" } else { "tailer" });
+        let outside = Rc::new(Outside::new(shared.clone(), &name));
+        outside
+            .rest(if is_rival { 8 * SEC } else { 500 * MS })
+            .await;
+        if is_rival && shared.borrow().is_healed {
+            return;
+        }
+        let work = async {
+            let archive = Rc::new(Archive::new(outside.clone(), Keys::default()));
+            let settings = Settings {
+                name,
+                ..settings.clone()
+            };
+            let mut tailer =
+                Tailer::open(outside.clone(), archive, outside.clone(), settings).await?;
+            loop {
+                let (before, hurry) = (tailer.figures(), outside.random().is_multiple_of(10));
+                let stepped = tailer.step(hurry).await;
+                shared.borrow_mut().breaks += tailer.figures().breaks - before.breaks;
+                match stepped {
+                    Err(error) if error.is_passing() => outside.rest(100 * MS).await,
+                    Err(error) => return Err::<(), _>(error),
+                    Ok(_) => {}
+                }
+            }
+        };
+        let work = async {
+            match work.await {
+                Err(Error::Object { fault, .. }) if fault.starts_with("was written by") => {
+                    shared.borrow_mut().lost_races += 1
+                }
+                // A rival may have removed the object that was the newest one a moment ago.
+                Err(Error::Object { fault, .. }) if fault == "is missing" => {}
+                Err(error) => assert!(error.is_passing(), "the tailer fails: {error}"),
+                Ok(()) => unreachable!("it has no end"),
+            }
+        };
+        let killed = async {
+            outside
+                .rest(if is_rival { 3 * SEC } else { 10 * SEC })
+                .await;
+            if !is_rival && shared.borrow().is_healed {
+                std::future::pending::<()>().await;
+            }
+        };
+        select(pin!(work), pin!(killed)).await;
+    }
+}
+
+impl Cluster {
+    /// Adds a continuous backup to the run. What its tasks find wrong ends the run with a panic.
+    pub(crate) fn begin_backups(&mut self) {
+        let (pool, shared) = (LocalPool::new(), outside::shared(self.seed));
+        let has_rival = stream(self.seed, "rival").random_bool(0.3);
+        for is_rival in [false].into_iter().chain(has_rival.then_some(true)) {
+            let task = tail(shared.clone(), draw_settings(self.seed), is_rival);
+            pool.spawner().spawn_local(task).expect("the pool is there");
+        }
+        self.backups = Some(Backups {
+            pool,
+            shared,
+            open: BTreeMap::new(),
+            cuts: BTreeMap::new(),
+        });
+        self.run_backups();
+    }
+
+    /// Waits for a restore point of the healthy cluster, and stops the backup.
+    pub(crate) fn end_backups(&mut self) -> Result<(), String> {
+        let Some(shared) = self.backups.as_ref().map(|it| it.shared.clone()) else {
+            return Ok(());
+        };
+        let began = self.schedule.now();
+        while judge::newest_ms(&shared) < EPOCH_MS + began / MS {
+            if self.schedule.now() > began + POINT_WITHIN {
+                return Err("a healthy cluster gets no restore point".into());
+            }
+            self.run_until(self.schedule.now() + 500 * MS)?;
+        }
+        let backups = self.backups.as_mut().expect("a run with a backup");
+        (backups.pool, backups.open) = Default::default();
+        Ok(())
+    }
+
+    pub(crate) fn backup_event(&mut self, event: BackupEvent) {
+        match event {
+            BackupEvent::Answer(token, answer) => {
+                if let Some(caller) = self.backups.as_mut().and_then(|it| it.open.remove(&token)) {
+                    // A tailer that was killed no longer waits.
+                    let _ = caller.send(answer);
+                    self.run_backups();
+                }
+            }
+            BackupEvent::Expired { node, id } => drop(self.end_hold(node, id)),
+            BackupEvent::Question {
+                node,
+                token,
+                question,
+            } => {
+                let Some(process) = self.nodes[node].process.as_mut() else {
+                    return self.answer_backup(token, Err("the connection is refused".into()));
+                };
+                let answer = match question {
+                    question::Kind::Release(id) => {
+                        Ok(answer::Kind::Released(self.end_hold(node, id)))
+                    }
+                    question::Kind::Page(wanted) => {
+                        page::read(process.state(), &wanted).map(answer::Kind::Page)
+                    }
+                    question::Kind::Hold(_) if process.serving.holding.is_some() => {
+                        Err("it holds already".into())
+                    }
+                    question => {
+                        process.serving.waiting.push((token, question));
+                        return self.deliver(node, StoreEvent::Inspect(Box::new(|_| {})));
+                    }
+                };
+                self.answer_backup(token, answer);
+            }
+        }
+    }
+
+    /// Returns whether the store was in that hold.
+    fn end_hold(&mut self, node: usize, id: u64) -> bool {
+        let process = self.nodes[node].process.as_mut();
+        let was_holding =
+            process.is_some_and(|it| it.serving.holding.take_if(|it| *it == id).is_some());
+        if was_holding {
+            self.arm(node);
+        }
+        was_holding
+    }
+
+    /// Answers the questions that wait for a worker, before its round. Returns false if it runs no round now.
+    pub(crate) fn serve_backup(&mut self, node: usize) -> Result<bool, String> {
+        let (now, clock) = (
+            self.schedule.now(),
+            self.nodes[node].now(self.schedule.now()),
+        );
+        loop {
+            let process = self.nodes[node].process();
+            if process.serving.holding.is_some() || process.serving.waiting.is_empty() {
+                return Ok(process.serving.holding.is_none());
+            }
+            let (token, question) = process.serving.waiting.remove(0);
+            if let Ran::Died(why) = process.take_back(clock) {
+                return self.died(node, &why).map(|()| false);
+            }
+            let answer = match question {
+                question::Kind::Entries(wanted) => {
+                    answer::Kind::Entries(process.worker().entries(&wanted)())
+                }
+                question::Kind::Hold(hold) => {
+                    process.serving.holding = Some(hold.id);
+                    let expired = BackupEvent::Expired { node, id: hold.id };
+                    self.schedule
+                        .after(hold.limit_us * 1_000, Event::Backup(expired));
+                    answer::Kind::Held(Held {
+                        time_ms: EPOCH_MS + now / MS,
+                        ..process.worker().held()
+                    })
+                }
+                other => unreachable!("a tailer does not ask {other:?}"),
+            };
+            self.answer_backup(token, Ok(answer));
+        }
+    }
+
+    fn answer_backup(&mut self, token: u64, answer: Answer) {
+        self.send_for_backup(BackupEvent::Answer(token, answer));
+    }
+
+    /// The tailer's connections have faults of their own: it reaches stores that don't reach each other.
+    fn send_for_backup(&mut self, event: BackupEvent) {
+        let backups = self.backups.as_ref().expect("a run with a backup");
+        let rng = &mut backups.shared.borrow_mut().rng;
+        let mean = match rng.random_range(0..100) {
+            0 if !self.healed => return,
+            1..8 if !self.healed => 10 * MS,
+            _ => 500_000,
+        };
+        self.schedule
+            .after(20_000 + exponential(rng, mean), Event::Backup(event));
+    }
+
+    fn run_backups(&mut self) {
+        let backups = self.backups.as_mut().expect("a run with a backup");
+        {
+            let mut shared = backups.shared.borrow_mut();
+            (shared.now, shared.is_healed, shared.stores) =
+                (self.schedule.now(), self.healed, self.nodes.len() as u64);
+        }
+        backups.pool.run_until_stalled();
+        let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
+        for (call, caller) in calls {
+            let token = self.token();
+            let backups = self.backups.as_mut().expect("a run with a backup");
+            backups.open.insert(token, caller);
+            let wait = match call {
+                Call::Sleep(time) => time,
+                Call::Ask(tailer, store, question) => {
+                    trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
+                    self.note_cut(tailer, &question);
+                    let node = self.node_of(store).expect("a store of the description");
+                    self.send_for_backup(BackupEvent::Question {
+                        node,
+                        token,
+                        question,
+                    });
+                    ANSWER_TIME_MAX
+                }
+            };
+            self.schedule.after(
+                wait,
+                Event::Backup(BackupEvent::Answer(token, Err("no answer".into()))),
+            );
+        }
+    }
+
+    /// Notes when the holds and the releases of a cut leave.
+    fn note_cut(&mut self, tailer: Rc<str>, question: &question::Kind) {
+        self.position += 1;
+        let (position, table) = (self.position, || self.tables.as_ref()?.usable_record());
+        let cuts = &mut self.backups.as_mut().expect("a run with a backup").cuts;
+        match question {
+            question::Kind::Hold(hold) => {
+                let time_ms = EPOCH_MS + self.schedule.now() / MS;
+                cuts.entry(hold.id).or_insert_with(|| Cut {
+                    tailer,
+                    time_ms,
+                    positions: (position, 0),
+                    table: table(),
+                });
+            }
+            question::Kind::Release(id) => {
+                if let Some(cut) = cuts.get_mut(id).filter(|cut| cut.positions.1 == 0) {
+                    cut.positions.1 = position;
+                    let indexes = table().map_or(Vec::new(), |table| table.indexes);
+                    cut.table
+                        .iter_mut()
+                        .for_each(|table| table.indexes.retain(|it| indexes.contains(it)));
+                }
+            }
+            _ => {}
+        }
+    }
+}

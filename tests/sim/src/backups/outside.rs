@@ -1,0 +1,206 @@
+//! What a tailer has around it in the simulation: a clock, the stores, and a target that fails and loses answers.
+
+use super::Answer;
+use crate::world::random::stream;
+use crate::world::schedule::{Time, MS, SEC};
+use bytes::Bytes;
+use futures::channel::oneshot::{channel, Sender};
+use futures::future::{ready, LocalBoxFuture};
+use rand::rngs::SmallRng;
+use rand::Rng;
+use rangekv_backup::outside::{self, Source, Target, World};
+use rangekv_proto::backup::{answer, question, Description};
+use rangekv_proto::internal::StoreAddress;
+use rangekv_proto::{ClusterVersion, StoreId};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The time of restore points when the run begins, ms since the Unix epoch.
+pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
+
+/// What a task waits for.
+pub(super) enum Call {
+    Sleep(Time),
+    /// With the name of the tailer.
+    Ask(Rc<str>, StoreId, question::Kind),
+}
+
+/// What all tailers share with the cluster.
+pub(super) struct State {
+    pub now: Time,
+    pub is_healed: bool,
+    /// Their ids count from 1.
+    pub stores: u64,
+    pub calls: Vec<(Call, Sender<Answer>)>,
+    pub rng: SmallRng,
+    /// The objects of the target.
+    pub objects: BTreeMap<String, Bytes>,
+    /// Also those that were removed.
+    pub ever: BTreeMap<String, Bytes>,
+    /// The target is down until this time.
+    down_until: Time,
+    /// Steps that have made a hole.
+    pub breaks: u64,
+    /// Tailers that have stopped because another one was faster.
+    pub lost_races: u64,
+}
+
+pub(super) type Shared = Rc<RefCell<State>>;
+
+pub(super) fn shared(seed: u64) -> Shared {
+    Rc::new(RefCell::new(State {
+        now: 0,
+        is_healed: false,
+        stores: 0,
+        calls: Vec::new(),
+        rng: stream(seed, "backups"),
+        objects: BTreeMap::new(),
+        ever: BTreeMap::new(),
+        down_until: 0,
+        breaks: 0,
+        lost_races: 0,
+    }))
+}
+
+/// The surroundings of one tailer.
+#[derive(Clone)]
+pub(super) struct Outside {
+    shared: Shared,
+    tailer: Rc<str>,
+}
+
+impl Outside {
+    pub fn new(shared: Shared, tailer: &str) -> Outside {
+        Outside {
+            shared,
+            tailer: tailer.into(),
+        }
+    }
+
+    /// Waits for a random time below `bound`.
+    pub fn rest(&self, bound: Time) -> LocalBoxFuture<'static, ()> {
+        self.sleep(self.random() as u64 % bound / 1_000)
+    }
+
+    fn call(&self, call: Call) -> outside::Call<answer::Kind> {
+        let (sender, answer) = channel();
+        self.shared.borrow_mut().calls.push((call, sender));
+        Box::pin(async { answer.await.expect("each call is answered") })
+    }
+
+    /// Does `work` in the target after a while. The call may fail before that, or afterwards.
+    fn in_target<T>(&self, work: impl FnOnce(&mut State) -> T + 'static) -> outside::Call<T> {
+        let this = self.clone();
+        Box::pin(async move {
+            this.rest(20 * MS).await;
+            let state = &mut *this.shared.borrow_mut();
+            match state.rng.random_range(0..100) {
+                _ if state.is_healed => return Ok(work(state)),
+                _ if state.now < state.down_until => {}
+                0..2 => state.down_until = state.now + state.rng.random_range(0..4 * SEC),
+                2..7 => drop(work(state)),
+                _ => return Ok(work(state)),
+            }
+            Err("the target does not answer".into())
+        })
+    }
+}
+
+impl World for Outside {
+    fn now_us(&self) -> u64 {
+        self.shared.borrow().now / 1_000
+    }
+
+    fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
+        let over = self.call(Call::Sleep(us * 1_000));
+        Box::pin(async { drop(over.await) })
+    }
+
+    fn random(&self) -> u128 {
+        self.shared.borrow_mut().rng.random()
+    }
+}
+
+impl Source for Outside {
+    fn describe(&self) -> outside::Call<Description> {
+        let address = |store| StoreAddress {
+            store,
+            ..StoreAddress::default()
+        };
+        Box::pin(ready(Ok(Description {
+            cluster: 1,
+            cluster_version: ClusterVersion::CURRENT.0,
+            stores: (1..=self.shared.borrow().stores).map(address).collect(),
+            ..Description::default()
+        })))
+    }
+
+    fn ask(&self, store: StoreId, question: question::Kind) -> outside::Call<answer::Kind> {
+        self.call(Call::Ask(self.tailer.clone(), store, question))
+    }
+}
+
+/// Names and sizes of the objects behind `after`.
+fn listing(objects: &BTreeMap<String, Bytes>, after: &str) -> Vec<(String, u64)> {
+    let later = objects.iter().filter(|(name, _)| &name[..] > after);
+    later
+        .map(|(name, bytes)| (name.clone(), bytes.len() as u64))
+        .collect()
+}
+
+impl Target for Outside {
+    fn name(&self) -> &str {
+        "the target"
+    }
+
+    fn create(&self, name: &str, bytes: Bytes) -> outside::Call<bool> {
+        let name = name.to_owned();
+        self.in_target(move |state| {
+            let is_free = !state.objects.contains_key(&name);
+            state.ever.entry(name.clone()).or_insert(bytes.clone());
+            state.objects.entry(name).or_insert(bytes);
+            is_free
+        })
+    }
+
+    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+        let name = name.to_owned();
+        self.in_target(move |state| state.objects.get(&name).cloned())
+    }
+
+    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+        let after = after.to_owned();
+        self.in_target(move |state| listing(&state.objects, &after))
+    }
+
+    fn delete(&self, name: &str) -> outside::Call<()> {
+        let name = name.to_owned();
+        self.in_target(move |state| drop(state.objects.remove(&name)))
+    }
+}
+
+/// Objects that are only read, at once.
+pub(super) struct Frozen(pub BTreeMap<String, Bytes>);
+
+impl Target for Frozen {
+    fn name(&self) -> &str {
+        "the target"
+    }
+
+    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+        Box::pin(ready(Ok(self.0.get(name).cloned())))
+    }
+
+    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+        Box::pin(ready(Ok(listing(&self.0, after))))
+    }
+
+    fn create(&self, name: &str, _: Bytes) -> outside::Call<bool> {
+        panic!("a reader creates {name}")
+    }
+
+    fn delete(&self, name: &str) -> outside::Call<()> {
+        panic!("a reader removes {name}")
+    }
+}

@@ -9,11 +9,9 @@ use std::rc::Rc;
 #[test]
 fn format_1() {
     let target = Rc::<Memory>::default();
-    let object = include_bytes!("archives/format-1/000000000001");
-    target
-        .objects
-        .borrow_mut()
-        .insert("000000000001".into(), object[..].into());
+    let objects = [&include_bytes!("archives/format-1/000000000001")[..], include_bytes!("archives/format-1/000000000002")];
+    let named = (1..).zip(objects).map(|(n, object)| (format!("{n:012}"), object.into()));
+    target.objects.borrow_mut().extend(named);
     let archive = archive(&target, "the key of the archives in the tests");
     let (_, records) = replay(&archive, None, &Mapping::Cluster).unwrap();
     assert_eq!(check_all(&records), Ok(6));

@@ -103,6 +103,7 @@ def empty(cluster):
 
 def check(rounds, points):
     source = Cluster("a", 4, "--backup-to archive")
+    until("transactions may cross ranges", lambda: source.ask("ctl config set range-gather off"))
     create_table(source.dynamo(), "things")
     load = Load(source)
     with Clients(load.transfer, load.transfer, load.chain, load.large, load.item) as clients:

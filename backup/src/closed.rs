@@ -142,14 +142,14 @@ impl Closed {
         self.restores.read().clone()
     }
 
-    /// Whether a Redis database is closed.
-    pub fn has_database(&self) -> bool {
-        self.redis.load(Ordering::Relaxed) != 0
+    /// What is closed of Redis's data, in the bits of [`rangekv_model_redis::closed`].
+    pub fn redis(&self) -> u32 {
+        self.redis.load(Ordering::Relaxed)
     }
 
     /// Whether the whole cluster is closed.
     pub fn has_cluster(&self) -> bool {
-        self.redis.load(Ordering::Relaxed) & redis::FUNCTIONS != 0
+        self.redis() & redis::FUNCTIONS != 0
     }
 
     /// What this owner may load.
@@ -165,7 +165,7 @@ pub struct GuardedRedis(pub Arc<Closed>);
 
 impl Evaluator for GuardedRedis {
     fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
-        match self.0.redis.load(Ordering::Relaxed) {
+        match self.0.redis() {
             0 => RedisModel.evaluate(context, command, txn),
             closed => redis::evaluate(closed, context, command, txn),
         }

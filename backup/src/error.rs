@@ -41,7 +41,7 @@ fn way_on(last_point_ms: Option<u64>) -> String {
             ". The last point that can still be restored is {}",
             time_text(ms)
         ),
-        None => ". No restore point can be read".into(),
+        None => ". No restore point can be read like this".into(),
     }
 }
 

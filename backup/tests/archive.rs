@@ -158,7 +158,7 @@ fn retention_keeps_the_base_of_the_oldest_wanted_point() {
     let mut oldest = |from_ms| {
         writer.forget_before(from_ms);
         block_on(writer.store(None)).unwrap();
-        assert_eq!(block_on(writer.tidy(true, 5)), Ok(true));
+        assert_eq!(block_on(writer.tidy(true)).error, None);
         target.objects.borrow().keys().next().cloned()
     };
     assert_eq!(

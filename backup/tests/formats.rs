@@ -9,8 +9,13 @@ use std::rc::Rc;
 #[test]
 fn format_1() {
     let target = Rc::<Memory>::default();
-    let objects = [&include_bytes!("archives/format-1/000000000001")[..], include_bytes!("archives/format-1/000000000002")];
-    let named = (1..).zip(objects).map(|(n, object)| (format!("{n:012}"), object.into()));
+    let objects = [
+        &include_bytes!("archives/format-1/000000000001")[..],
+        include_bytes!("archives/format-1/000000000002"),
+    ];
+    let named = (1..)
+        .zip(objects)
+        .map(|(n, object)| (format!("{n:012}"), object.into()));
     target.objects.borrow_mut().extend(named);
     let archive = archive(&target, "the key of the archives in the tests");
     let (_, records) = replay(&archive, None, &Mapping::Cluster).unwrap();

@@ -9,6 +9,7 @@ use rangekv_backup::spans::span;
 use rangekv_backup::writes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::internal::sweep;
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_proto::backup::load::Kind;
 use rangekv_proto::backup::{Load, Loaded, Restore, Scope, SetRestore};
@@ -20,6 +21,7 @@ struct Store {
     records: Records,
     credentials: closed::Records,
     closed: Arc<Closed>,
+    now_ms: u64,
 }
 
 fn database(db: u8) -> Scope {
@@ -51,7 +53,7 @@ impl Store {
 
     fn evaluate(&mut self, model: &dyn Evaluator, command: Bytes) -> Bytes {
         let context = Context {
-            now_ms: 1,
+            now_ms: self.now_ms,
             latest_ms: 1,
             seed: 0,
             start: b"",
@@ -99,6 +101,14 @@ fn no_command_reaches_a_closed_database() {
         (1, &["SET", "key", "other"]),
         (0, &["MOVE", "key", "1"]),
         (0, &["COPY", "key", "key", "DB", "1"]),
+        (
+            0,
+            &[
+                "EVAL",
+                "redis.call('SELECT', 1) return redis.call('GET', 'key')",
+                "0",
+            ],
+        ),
     ] {
         let reply = store.redis(db, command);
         assert!(reply.contains("LOADING"), "{command:?}: {reply}");
@@ -130,4 +140,22 @@ fn only_the_present_owner_loads_and_only_inside_its_scope() {
     assert!(store.hand_over(7, 0).is_err() && !store.load(7, put(1)));
     assert!(store.load(8, Kind::Clear(database(1))));
     assert_eq!(store.records, before);
+}
+
+#[test]
+fn the_sweep_passes_a_closed_database_by() {
+    let mut store = Store::default();
+    for db in 0..3 {
+        store.redis(db, &["SET", "key", "value", "PX", "10"]);
+    }
+    store.hand_over(0, 7).unwrap();
+    store.now_ms = 100;
+    store.evaluate(
+        &GuardedRedis(store.closed.clone()),
+        sweep::command(&Bytes::new(), 100),
+    );
+    assert_eq!(
+        Vec::from_iter(store.records.into_keys()),
+        [record_key(1, b"key")]
+    );
 }

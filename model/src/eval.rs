@@ -248,6 +248,8 @@ pub struct Txn<'a> {
     parking: Option<Parking>,
     has_disk_space: bool,
     subscriptions: u32,
+    /// See [`close`](Self::close).
+    closed: u32,
     /// See [`with_micros`](Self::with_micros).
     micros: u16,
     notes: Vec<u8>,
@@ -279,6 +281,7 @@ impl<'a> Txn<'a> {
             parking: None,
             has_disk_space: true,
             subscriptions: 0,
+            closed: 0,
             micros: 0,
             notes: Vec::new(),
             author: 0,
@@ -294,6 +297,7 @@ impl<'a> Txn<'a> {
             whole: Some(self.whole.unwrap_or(&self.steps)),
             has_disk_space: self.has_disk_space,
             subscriptions: self.subscriptions,
+            closed: self.closed,
             micros: self.micros,
             size_max: self.size_max,
             ..Txn::new(self)
@@ -401,9 +405,15 @@ impl<'a> Txn<'a> {
         Txn { clearing, ..self }
     }
 
-    /// Has the evaluation remove records one by one, so that [`written`](Self::written) names all of them.
-    pub fn forbid_clearing(&mut self) {
-        self.clearing = None;
+    /// Says which parts of the keyspace a restore has closed, in bits that the model defines. The evaluation then removes
+    /// records one by one, so that [`written`](Self::written) names all of them.
+    pub fn close(&mut self, closed: u32) {
+        (self.closed, self.clearing) = (closed, None);
+    }
+
+    /// What is [closed](Self::close); 0 = nothing.
+    pub fn closed(&self) -> u32 {
+        self.closed
     }
 
     /// The keys that are set or removed so far, in their order.

@@ -271,13 +271,26 @@ fn contents_report(from: &Location, contents: &Contents) -> Report {
 
 async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
     let archive = open(common, from, false)?;
-    let contents = archive.contents().await?;
-    for window in &contents.windows {
-        archive
+    let (mut contents, mut fault) = (archive.contents().await?, None);
+    for window in std::mem::take(&mut contents.windows) {
+        match archive
             .check_listed(&contents.listing, window.base, window.last_object)
-            .await?;
+            .await
+        {
+            Ok(()) => contents.windows.push(window),
+            Err(error) => fault = Some(error),
+        }
     }
-    Ok(contents_report(from, &contents))
+    let (text, json) = contents_report(from, &contents);
+    match fault {
+        None => Ok((text, json)),
+        Some(fault) if contents.windows.is_empty() => Err(fault),
+        Some(fault) => Err(Error::Refused(format!(
+            "{fault}
+These points have all their objects:
+{text}"
+        ))),
+    }
 }
 
 /// With a directory for the `scratch` engine, the check is deep.
@@ -354,6 +367,12 @@ async fn await_point(archive: &Archive, at_ms: u64, display: &Display) {
             );
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    if is_told {
+        display.warn(&format!(
+            "the backup has not reached {}: it has stopped before that",
+            time_text(at_ms)
+        ));
     }
 }
 

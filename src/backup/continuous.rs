@@ -36,6 +36,9 @@ const RENEW_EVERY: Duration = Duration::from_secs(2);
 /// A record that has not changed for this long has no holder.
 const LEASE: Duration = Duration::from_secs(7);
 
+/// A holder in trouble lets other nodes try after this time: its own mount, credentials or keys may be at fault.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
 /// Errors of the cluster count as trouble after this time. A change of leaders causes some.
 const TROUBLE_AFTER: Duration = Duration::from_secs(5);
 
@@ -79,9 +82,9 @@ impl Continuous {
     }
 
     /// The archive at `location`, under this node's keys.
-    pub(super) fn archive(&self, location: &Location) -> Result<Rc<Archive>, Error> {
+    pub(super) fn archive(&self, location: &Location) -> Result<Archive, Error> {
         let target = location.open(true).map_err(Error::Target)?;
-        Ok(Rc::new(Archive::new(Rc::new(target), self.keys.clone())))
+        Ok(Archive::new(Rc::new(target), self.keys.clone()))
     }
 
     async fn run(&self, node: &Running) {
@@ -93,9 +96,11 @@ impl Continuous {
             tokio::select! {
                 () = self.keep_lease(node, record, &next, &requested) => {}
                 () = self.tail_for_ever(node, &next, &requested) => {}
+                () = stalled(&next) => {}
             }
             self.is_chosen.store(false, Ordering::Relaxed);
-            tracing::info!("another node has taken the continuous backup over");
+            tracing::info!("this node leaves the continuous backup to others");
+            tokio::time::sleep(LEASE + RENEW_EVERY).await;
         }
     }
 
@@ -193,9 +198,10 @@ impl Continuous {
     ) -> Result<std::convert::Infallible, Error> {
         let keep_ms = u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX);
         let settings = Settings::continuous(format!("store {}", node.identity.name), keep_ms);
+        let hint = next.borrow().last_object.saturating_sub(1);
         let mut tailer = Tailer::open(
             source,
-            self.archive(&self.location)?,
+            Rc::new(self.archive(&self.location)?.after(hint)),
             Rc::new(Process),
             settings,
         )
@@ -206,15 +212,18 @@ impl Continuous {
             let serving = requested.get();
             let hurry = serving > next.borrow().served;
             let stepped = tailer.step(hurry).await;
-            if let Some((oldest, newest)) = tailer.stored().first().zip(tailer.stored().last()) {
+            let [oldest, newest] = [tailer.stored().first(), tailer.stored().last()]
+                .map(|it| it.copied().unwrap_or_default());
+            {
                 let mut next = next.borrow_mut();
+                next.last_object = newest.last_object;
                 let points = next.points.get_or_insert_default();
                 (points.oldest_ms, points.newest_ms) = (oldest.first_ms, newest.last_ms);
             }
             match stepped {
                 Ok(is_point) => {
                     worked = Instant::now();
-                    note_trouble(next, None);
+                    note_trouble(next, tailer.tidy_error());
                     if is_point && hurry {
                         next.borrow_mut().served = serving;
                     }
@@ -234,12 +243,24 @@ impl Continuous {
     }
 }
 
+/// Ends when the backup has been in trouble, and has stored no point, for [`STALLED_AFTER`].
+async fn stalled(record: &RefCell<ContinuousBackup>) {
+    let (mut seen, mut since) = (None, Instant::now());
+    while since.elapsed() < STALLED_AFTER {
+        tokio::time::sleep(RENEW_EVERY).await;
+        let record = record.borrow();
+        if record.trouble.is_empty() || record.points != seen {
+            (seen, since) = (record.points.clone(), Instant::now());
+        }
+    }
+}
+
 /// Logs when trouble begins and ends.
 fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
     let trouble = error.map(Error::to_string).unwrap_or_default();
     let before = std::mem::replace(&mut record.borrow_mut().trouble, trouble);
     match (before.is_empty(), error) {
-        (true, Some(error)) => tracing::warn!(%error, "the backup makes no restore points"),
+        (true, Some(error)) => tracing::warn!(%error, "the backup is in trouble"),
         (false, None) => tracing::info!("the backup goes on"),
         _ => {}
     }

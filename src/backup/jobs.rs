@@ -121,9 +121,9 @@ impl Job {
             Job::Copy(record) => {
                 let wanted = (&record.table.clone().unwrap_or_default(), record.created_ms);
                 table::copy(
-                    &*archive("")?,
+                    &archive("")?,
                     wanted,
-                    archive(&record.id)?,
+                    Rc::new(archive(&record.id)?),
                     Rc::new(Process),
                 )
                 .await?;
@@ -145,8 +145,7 @@ impl Job {
                     destination: remote,
                     world: &Process,
                 };
-                return table::restore_job(site, &*archive(&restore.backup)?, record, &Logged)
-                    .await;
+                return table::restore_job(site, &archive(&restore.backup)?, record, &Logged).await;
             }
         };
         // If the record has changed meanwhile, the next look finds what follows from that.

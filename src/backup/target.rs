@@ -41,7 +41,7 @@ impl std::str::FromStr for Location {
         const EXPECTED: &str =
             "expected a directory, or s3://BUCKET/PREFIX[?endpoint=URL&region=REGION]";
         let (scheme, rest) = typed.split_once("://").unwrap_or(("file", typed));
-        if scheme == "file" {
+        if scheme == "file" && !typed.to_ascii_lowercase().starts_with("s3:") {
             return std::path::absolute(rest)
                 .map(Location::Directory)
                 .map_err(|_| EXPECTED.into());
@@ -92,9 +92,7 @@ impl Location {
     /// Opens the target. With `create`, a missing directory is made. The error names the place.
     pub fn open(&self, create: bool) -> Result<Objects, String> {
         let opened = match self {
-            Location::Directory(path) => {
-                directory(path, create).map(|store| (store, Name::default()))
-            }
+            Location::Directory(path) => directory(path, create),
             Location::S3 {
                 bucket,
                 prefix,
@@ -111,18 +109,24 @@ impl Location {
     }
 }
 
-fn directory(path: &Path, create: bool) -> anyhow::Result<Arc<dyn ObjectStore>> {
+/// The store, and the archive's prefix in it. For a reader, a missing directory is an empty one: it may come back.
+fn directory(path: &Path, create: bool) -> anyhow::Result<(Arc<dyn ObjectStore>, Name)> {
+    use std::os::unix::fs::DirBuilderExt;
     if create {
-        use std::os::unix::fs::DirBuilderExt;
         // An archive has all data, and the secrets of access keys.
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(path)?;
+    } else if !path.try_exists()? {
+        return Ok((
+            Arc::new(LocalFileSystem::new()),
+            Name::from_absolute_path(path)?,
+        ));
     }
     std::fs::read_dir(path)?;
     let store = LocalFileSystem::new_with_prefix(path)?.with_automatic_cleanup(true);
-    Ok(Arc::new(store.with_fsync(true)))
+    Ok((Arc::new(store.with_fsync(true)), Name::default()))
 }
 
 fn s3(

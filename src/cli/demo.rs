@@ -101,6 +101,11 @@ async fn run(args: &DemoArgs) -> anyhow::Result<()> {
 /// Starts the stores, says what to type, and watches over them until dropped.
 async fn serve(args: &DemoArgs, dir: &Path, stores: &mut Vec<Store>) -> anyhow::Result<()> {
     let began = Instant::now();
+    let is_used =
+        |target: &&String| Path::new(target).join("README").exists() && !dir.join("n1").exists();
+    if let Some(target) = args.backup_to.as_ref().filter(is_used) {
+        bail!("--backup-to '{target}' holds the backup of another cluster: name a new directory, or that demo's --data-dir");
+    }
     let ports = choose_ports(args, dir)?;
     let probe = if args.secure {
         Probe::secure(&SecureDir(dir.join(CERTS)))?

@@ -127,7 +127,8 @@ pub enum CtlSubcommand {
     /// Reset Redis's user `default` if its password is lost. The user may then do everything, and needs
     /// only the password that a node was started with
     ResetDefaultUser,
-    /// Open a standby for clients, at the newest restore point that its `rangekv restore --follow` can load
+    /// Open a standby for clients, at the newest restore point that its `rangekv restore --follow` can load. Fails if the cluster is
+    /// no standby
     Promote {
         /// Wait this long for the cluster to open
         #[arg(long, value_parser = parse_duration, default_value = "5m")]

@@ -83,7 +83,7 @@ async fn pursue(
     command: &CtlCommand,
 ) -> Result<(String, bool), Problem> {
     let began = Instant::now();
-    let mut shown = String::new();
+    let (mut shown, mut is_first) = (String::new(), true);
     loop {
         let json = ask(args, login, command).await?;
         let Some(wait) = args.command.wait() else {
@@ -91,6 +91,11 @@ async fn pursue(
         };
         let Underway { done, waits_for } = serde_json::from_str(&json)
             .map_err(|error| Problem::Unknown(not_understood(&error, &json)))?;
+        if std::mem::take(&mut is_first) && done && matches!(command, CtlCommand::Promote) {
+            return Err(Problem::Refused(
+                "this cluster is open, and no standby: nothing was done".into(),
+            ));
+        }
         // An order goes on. The answer to a question is final.
         if done || wait.is_zero() && command.changes() {
             return Ok((json, true));

@@ -4,6 +4,7 @@ use super::failure::Failure;
 use super::wire::{BackupInfo, Promotion, RestoreInfo};
 use super::{Cluster, CALL_TIME_MAX};
 use crate::clock;
+use crate::node::backups;
 use crate::node::running::Running;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER, USER_PREFIXES};
@@ -76,6 +77,8 @@ impl Cluster<'_> {
                 };
                 self.change_credentials(add).await?;
             }
+            order::Kind::KeepCatalog(catalog) => backups::keep_catalog(node, &catalog).await?,
+            order::Kind::ReadCatalog(_) => outcome.catalog = backups::kept_catalog(node).await?,
             order::Kind::Catalog(command) => {
                 let Some(
                     kind @ (Kind::ReadTables(_)

@@ -9,12 +9,27 @@ from pathlib import Path
 
 import botocore.exceptions
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "security"))
 
 from lab import BINARY, PATIENCE, ROOT, Node, rangekv, run, until  # noqa: E402, F401
 
 FAILURES = (redis.RedisError, botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError)
+
+
+class Patient(redis.Redis):
+    """Repeats the commands that have had no effect because a range had no leader."""
+
+    def execute_command(self, *words, **options):
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            try:
+                return super().execute_command(*words, **options)
+            except (redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError):
+                assert time.monotonic() < deadline, words[0]
+                time.sleep(0.05)
 
 
 class Cluster:
@@ -35,12 +50,10 @@ class Cluster:
         node.start(f"--id {node.name} {self.flags} {flags}")
 
     def redis(self, n=0, db=0):
-        client = self.nodes[n].redis(tls=False, password=False)
-        client.connection_pool.connection_kwargs["db"] = db
-        return client
+        return Patient(self.nodes[n].host, self.nodes[n].ports["Redis"], db, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0))
 
-    def dynamo(self, n=0):
-        return self.nodes[n].dynamo(tls=False, key=False)
+    def dynamo(self, n=0, attempts=8):
+        return self.nodes[n].dynamo(tls=False, key=False, attempts=attempts)
 
     def ask(self, words, status=0):
         """Runs a command of the binary against this cluster. Returns its JSON, or its error."""

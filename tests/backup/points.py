@@ -21,7 +21,7 @@ class Load:
 
     def __init__(self, cluster):
         self.redis = [cluster.redis(n) for n in range(len(cluster.nodes))]
-        self.dynamo = [cluster.dynamo(n) for n in range(len(cluster.nodes))]
+        self.dynamo = [cluster.dynamo(n, attempts=1) for n in range(len(cluster.nodes))]
         self.turn, self.numbers = itertools.count(), itertools.count(1)
         # When each number of the chain was first sent, and when it was acknowledged.
         self.sent_ms, self.acknowledged_ms = [], []
@@ -49,13 +49,13 @@ class Load:
 
 def disturb(cluster, clients, rounds):
     """Kills the tailer's node, pauses others, and splits, merges and moves ranges."""
+    stores = {it["id"]: it["name"] for it in cluster.ask("ctl store list")}
     for n in range(rounds):
         tried = [cluster.begin(f"ctl range split --slot {random.randrange(1, 16_000)}")]
         clients.wait(3)
         if n % 2 == 0:
             store = until("a node runs the backup", lambda: cluster.backup().get("store"))
-            name = next(it["name"] for it in cluster.ask("ctl store list") if it["id"] == store)
-            victim = next(node for node in cluster.nodes if node.name == name)
+            victim = next(node for node in cluster.nodes if node.name == stores[store])
             victim.process.kill()
             victim.process.wait()
             clients.wait(3)
@@ -67,9 +67,9 @@ def disturb(cluster, clients, rounds):
             victim.process.send_signal(signal.SIGCONT)
         ranges = until("the ranges are known", lambda: cluster.ask("ctl range list"))[1:]
         tried.append(cluster.begin(f"ctl range merge {random.choice(ranges[:-1])['id']}"))
-        moved, stores = random.choice(ranges), {it["id"] for it in cluster.ask("ctl store list")}
+        moved = random.choice(ranges)
         holders = {replica["store"] for replica in moved["replicas"]}
-        for spare in stores - holders:
+        for spare in stores.keys() - holders:
             tried.append(cluster.begin(f"ctl range move {moved['id']} {min(holders)} {spare}"))
         print("split, merge, move:", [process.wait() for process in tried])
         clients.wait(3)

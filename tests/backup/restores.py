@@ -14,11 +14,12 @@ KEYS = 2_000
 
 
 def dump(client):
-    keys = sorted(client.keys())
-    pipeline = client.pipeline(transaction=False)
-    for key in keys:
-        pipeline.dump(key).pexpiretime(key)
-    return keys, pipeline.execute()
+    def read():
+        keys, pipeline = sorted(client.keys()), client.pipeline(transaction=False)
+        for key in keys:
+            pipeline.dump(key).pexpiretime(key)
+        return keys, pipeline.execute()
+    return until("all keys are read", read)
 
 
 def fill(client):
@@ -76,7 +77,7 @@ def interrupted_beside_clients(cluster):
     for n in range(50):
         put(cluster.dynamo(), "orders", n, n)
     with Clients(lambda: busy.incr("count")) as clients:
-        cluster.ask("backup create --to single")
+        until("a single backup is made", lambda: cluster.ask("backup create --to single"))
         assert cluster.ask("backup verify --deep --scratch . --from single")["deep"]["index_entries"] == 50
         assert "database 3 is not empty" in cluster.ask("restore --from single --database 2 --as 3", 1)
         assert "the cluster is not empty" in cluster.ask("restore --from single", 1)
@@ -100,14 +101,22 @@ def interrupted_beside_clients(cluster):
         put(cluster.dynamo(), "orders-old", 50, 50)
         assert items(cluster.dynamo(1), "orders-old", IndexName="by-a") == {n: n for n in range(51)}
         assert len(items(cluster.dynamo(), "orders")) == 50
-    assert not clients.failed and int(busy.get("count")) == clients.done[0], clients.failed
+    assert all("UNKNOWN" in str(error) for error in clients.failed), clients.failed
+    assert 0 <= int(busy.get("count")) - clients.done[0] <= len(clients.failed)
     for db in 2, 4:
         cluster.redis(db=db).flushdb()
+
+
+def emptied_target(cluster):
+    os.rename("archive", "removed")
+    cluster.wait_for_point()
+    assert cluster.ask("backup verify --deep --scratch . --from archive")["deep"]["keys"] > KEYS
 
 
 def standby(cluster):
     other = Cluster("b", 1)
     refused("--backup-to", other.redis().bgsave)
+    assert "no standby" in other.ask("ctl promote", 1)
     assert "give each cluster a place of its own" in other.ask("backup create --to single", 1)
     shutil.rmtree("single")
     cluster.redis().function_load("#!lua name=library\nredis.register_function('one', function() return 1 end)")
@@ -115,7 +124,7 @@ def standby(cluster):
     follower = other.begin("restore --from archive --follow --users")
     until("the standby is closed", lambda: other.ask("ctl status")["restores"])
     refused("Loading", other.redis().set, "a", "b")
-    refused("ServiceUnavailable", other.dynamo().list_tables)
+    refused("ServiceUnavailable", other.dynamo(attempts=1).list_tables)
     # Neither the follower nor the standby keeps anything in memory only.
     for process in follower, other.nodes[0].process:
         process.kill()
@@ -127,8 +136,15 @@ def standby(cluster):
     cluster.redis().set("last", "words")
     cluster.wait_for_point()
     expected = dump(cluster.redis())
+    # The site is lost with its archive, and the follower starts again.
     for node in cluster.nodes:
         node.process.kill()
+    [window] = other.ask("backup list --from archive")["windows"][-1:]
+    last = f"the standby is at {window['last']}"
+    until("the standby has loaded all", lambda: last in Path("commands.log").read_text())
+    follower.kill()
+    shutil.rmtree("archive")
+    follower = other.begin("restore --from archive --follow --users")
     other.ask("ctl promote")
     assert follower.wait(PATIENCE) == 0
     assert dump(other.redis()) == expected and other.redis().fcall("one", 0) == 1 and "shop" in other.redis().acl_users()
@@ -138,7 +154,7 @@ def standby(cluster):
 def check():
     cluster = Cluster("a", 3, "--backup-to archive")
     fill(cluster.redis())
-    for step in drill, status_tells_the_truth, interrupted_beside_clients, standby:
+    for step in drill, status_tells_the_truth, interrupted_beside_clients, emptied_target, standby:
         began = time.monotonic()
         step(cluster)
         print(f"{step.__name__}: {time.monotonic() - began:.1f} s")

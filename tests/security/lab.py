@@ -14,6 +14,7 @@ from pathlib import Path
 
 import boto3
 import botocore.config
+import botocore.exceptions
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -58,7 +59,8 @@ def until(what, check):
         try:
             if last := check():
                 return last
-        except (OSError, AssertionError, redis.RedisError, http.client.HTTPException) as error:
+        except (OSError, AssertionError, redis.RedisError, http.client.HTTPException, botocore.exceptions.ClientError,
+                botocore.exceptions.BotoCoreError) as error:
             last = error
         assert time.monotonic() < deadline, f"{what}: {last!r}"
         time.sleep(0.1)
@@ -138,10 +140,10 @@ class Node:
         return redis.Redis(self.host, self.ports["Redis"], retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE,
                            socket_connect_timeout=PATIENCE, **options)
 
-    def dynamo(self, tls=True, key=True, certificate=None):
-        """A client that repeats nothing."""
+    def dynamo(self, tls=True, key=True, certificate=None, attempts=1):
+        """A client that repeats nothing, unless it has more `attempts`."""
         files = certificate and (f"{certificate}.crt", f"{certificate}.key")
-        config = botocore.config.Config(retries={"total_max_attempts": 1}, client_cert=files)
+        config = botocore.config.Config(retries={"total_max_attempts": attempts}, client_cert=files)
         keys = access_key() if key else {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
         url = f"{'https' if tls else 'http'}://{self.address('DynamoDB')}"
         return boto3.client("dynamodb", "local", endpoint_url=url, verify=CA, config=config, **keys)

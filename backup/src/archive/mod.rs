@@ -52,6 +52,8 @@ pub struct Archive {
     keys: Keys,
     /// The last object that was read. A search, the catalog and the replay often need the same one.
     last: RefCell<Option<Rc<Stored>>>,
+    /// See [`after`](Self::after).
+    hint: u64,
 }
 
 fn name_of(number: u64) -> String {
@@ -65,7 +67,22 @@ impl Archive {
             target,
             keys,
             last: RefCell::default(),
+            hint: 0,
         }
+    }
+
+    /// Says that the archive probably has objects behind this number. A writer then lists only those: a week has 80,000.
+    pub fn after(self, hint: u64) -> Archive {
+        Archive { hint, ..self }
+    }
+
+    /// The number of the newest object, if there is one.
+    async fn newest_number(&self) -> Result<Option<u64>, Error> {
+        let mut listing = self.list(self.hint).await?;
+        if listing.is_empty() && self.hint != 0 {
+            listing = self.list(0).await?;
+        }
+        Ok(listing.into_keys().next_back())
     }
 
     /// Where it is, for people.

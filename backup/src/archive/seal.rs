@@ -59,7 +59,7 @@ impl Keys {
         match (id, found, self.0.first()) {
             (0, _, None) | (1.., Some(_), _) => Ok(found.map(Vec::as_slice)),
             // Otherwise anybody who can write to the target could forge objects.
-            (0, _, Some(_)) => Err("is not encrypted, but --backup-key is given".into()),
+            (0, _, Some(_)) => Err("is not encrypted, but --backup-key is given. Read this archive without a key, and give an encrypted backup a new target".into()),
             (_, None, None) => Err(format!(
                 "is encrypted with the key {id:016x}, but no --backup-key is given"
             )),

@@ -12,6 +12,7 @@ use crate::outside::World;
 use crate::pb::{Batch, Catalog, Checkpoint, Object, Point, Span, Window};
 use crate::{writes, Error};
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use futures::{stream, StreamExt, TryStreamExt};
 use rangekv_store::bugs::{self, Bug};
 use std::rc::Rc;
@@ -60,7 +61,7 @@ impl Writer {
             ..Object::default()
         };
         let mut checkpoint = None;
-        if let Some(number) = archive.list(0).await?.into_keys().next_back() {
+        if let Some(number) = archive.newest_number().await? {
             let newest = archive.read(number).await?;
             // one-cluster-one-archive
             if newest.object.cluster != cluster {
@@ -206,6 +207,13 @@ impl Writer {
         };
         let (target, number) = (&self.archive.target, self.open.number - 1);
         let name = name_of(number);
+        // Otherwise points that nobody can restore would count as stored until the next look at all objects.
+        if target.get(MARKER).await.map_err(Error::Target)?.is_none() {
+            return Err(Error::Refused(format!(
+                "{} was emptied, or is no longer mounted",
+                target.name()
+            )));
+        }
         let is_created = target.create(&name, sealed.clone()).await;
         if !is_created.map_err(Error::Target)? && !bugs::active(Bug::LostRaceIgnored) {
             // created-once: the object is ours if the answer to an earlier try was lost.
@@ -236,18 +244,57 @@ impl Writer {
         }
     }
 
-    /// Removes the objects that no stored point needs, if `removes`. Returns whether all objects from `first` on are there.
-    pub async fn tidy(&self, removes: bool, first: u64) -> Result<bool, Error> {
-        let listing = self.archive.list(0).await?;
+    /// Gives up the points of these bases.
+    pub fn forget(&mut self, bases: &[u64]) {
+        self.open
+            .windows
+            .retain(|window| !bases.contains(&window.base));
+    }
+
+    /// Returns work that removes the objects which no stored point needs, if `removes`. It may run beside this writer, and take
+    /// minutes. No object may be waiting for a [`retry`](Self::retry) now.
+    pub fn tidy(&self, removes: bool) -> LocalBoxFuture<'static, Tidied> {
         // newest-base-stays
         let oldest = self.stored.first().filter(|_| removes);
         let kept = oldest.map_or(0, |it| {
             it.base + u64::from(bugs::active(Bug::BaseRemovedEarly))
         });
-        let old = listing.range(..kept).map(|(number, _)| name_of(*number));
-        let deletes = stream::iter(old).map(|name| self.archive.target.delete(&name));
-        let deleted = deletes.buffered(DELETES_MAX).try_collect::<()>().await;
-        deleted.map_err(Error::Target)?;
-        Ok((first..self.number()).all(|number| listing.contains_key(&number)))
+        let (archive, next) = (self.archive.clone(), self.number());
+        let bases: Vec<u64> = self.stored.iter().map(|window| window.base).collect();
+        Box::pin(async move {
+            let listing = match archive.list(0).await {
+                Ok(listing) => listing,
+                Err(error) => {
+                    return Tidied {
+                        error: Some(error),
+                        ..Tidied::default()
+                    }
+                }
+            };
+            let old = listing.range(..kept).map(|(number, _)| name_of(*number));
+            let deletes = stream::iter(old).map(|name| archive.target.delete(&name));
+            let deleted = deletes.buffered(DELETES_MAX).try_collect::<()>().await;
+            Tidied {
+                last_missing: (0..next)
+                    .rfind(|number| !listing.contains_key(number))
+                    .unwrap_or(0),
+                lost_bases: bases
+                    .into_iter()
+                    .filter(|base| !listing.contains_key(base))
+                    .collect(),
+                error: deleted.err().map(Error::Target),
+            }
+        })
     }
+}
+
+/// What [`Writer::tidy`] has found.
+#[derive(Debug, Default)]
+pub struct Tidied {
+    /// The newest object that was stored once, and was not there; 0 = none is known.
+    pub last_missing: u64,
+    /// The bases of stored points whose first object is gone.
+    pub lost_bases: Vec<u64>,
+    /// Why old objects are still there.
+    pub error: Option<Error>,
 }

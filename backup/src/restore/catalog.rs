@@ -80,9 +80,7 @@ fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
         ..stream
     };
     table.streams = enabled.map(anew).into_iter().collect();
-    if table.recovery_since_ms != 0 {
-        table.recovery_since_ms = now_ms;
-    }
+    table.recovery_since_ms = 0;
     make_plan(&mut table);
     table
 }
@@ -99,6 +97,9 @@ pub(super) async fn restore(
         .collect();
     let kept: Vec<u32> = tables.iter().flat_map(ids).collect();
     if !loader.record.is_loaded {
+        // A later point may need what goes now. So whoever takes the restore up from here must load it all again.
+        loader.record.loaded = None;
+        loader.note().await?;
         let mut unused = Spans::from_iter([span(table_end(keys::TOKENS), &keys::END[..])]);
         kept.iter()
             .for_each(|id| unused.remove(&span(table_start(*id), table_end(*id))));

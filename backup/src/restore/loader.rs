@@ -6,21 +6,27 @@
 
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing};
+use crate::closed::CLUSTER;
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::outside::{Destination, Progress, World};
 use crate::pb::load::Kind;
 use crate::pb::{
-    answer, order, question, Describe, Load, Loaded, Outcome, Restore, Scope, SetRestore, Span,
+    answer, order, question, Catalog, Describe, Load, Loaded, Outcome, Restore, Scope, SetRestore,
+    Span,
 };
 use crate::replay::{self, Changes, Mapping, Replay};
 use crate::spans::{span, successor};
 use crate::writes::{self, Write};
 use crate::{tailer, Error};
+use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::{stream, StreamExt, TryStreamExt};
+use prost::Message;
 use rangekv_pd::keys::PLACEMENT_END;
+use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
 use rangekv_store::meta::USER_END;
+use ring::digest::{digest, SHA256};
 use std::future::Future;
 
 /// Loads that are under way at the same time.
@@ -42,10 +48,14 @@ pub(super) fn everything() -> Span {
     span(PLACEMENT_END, USER_END)
 }
 
+fn checksum(catalog: &Catalog) -> Bytes {
+    Bytes::copy_from_slice(digest(&SHA256, &catalog.encode_to_vec()).as_ref())
+}
+
 /// The place where a restore goes.
 #[derive(Clone, Copy)]
 pub struct Site<'a> {
-    /// The cluster that is restored site.
+    /// The cluster that is restored into.
     pub destination: &'a dyn Destination,
     /// The clock of this process.
     pub world: &'a dyn World,
@@ -89,6 +99,30 @@ impl Site<'_> {
     pub(super) async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
         let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
         Ok(all.remove(name))
+    }
+
+    /// The point that the restore of a cluster has loaded completely, if it has.
+    pub(super) async fn loaded_point(
+        self,
+        record: &Restore,
+    ) -> Result<Option<RestorePoint>, Error> {
+        let catalog = self
+            .order(order::Kind::ReadCatalog(true))
+            .await?
+            .catalog
+            .unwrap_or_default();
+        let position = record.loaded.unwrap_or_default();
+        Ok(
+            (checksum(&catalog) == record.catalog_checksum).then_some(RestorePoint {
+                archive: record.archive,
+                cluster: 0,
+                cluster_version: 0,
+                time_ms: record.point_ms,
+                start: position,
+                end: position,
+                catalog,
+            }),
+        )
     }
 
     /// Sends a load to the range in which `span` begins.
@@ -201,21 +235,36 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Ends the restore. Its scope is open afterwards.
+    /// Ends the restore. Its scope is open afterwards, at all stores that answer.
     pub async fn open(self) -> Result<(), Error> {
         let set = SetRestore {
-            name: self.name,
+            name: self.name.clone(),
             expected: self.record.owner,
             restore: None,
         };
-        self.site
-            .order(order::Kind::SetRestore(set))
-            .await
-            .map(drop)
+        self.site.order(order::Kind::SetRestore(set)).await?;
+        if self.name == CLUSTER {
+            self.site
+                .order(order::Kind::KeepCatalog(Catalog::default()))
+                .await?;
+        }
+        self.wait_for_stores(false).await.map(drop)
     }
 
     /// Waits until all stores heed the closing (closed-while-loading).
     pub async fn confirm(&self) -> Result<(), Error> {
+        match self.wait_for_stores(true).await? {
+            None => Ok(()),
+            Some(store) => Err(Error::Refused(format!(
+                "{0} at {1} has not confirmed that the {2} is closed, so it might serve half a restore. \
+                 Start it, or remove it with `rangekv ctl store remove {0}`",
+                store.name, store.grpc_address, self.name
+            ))),
+        }
+    }
+
+    /// Waits until all stores take the scope for closed, or for open. Returns one that does not in time.
+    async fn wait_for_stores(&self, closed: bool) -> Result<Option<StoreAddress>, Error> {
         let Site { destination, world } = self.site;
         let until_us = world.now_us() + CONFIRM_FOR_US;
         let mut stores = self
@@ -227,21 +276,14 @@ impl<'a> Loader<'a> {
             let ask =
                 |store| destination.ask(StoreId(store), question::Kind::Describe(Describe {}));
             let answers = join_all(stores.iter().map(|it| ask(it.store))).await;
-            let mut heeds = answers.iter().map(|answer| {
+            let mut is_closed = answers.iter().map(|answer| {
                 matches!(answer, Ok(answer::Kind::Description(it)) if it.restores.contains_key(&self.name))
             });
-            stores.retain(|_| heeds.next() == Some(false));
-            match stores.first() {
-                None => return Ok(()),
-                Some(store) if world.now_us() >= until_us => {
-                    return Err(Error::Refused(format!(
-                        "{0} at {1} has not confirmed that the {2} is closed, so it might serve half a restore. \
-                         Start it, or remove it with `rangekv ctl store remove {0}`",
-                        store.name, store.grpc_address, self.name
-                    )))
-                }
-                Some(_) => world.sleep(PAUSE_US).await,
+            stores.retain(|_| is_closed.next() != Some(closed));
+            if stores.is_empty() || world.now_us() >= until_us {
+                return Ok(stores.pop());
             }
+            world.sleep(PAUSE_US).await;
         }
     }
 
@@ -261,7 +303,11 @@ impl<'a> Loader<'a> {
         let from = std::cmp::max_by_key(noted.unwrap_or_default(), point.start, |it| {
             replay::order(*it)
         });
+        // First, so that an archive which is gone leaves the last point whole.
+        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
+        let mut next = replay.next().await?;
         (self.record.loaded, self.record.point_ms) = (Some(from), point.time_ms);
+        let kept = std::mem::take(&mut self.record.catalog_checksum);
         self.note().await?;
 
         let bytes = |first, last| {
@@ -273,15 +319,11 @@ impl<'a> Loader<'a> {
         let total = bytes(point.start.object, point.end.object);
         let mut done = total - bytes(from.object, point.end.object);
         progress(done, total);
-        let mut replay = Replay::new(archive, point.archive, mapping, from, point.end);
-        let mut next = replay.next().await?;
         while let Some(changes) = next {
             let (applied, read) = join(self.apply(&changes, &mapping.scope()), replay.next()).await;
             applied?;
             self.record.loaded = Some(changes.end);
-            if !matches!(read, Ok(Some(_)))
-                || self.site.world.now_us() >= self.noted_us + NOTE_EVERY_US
-            {
+            if read.is_err() || self.site.world.now_us() >= self.noted_us + NOTE_EVERY_US {
                 self.note().await?;
             }
             done += changes.stored_bytes;
@@ -289,7 +331,18 @@ impl<'a> Loader<'a> {
             next = read?;
         }
         self.reached_ms = Some(point.time_ms);
-        Ok(())
+        if mapping.scope().is_cluster {
+            let checksum = checksum(&point.catalog);
+            let keep = || {
+                self.site
+                    .order(order::Kind::KeepCatalog(point.catalog.clone()))
+            };
+            // A catalog of thousands of tables is refused. Only this process can open the cluster without the archive then.
+            if checksum == kept || keep().await.is_ok() {
+                self.record.catalog_checksum = checksum;
+            }
+        }
+        self.note().await
     }
 
     /// Removes the records of `scope` in these spans.

@@ -150,7 +150,22 @@ pub async fn restore(
         (_, Some(earlier)) if earlier.is_loaded => Some(earlier.point_ms),
         _ => None,
     };
-    let (mut point, listing) = find(site, archive, at_ms).await?;
+    // A point that is loaded needs no archive: that may be lost with its site.
+    let loaded_point = match earlier
+        .as_ref()
+        .filter(|it| at_ms.is_none_or(|ms| ms == it.point_ms))
+    {
+        Some(earlier) => site.loaded_point(earlier).await?,
+        None => None,
+    };
+    let (mut point, listing) = match (find(site, archive, at_ms).await, loaded_point) {
+        (Ok((point, listing)), _) => (point, Some(listing)),
+        (Err(error), Some(point)) => {
+            observer.followed(Err(&error));
+            (point, None)
+        }
+        (Err(error), None) => return Err(error),
+    };
     if matches!(part, Part::Database { from, .. } if point.catalog.closed_databases & 1 << from != 0)
     {
         let (what, time) = (part.what(), time_text(point.time_ms));
@@ -165,9 +180,17 @@ pub async fn restore(
     let (mapping, progress): (_, Progress<'_>) =
         (part.mapping(), &|done, all| observer.progress(done, all));
     if !loader.record.is_loaded {
-        let loaded = loader
-            .load(archive, (&point, &listing), &mapping, progress)
-            .await;
+        let loaded = match &listing {
+            Some(listing) => {
+                loader
+                    .load(archive, (&point, listing), &mapping, progress)
+                    .await
+            }
+            None => {
+                loader.reached_ms = Some(point.time_ms);
+                Ok(())
+            }
+        };
         if when == When::Promoted {
             point = follow(site, archive, &mut loader, (point, loaded), observer).await?;
         } else {
@@ -220,6 +243,14 @@ async fn close<'a>(
             let time = time_text(it.point_ms);
             return Err(Error::Refused(format!(
                 "the restore of {time} is nearly done: finish it without --at"
+            )));
+        }
+        // `--at '10m ago'` means a later time by now, which may lie after the accident.
+        Some(it) if !it.follows && when != When::Promoted && it.point_ms < point.time_ms => {
+            return Err(Error::Refused(format!(
+                "the {name} is being restored to {}, an earlier time. Go on without --at, or give that up with {}",
+                time_text(it.point_ms),
+                part.abort_command()
             )));
         }
         Some(earlier) => earlier,
@@ -315,7 +346,7 @@ async fn load_newest(
     loader: &mut Loader<'_>,
     point: &mut RestorePoint,
 ) -> Result<(), Error> {
-    let listing = archive.list(point.end.object - 1).await?;
+    let listing = archive.list(point.end.object.saturating_sub(1)).await?;
     let newest = archive.point(&listing, None).await?;
     if newest.archive != point.archive {
         return Err(Error::Refused(format!(
@@ -328,8 +359,8 @@ async fn load_newest(
         loader
             .load(archive, (&newest, &listing), &Mapping::Cluster, &|_, _| {})
             .await?;
-        *point = newest;
     }
+    *point = newest;
     Ok(())
 }
 
@@ -352,6 +383,7 @@ pub async fn abort(site: Site<'_>, database: Option<u8>) -> Result<(), Error> {
     // Whoever takes it up again must begin anew.
     let record = Restore {
         loaded: None,
+        catalog_checksum: Default::default(),
         ..record
     };
     let mut loader = Loader::take_over(site, &name, record).await?;

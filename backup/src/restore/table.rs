@@ -70,7 +70,7 @@ pub async fn restore(
     let (point, listing) = find(site, archive, at_ms.or(earlier.map(|it| it.time_ms))).await?;
     if let Some(earlier) = earlier.filter(|it| it.time_ms != point.time_ms) {
         return Err(Error::Refused(format!(
-            "the table {new_name} is being restored to {}. Run that command again, or delete the table",
+            "the table {new_name} is being restored to {}. Go on without --at, or delete the table",
             time_text(earlier.time_ms)
         )));
     }

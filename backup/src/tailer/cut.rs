@@ -65,7 +65,7 @@ pub(super) async fn take(
     let mut reports = BTreeMap::new();
     let mut silent: BTreeMap<_, _> = stores
         .iter()
-        .map(|s| (*s, "no answer in time".to_owned()))
+        .map(|s| (*s, format!("no answer within {} ms", limit_us / 2_000)))
         .collect();
     while let Either::Left((Some((store, answer)), _)) = select(asked.next(), &mut time_is_up).await
     {

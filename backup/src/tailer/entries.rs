@@ -5,7 +5,7 @@
 //!   because a page may show half of it. Chunks are passed on when the last has come, and dropped at a later term. A split adds
 //!   its right half, behind the parent's entries.
 //! - break-makes-a-hole: the keys of a range that can't be followed are a hole. So are those of an absorbed range, whose log is
-//!   gone.
+//!   gone, and those of a range that `ctl recover` has revived: the archive may have writes that the survivor lacks.
 
 use super::cut::{descriptor, Cut};
 use super::sink::Sink;
@@ -164,6 +164,10 @@ impl<'a> Logs<'a> {
         entry: entries::Entry,
         sink: &mut Sink,
     ) -> Result<(), String> {
+        // An elected leader begins its term with an empty entry.
+        if entry.changes_members && entry.term != cursor.at.term {
+            self.holes.extend(spans_of(&descriptor(cursor.goal)));
+        }
         cursor.at = LogPosition {
             index: cursor.at.index + 1,
             term: entry.term,

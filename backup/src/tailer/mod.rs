@@ -19,7 +19,7 @@ mod sink;
 use self::cut::{descriptor, Cut};
 use self::entries::Logs;
 use self::sink::Sink;
-use crate::archive::writer::Writer;
+use crate::archive::writer::{Tidied, Writer};
 use crate::archive::Archive;
 use crate::outside::{Source, World};
 use crate::pb::{
@@ -27,11 +27,12 @@ use crate::pb::{
 };
 use crate::spans::{span, Spans};
 use crate::Error;
-use futures::future::join_all;
+use futures::future::{join_all, maybe_done, poll_fn, FutureExt, LocalBoxFuture, MaybeDone};
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::meta;
 use std::collections::BTreeSet;
+use std::pin::{pin, Pin};
 use std::rc::Rc;
 
 /// A store holds for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
@@ -48,6 +49,9 @@ const PAGES_MAX: usize = 4;
 
 /// The list of stores is read again after this time, and after a failed cut, µs.
 const DESCRIBE_EVERY_US: u64 = 10_000_000;
+
+/// After a failure, old objects are looked for again after this time, µs.
+const TIDY_AGAIN_US: u64 = 30_000_000;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -152,6 +156,9 @@ pub struct Tailer {
     /// Tries in a row that gave no cut.
     failures: u32,
     figures: Figures,
+    /// The look at the list of objects that is under way, or whose result is not taken yet.
+    tidying: MaybeDone<LocalBoxFuture<'static, Tidied>>,
+    tidy_error: Option<Error>,
 }
 
 /// The keys of a range's locks and data.
@@ -211,6 +218,8 @@ impl Tailer {
             hold_us: *HOLD_US.start(),
             failures: 0,
             figures: Figures::default(),
+            tidying: MaybeDone::Gone,
+            tidy_error: None,
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
             tailer.holes.add(sink::in_memory());
@@ -231,6 +240,11 @@ impl Tailer {
         self.sink.writer.newest_ms()
     }
 
+    /// Why old objects are not removed, if that has failed last. Restore points are made all the same.
+    pub fn tidy_error(&self) -> Option<&Error> {
+        self.tidy_error.as_ref()
+    }
+
     /// Counts since the tailer began.
     pub fn figures(&self) -> Figures {
         self.figures
@@ -242,7 +256,23 @@ impl Tailer {
     /// After an error that [passes](Error::is_passing), the next step may follow. After any other, the tailer must end.
     pub async fn step(&mut self, hurry: bool) -> Result<bool, Error> {
         self.sink.writer.retry().await?;
-        self.tidy().await?;
+        self.tidy();
+        let mut tidying = std::mem::replace(&mut self.tidying, MaybeDone::Gone);
+        let stepped = {
+            let mut step = pin!(self.read_and_cut(hurry));
+            let both = poll_fn(|context| {
+                if matches!(tidying, MaybeDone::Future(_)) {
+                    let _ = tidying.poll_unpin(context);
+                }
+                step.poll_unpin(context)
+            });
+            both.await
+        };
+        self.tidying = tidying;
+        stepped
+    }
+
+    async fn read_and_cut(&mut self, hurry: bool) -> Result<bool, Error> {
         if self.world.now_us() >= self.due.describe_us {
             let stores = describe(&*self.source).await?.stores;
             self.stores = stores.iter().map(|it| StoreId(it.store)).collect();
@@ -436,27 +466,32 @@ impl Tailer {
         (self.bases.base_bytes, self.bases.other_bytes) = (0, 0);
     }
 
-    /// Removes old objects. Begins anew if somebody has removed one that new points would need.
-    async fn tidy(&mut self) -> Result<(), Error> {
-        if self.world.now_us() < self.due.tidy_us {
-            return Ok(());
-        }
-        let first = [self.bases.base, self.bases.next_base]
-            .into_iter()
-            .find(|it| *it != 0);
-        let first = first.expect("a base is complete or being read");
-        if !self
-            .sink
-            .writer
-            .tidy(self.settings.keep_ms.is_some(), first)
-            .await?
+    /// Has old objects removed, beside the steps. Begins anew if somebody has removed one that new points would need.
+    fn tidy(&mut self) {
+        if let Some(Tidied {
+            last_missing,
+            lost_bases,
+            error,
+        }) = Pin::new(&mut self.tidying).take_output()
         {
-            self.bases.base = 0;
-            self.begin_base();
-            self.holes.extend(sink::archived());
+            self.sink.writer.forget(&lost_bases);
+            let mut bases = [self.bases.base, self.bases.next_base].into_iter();
+            if bases.any(|base| (1..=last_missing).contains(&base)) {
+                self.bases.base = 0;
+                self.begin_base();
+                self.holes.extend(sink::archived());
+            }
+            let pause_us = if error.is_some() {
+                TIDY_AGAIN_US
+            } else {
+                u64::MAX
+            };
+            self.due.tidy_us = self.world.now_us() + pause_us.min(self.settings.tidy_every_us);
+            self.tidy_error = error;
         }
-        self.due.tidy_us = self.world.now_us() + self.settings.tidy_every_us;
-        Ok(())
+        if matches!(self.tidying, MaybeDone::Gone) && self.world.now_us() >= self.due.tidy_us {
+            self.tidying = maybe_done(self.sink.writer.tidy(self.settings.keep_ms.is_some()));
+        }
     }
 
     async fn store_if_full(&mut self) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! Commands while some databases are closed, because a restore loads them.
 //!
-//! Invariant (closed-while-loading): no command writes a record of a closed database, not even to remove an expired one.
+//! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and the sweep passes it by.
 //! A command that runs there, or names a key there, gets `LOADING`, as from a Redis that reads its file.
 
 use crate::codec::{self, Command};
@@ -22,16 +22,27 @@ pub fn evaluate(closed: u32, context: &Context<'_>, command: &Bytes, txn: &mut T
     let is_closed = |key: &Bytes| closed & bit_of(key) != 0;
     let databases = codec::decode_command(command).map_or(0, |command| databases(&command));
     if databases & closed == 0 && !RedisModel.named(command).iter().any(is_closed) {
-        txn.forbid_clearing();
+        txn.close(closed);
         let reply = RedisModel.evaluate(context, command, txn);
-        // Scripts and the sweep find their keys by themselves.
+        // Scripts find their keys by themselves.
         if !txn.written().any(is_closed) {
             return reply;
         }
     }
     txn.clear();
     txn.refuse();
+    refusal()
+}
+
+/// The reply to a command on a closed database.
+pub(crate) fn refusal() -> Bytes {
     reply::error("LOADING RangeKV is restoring the dataset from a backup")
+}
+
+/// The first key behind the closed database's part of a slot, if `key` lies in one.
+pub(crate) fn behind(closed: u32, key: &[u8]) -> Option<Bytes> {
+    let (slot, db) = keys::slot_and_database(key).filter(|(_, db)| closed & 1 << db != 0)?;
+    Some(keys::database_start(slot, db + 1))
 }
 
 fn bit_of(key: &[u8]) -> u32 {
@@ -50,7 +61,8 @@ fn databases(command: &Command) -> u32 {
             commands.iter().fold(0, |all, one| all | databases(one))
         }
         Some(Internal::Flush) if flush::is_of_all(&command.args) => ALL_DATABASES,
-        Some(Internal::Sweep | Internal::Figures | Internal::Libraries | Internal::Function) => 0,
+        Some(Internal::Sweep | Internal::Figures) => 0,
+        Some(internal) if internal.names_records() => 0,
         _ => 1 << command.db,
     }
 }

@@ -125,7 +125,10 @@ fn audited(order: &order::Kind) -> Option<String> {
             };
             record.as_ref().map(|table| format!("table {}", table.name))
         }
-        order::Kind::Load(_) | order::Kind::ReadRestores(_) => None,
+        order::Kind::Load(_)
+        | order::Kind::ReadRestores(_)
+        | order::Kind::KeepCatalog(_)
+        | order::Kind::ReadCatalog(_) => None,
     }
 }
 

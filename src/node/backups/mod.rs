@@ -8,6 +8,7 @@
 //! status/single       StoredPoints: the last `rangekv backup create`
 //! status/requested    UInt64Value: counts the requests for a restore point
 //! table/ID            TableBackup: a backup of one table
+//! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
 //! ```
 
 pub mod holds;
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_backup::closed::Closed;
-use rangekv_proto::backup::{ContinuousBackup, StoredPoints, TableBackup};
+use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::ClusterVersion;
@@ -37,6 +38,13 @@ pub const CONTINUOUS: &str = "status/continuous";
 const SINGLE: &str = "status/single";
 const REQUESTED: &str = "status/requested";
 const TABLES: &str = "table/";
+const CATALOG: &str = "restore/catalog";
+
+/// A restore point is at most so far ahead of this node's time, ms.
+const AHEAD_MAX_MS: u64 = 60_000;
+
+/// The longest name of a target.
+const TARGET_BYTES_MAX: usize = 4_096;
 
 /// Every node reads the status this often.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -67,13 +75,14 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
-    /// The archive with the newest restore point that is stored; `None` = there never was a point.
+    /// The archive of the continuous backup, or else that of the last single one; `None` = it has no point yet. So single backups
+    /// don't hide a continuous one that has failed.
     pub fn newest(&self) -> Option<&StoredPoints> {
-        let continuous = self.continuous.iter().flat_map(|it| &it.points);
-        let all = continuous
-            .chain(&self.single)
-            .filter(|it| it.newest_ms != 0);
-        all.max_by_key(|it| it.newest_ms)
+        let points = self
+            .continuous
+            .as_ref()
+            .map_or(&self.single, |it| &it.points);
+        points.as_ref().filter(|it| it.newest_ms != 0)
     }
 
     /// The time since the newest stored point, or else since continuous backups began; `None` = there are no backups.
@@ -173,6 +182,15 @@ pub async fn read_status(node: &Running) -> Result<BackupStatus, DoorError> {
 
 /// Notes the restore point of a single backup, unless a later one is noted.
 pub async fn note_single(node: &Running, points: &StoredPoints) -> Result<(), DoorError> {
+    if points.newest_ms > node.shared.time_ms(crate::clock::now()) + AHEAD_MAX_MS
+        || points.target.len() > TARGET_BYTES_MAX
+    {
+        let why = format!(
+            "a backup at {} ms to {:.100} is not possible",
+            points.newest_ms, points.target
+        );
+        return Err(DoorError::Invalid(why));
+    }
     loop {
         let old = read_status(node).await?.single;
         if old
@@ -232,4 +250,26 @@ pub async fn replace_table_backup(
 ) -> Result<bool, DoorError> {
     let id = old.or(new).map_or("", |backup| &backup.id);
     replace(calls, &format!("{TABLES}{id}"), old, new).await
+}
+
+/// The catalog that a restore keeps here; `None` = there is none.
+pub async fn kept_catalog(node: &Running) -> Result<Option<Catalog>, DoorError> {
+    read(node, CATALOG)
+        .await?
+        .remove(CATALOG)
+        .map(decode)
+        .transpose()
+}
+
+/// Replaces that catalog.
+pub async fn keep_catalog(node: &Running, catalog: &Catalog) -> Result<(), DoorError> {
+    while !replace(
+        &node.calls,
+        CATALOG,
+        kept_catalog(node).await?.as_ref(),
+        Some(catalog),
+    )
+    .await?
+    {}
+    Ok(())
 }

@@ -73,12 +73,13 @@ fn pass_every_ms(subscriptions: u32) -> u64 {
 
 /// Sweeps for as long as the process lives.
 pub async fn run(node: Arc<Running>) {
-    let mut swept: BTreeMap<RangeId, Swept> = BTreeMap::new();
+    let (mut swept, mut closed) = (BTreeMap::<RangeId, Swept>::new(), 0);
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        // Leaders would refuse its pages (closed-while-loading).
-        if node.backups.closed.has_database() {
-            continue;
+        // A pass leaves closed databases out (closed-while-loading).
+        let now_closed = node.backups.closed.redis();
+        if std::mem::replace(&mut closed, now_closed) != now_closed {
+            swept.clear();
         }
         let me = node.identity.store_id();
         let routes = node.shared.routes();

@@ -121,6 +121,7 @@ fn payload(entry: Entry) -> entries::Entry {
     let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
     entries::Entry {
         term: entry.term,
+        changes_members: !is_normal,
         payload: Some(entry.data).filter(|_| is_normal).unwrap_or_default(),
     }
 }

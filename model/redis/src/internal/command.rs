@@ -170,6 +170,11 @@ impl Internal {
         }
     }
 
+    /// Whether the command names whole record keys, so that its database means nothing.
+    pub(crate) fn names_records(self) -> bool {
+        matches!(self.row().keys, Keys::Records(..) | Keys::Functions)
+    }
+
     /// Whether the command is a page of a client's keyspace scan.
     pub(crate) fn scans(self) -> bool {
         matches!(self.row().keys, Keys::All)

@@ -94,6 +94,8 @@ fn owner(key: &[u8], value: &Value<&[u8]>, now_ms: u64) -> Owner {
 /// What a page has found so far.
 struct Sweeper {
     now_ms: u64,
+    /// The databases that are [closed](crate::closed).
+    closed: u32,
     owner: Owner,
     /// Records looked at, and their bytes.
     visited: usize,
@@ -114,6 +116,9 @@ impl Sweeper {
     fn visit(&mut self, key: &[u8], record: &[u8]) -> Option<Bytes> {
         self.visited += 1;
         self.bytes += record.len();
+        if let Some(behind) = crate::closed::behind(self.closed, key) {
+            return Some(behind);
+        }
         let prefix = keys::user_key_prefix(key)?;
         if prefix.len() == key.len() {
             self.visit_metadata(key, record)
@@ -193,6 +198,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
     });
     let mut page = Sweeper {
         now_ms,
+        closed: call.txn.closed(),
         owner,
         visited: 0,
         bytes: 0,

@@ -526,6 +526,9 @@ impl Host for InRange<'_, '_> {
             }
             Err(_) => {}
         }
+        if self.txn.closed() & 1 << self.own.db != 0 {
+            return crate::closed::refusal();
+        }
         self.commands += 1;
         if self.commands > COMMANDS_MAX as u64 {
             return reply::error(TOO_MANY);

@@ -494,6 +494,13 @@ pub async fn restore_time<B: Backend>(
             why,
         ));
     }
+    if stored.newest_ms == 0 {
+        let why = "The cluster's continuous backup has no restore point yet";
+        return Err(DynamoError::new(
+            Exception::PointInTimeRecoveryUnavailable,
+            why,
+        ));
+    }
     let now_ms = backend.now_ms();
     let allowed = earliest_ms(&source, stored.oldest_ms, now_ms)..=now_ms + 1_000;
     if let Some(ms) = wanted_ms.filter(|ms| !allowed.contains(ms)) {

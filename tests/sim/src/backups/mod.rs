@@ -84,7 +84,12 @@ fn draw_settings(seed: u64) -> Settings {
     let rng = &mut stream(seed, "tailer");
     let keep_ms = [2_000, 5_000, 3_600_000][rng.random_range(0..3)];
     Settings {
-        cut_every_us: log_uniform(rng, 100_000, 800_000),
+        // Quick cuts fall between the chunks of a write, and into the first moments of a term.
+        cut_every_us: if rng.random_bool(0.25) {
+            4_000
+        } else {
+            log_uniform(rng, 100_000, 800_000)
+        },
         store_every_us: log_uniform(rng, 100_000, 2_000_000),
         object_bytes: log_uniform(rng, 500, 50_000) as usize,
         page_bytes: log_uniform(rng, 30, 3_000),
@@ -114,12 +119,14 @@ async fn tail(shared: Shared, settings: Settings, is_rival: bool) {
             let mut tailer =
                 Tailer::open(outside.clone(), archive, outside.clone(), settings).await?;
             loop {
-                let (before, hurry) = (tailer.figures(), outside.random().is_multiple_of(10));
+                let (before, hurry) = (tailer.figures(), outside.random().is_multiple_of(30));
                 let stepped = tailer.step(hurry).await;
                 shared.borrow_mut().breaks += tailer.figures().breaks - before.breaks;
+                let is_healed = shared.borrow().is_healed;
                 match stepped {
                     Err(error) if error.is_passing() => outside.rest(100 * MS).await,
                     Err(error) => return Err::<(), _>(error),
+                    Ok(_) if is_healed => outside.rest(500 * MS).await,
                     Ok(_) => {}
                 }
             }

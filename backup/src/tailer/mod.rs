@@ -385,7 +385,7 @@ impl Tailer {
             }
             (self.failures, self.figures.cuts) = (0, self.figures.cuts + 1);
             self.due.cut_us = began_us + self.settings.cut_every_us;
-            self.due.hurried_cut_us = now_us + PAUSE_MIN_US;
+            self.due.hurried_cut_us = self.due.cut_us.min(now_us + PAUSE_MIN_US);
         } else {
             self.hold_us *= 2;
             // Clients pay for each try, also while a range has no majority for hours.

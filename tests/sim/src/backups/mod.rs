@@ -7,6 +7,7 @@
 mod judge;
 mod outside;
 
+use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
 use crate::node::Ran;
 use crate::world::random::{exponential, log_uniform, stream};
@@ -23,6 +24,7 @@ use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::{page, Error};
 use rangekv_proto::backup::{answer, question, Held};
 use rangekv_proto::internal::TableRecord;
+use rangekv_proto::{Route, StoreId};
 use rangekv_store::event::Event as StoreEvent;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -99,13 +101,13 @@ fn draw_settings(seed: u64) -> Settings {
     }
 }
 
-/// Runs one tailer after the other. They are killed while the faults last. A `rival` runs only then, and seldom.
-async fn tail(shared: Shared, settings: Settings, is_rival: bool) {
+/// Runs one tailer after the other. While the faults last, each is killed within `life`. A `rival` runs only then, and seldom.
+async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
     for n in 0.. {
         let name = format!("{} {n}", if is_rival { "rival" } else { "tailer" });
         let outside = Rc::new(Outside::new(shared.clone(), &name));
         outside
-            .rest(if is_rival { 8 * SEC } else { 500 * MS })
+            .rest(if is_rival { 8 * SEC } else { life / 20 })
             .await;
         if is_rival && shared.borrow().is_healed {
             return;
@@ -126,7 +128,7 @@ async fn tail(shared: Shared, settings: Settings, is_rival: bool) {
                 match stepped {
                     Err(error) if error.is_passing() => outside.rest(100 * MS).await,
                     Err(error) => return Err::<(), _>(error),
-                    Ok(_) if is_healed => outside.rest(500 * MS).await,
+                    Ok(true) if is_healed => outside.rest(500 * MS).await,
                     Ok(_) => {}
                 }
             }
@@ -143,9 +145,7 @@ async fn tail(shared: Shared, settings: Settings, is_rival: bool) {
             }
         };
         let killed = async {
-            outside
-                .rest(if is_rival { 3 * SEC } else { 10 * SEC })
-                .await;
+            outside.rest(life).await;
             if !is_rival && shared.borrow().is_healed {
                 std::future::pending::<()>().await;
             }
@@ -158,9 +158,10 @@ impl Cluster {
     /// Adds a continuous backup to the run. What its tasks find wrong ends the run with a panic.
     pub(crate) fn begin_backups(&mut self) {
         let (pool, shared) = (LocalPool::new(), outside::shared(self.seed));
-        let has_rival = stream(self.seed, "rival").random_bool(0.3);
+        let rng = &mut stream(self.seed, "rival");
+        let (has_rival, life) = (rng.random_bool(0.3), log_uniform(rng, SEC / 2, 10 * SEC));
         for is_rival in [false].into_iter().chain(has_rival.then_some(true)) {
-            let task = tail(shared.clone(), draw_settings(self.seed), is_rival);
+            let task = tail(shared.clone(), draw_settings(self.seed), life, is_rival);
             pool.spawner().spawn_local(task).expect("the pool is there");
         }
         self.backups = Some(Backups {
@@ -274,20 +275,21 @@ impl Cluster {
     }
 
     fn answer_backup(&mut self, token: u64, answer: Answer) {
-        self.send_for_backup(BackupEvent::Answer(token, answer));
+        self.send_for_backup(0, BackupEvent::Answer(token, answer));
     }
 
     /// The tailer's connections have faults of their own: it reaches stores that don't reach each other.
-    fn send_for_backup(&mut self, event: BackupEvent) {
+    fn send_for_backup(&mut self, late: Time, event: BackupEvent) {
         let backups = self.backups.as_ref().expect("a run with a backup");
         let rng = &mut backups.shared.borrow_mut().rng;
         let mean = match rng.random_range(0..100) {
             0 if !self.healed => return,
-            1..8 if !self.healed => 10 * MS,
+            1..5 if !self.healed => 5 * MS,
+            5..8 if !self.healed => 50 * MS,
             _ => 500_000,
         };
         self.schedule
-            .after(20_000 + exponential(rng, mean), Event::Backup(event));
+            .after(late + 20_000 + exponential(rng, mean), Event::Backup(event));
     }
 
     fn run_backups(&mut self) {
@@ -299,7 +301,12 @@ impl Cluster {
         }
         backups.pool.run_until_stalled();
         let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
+        let mut late = 0;
         for (call, caller) in calls {
+            // The tailer's process stands still now and then, also between two holds.
+            if !self.healed && self.rng.random_bool(0.005) {
+                late += exponential(&mut self.rng, 100 * MS);
+            }
             let token = self.token();
             let backups = self.backups.as_mut().expect("a run with a backup");
             backups.open.insert(token, caller);
@@ -309,19 +316,43 @@ impl Cluster {
                     trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
                     self.note_cut(tailer, &question);
                     let node = self.node_of(store).expect("a store of the description");
-                    self.send_for_backup(BackupEvent::Question {
-                        node,
-                        token,
-                        question,
-                    });
+                    if !(matches!(question, question::Kind::Hold(_))
+                        && self.hides_new_leader(store))
+                    {
+                        self.send_for_backup(
+                            late,
+                            BackupEvent::Question {
+                                node,
+                                token,
+                                question,
+                            },
+                        );
+                    }
                     ANSWER_TIME_MAX
                 }
             };
             self.schedule.after(
-                wait,
+                late + wait,
                 Event::Backup(BackupEvent::Answer(token, Err("no answer".into()))),
             );
         }
+    }
+
+    /// Whether the tailer does not reach this store now. That is so while it leads a range in which another store still believes to lead.
+    fn hides_new_leader(&self, store: StoreId) -> bool {
+        let led = self.led();
+        let is_deposed = |other: StoreId, route: &Route| {
+            let is_taken =
+                |(range, leader): &Led| range.id == route.range.id && leader.store == store;
+            route.leader.is_some_and(|hint| hint.store == other) && led.iter().any(is_taken)
+        };
+        let others = self
+            .nodes
+            .iter()
+            .filter(|node| node.store != store && !self.healed);
+        let mut others =
+            others.filter_map(|node| Some((node.store, node.process.as_ref()?.shared().routes())));
+        others.any(|(other, routes)| routes.iter().any(|route| is_deposed(other, route)))
     }
 
     /// Notes when the holds and the releases of a cut leave.

@@ -158,6 +158,8 @@ impl Cluster {
     /// Adds a continuous backup to the run. What its tasks find wrong ends the run with a panic.
     pub(crate) fn begin_backups(&mut self) {
         let (pool, shared) = (LocalPool::new(), outside::shared(self.seed));
+        // A store whose neighbours' clocks all arrive late is behind by that much (`store/src/clocks.rs`). Other runs judge expiry.
+        self.history.clocks.allowed_ms = (5_000, 5_000);
         let rng = &mut stream(self.seed, "rival");
         let (has_rival, life) = (rng.random_bool(0.3), log_uniform(rng, SEC / 2, 10 * SEC));
         for is_rival in [false].into_iter().chain(has_rival.then_some(true)) {
@@ -304,8 +306,9 @@ impl Cluster {
         let mut late = 0;
         for (call, caller) in calls {
             // The tailer's process stands still now and then, also between two holds.
-            if !self.healed && self.rng.random_bool(0.005) {
-                late += exponential(&mut self.rng, 100 * MS);
+            let is_hold = matches!(call, Call::Ask(_, _, question::Kind::Hold(_)));
+            if !self.healed && self.rng.random_bool(if is_hold { 0.04 } else { 0.002 }) {
+                late += exponential(&mut self.rng, 150 * MS);
             }
             let token = self.token();
             let backups = self.backups.as_mut().expect("a run with a backup");
@@ -316,9 +319,7 @@ impl Cluster {
                     trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
                     self.note_cut(tailer, &question);
                     let node = self.node_of(store).expect("a store of the description");
-                    if !(matches!(question, question::Kind::Hold(_))
-                        && self.hides_new_leader(store))
-                    {
+                    if !(is_hold && self.hides_new_leader(store)) {
                         self.send_for_backup(
                             late,
                             BackupEvent::Question {

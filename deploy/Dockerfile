@@ -1,4 +1,4 @@
-# Builds the image: the binary `/app`, the C libraries that it needs, and nothing else. There is no shell.
+# Builds the image: the binary `/app`, the C libraries and CA certificates that it needs, and nothing else. There is no shell.
 #
 #   docker build -f deploy/Dockerfile -t rangekv .
 #

@@ -40,6 +40,7 @@ NATIVE = {
                 ["rocksdb/util/xxhash.h", "rocksdb/util/xxph3.h"]),
     ],
     "lz4-sys": [Library("LZ4", "BSD-2-Clause", "lz4-sys", ["liblz4/lib/LICENSE"])],
+    "zstd-sys": [Library("Zstandard", "BSD-3-Clause (chosen instead of GPL-2.0-only)", "zstd-sys", ["zstd/LICENSE"])],
     "mlua-sys": [Library("Lua 5.1", "MIT", "lua-src", ["lua-5.1.5/lua.h"])],
     "ring": [
         Library("BoringSSL, in ring", "Apache-2.0 AND ISC", "ring", ["LICENSE-BoringSSL"]),

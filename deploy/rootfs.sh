@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Creates the file tree of the image: rootfs.sh BINARY DIR
 #
-# It contains /app, the shared libraries that it needs, a list of users, a directory in which a node stores its
-# address, and /sbom.spdx.json, the list of contents. All file times are SOURCE_DATE_EPOCH (default 0), so the
+# It contains /app, the shared libraries that it needs, lists of users and of certificate authorities, a directory in which
+# a node stores its address, and /sbom.spdx.json, the list of contents. All file times are SOURCE_DATE_EPOCH (default 0), so the
 # same binary gives the same files.
 set -euo pipefail
 [ $# -eq 2 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 2; }
@@ -22,6 +22,8 @@ done
 printf '%s\n' 'root:x:0:0::/:' 'rangekv:x:65532:65532::/data:' > "$root/etc/passwd"
 printf '%s\n' 'root:x:0:' 'rangekv:x:65532:' > "$root/etc/group"
 printf 'hosts: files dns\n' > "$root/etc/nsswitch.conf"
+# Backups check the certificate of an S3 server against these.
+install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
 # A node that is started as another user must be able to store its address too.
 chmod 1777 "$root/run/rangekv"
 "$here/deploy/sbom.sh" "$root" "$here/Cargo.lock" > "$root.sbom"

@@ -47,6 +47,10 @@ class Load:
         put(random.choice(self.dynamo), "things", random.randrange(300), next(self.numbers))
 
 
+def holders_of(one):
+    return {replica["store"] for replica in one["replicas"]}
+
+
 def disturb(cluster, clients, rounds):
     """Kills the tailer's node, pauses others, and splits, merges and moves ranges."""
     stores = {it["id"]: it["name"] for it in cluster.ask("ctl store list")}
@@ -65,10 +69,12 @@ def disturb(cluster, clients, rounds):
             victim.process.send_signal(signal.SIGSTOP)
             time.sleep(2)
             victim.process.send_signal(signal.SIGCONT)
-        ranges = until("the ranges are known", lambda: cluster.ask("ctl range list"))[1:]
-        tried.append(cluster.begin(f"ctl range merge {random.choice(ranges[:-1])['id']}"))
+        tried[0].wait()
+        ranges = until("all ranges are known", lambda: (found := cluster.ask("ctl range list")[1:])[2:] and found)
+        lefts = [left["id"] for left, right in zip(ranges, ranges[1:]) if holders_of(left) == holders_of(right)]
+        tried += [cluster.begin(f"ctl range merge {left}") for left in lefts[:1]]
         moved = random.choice(ranges)
-        holders = {replica["store"] for replica in moved["replicas"]}
+        holders = holders_of(moved)
         for spare in stores.keys() - holders:
             tried.append(cluster.begin(f"ctl range move {moved['id']} {min(holders)} {spare}"))
         print("split, merge, move:", [process.wait() for process in tried])

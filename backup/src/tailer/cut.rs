@@ -149,3 +149,50 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
         cluster_version: latest(|held| held.cluster_version.into()) as u32,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::{LogPosition, ReplicaTerm};
+    use rangekv_proto::{Replica, ReplicaId, ReplicaRole};
+
+    /// The stores report these terms of one range with three voters. Store 1 believes to lead it in term 6.
+    fn is_cut(terms: &[u64]) -> bool {
+        let voter = |n| Replica {
+            id: ReplicaId(n),
+            store: StoreId(n),
+            role: ReplicaRole::Voter,
+        };
+        let range = RangeDescriptor {
+            replicas: [1, 2, 3].map(voter).into(),
+            ..RangeDescriptor::default()
+        };
+        let led = Led {
+            range: Some((&range).into()),
+            applied: Some(LogPosition { index: 9, term: 6 }),
+            ..Led::default()
+        };
+        let report = |(replica, term): (u64, &u64)| {
+            let replicas = vec![ReplicaTerm {
+                replica,
+                term: *term,
+            }];
+            let led = Vec::from_iter((replica == 1).then(|| led.clone()));
+            (
+                StoreId(replica),
+                Held {
+                    replicas,
+                    led,
+                    ..Held::default()
+                },
+            )
+        };
+        prove(&(1..).zip(terms).map(report).collect()).is_ok()
+    }
+
+    #[test]
+    fn a_leader_counts_only_with_a_majority_that_knows_no_later_term() {
+        assert!(is_cut(&[6, 6]) && is_cut(&[6, 5]) && is_cut(&[6, 7, 6]));
+        assert!(!is_cut(&[6]) && !is_cut(&[6, 7]) && !is_cut(&[6, 7, 7]));
+    }
+}

@@ -3,7 +3,7 @@
 
   holds    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
   age      the newest stored restore point, under load, and after the node that runs the backup is killed
-  restore  MIB of random values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
+  restore  MIB of values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
 
 lab.py says where the binaries come from.
 """

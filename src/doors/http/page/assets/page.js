@@ -132,7 +132,7 @@ function drawFacts() {
     { key: "across", label: "Requests across ranges", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
     { key: "leader", label: "Placement leader", text: cluster.leader ? name(cluster, cluster.leader.store) : "none" },
     { key: "version", label: "Catalog version", text: number(cluster.catalog_version) },
-    { key: "backup", label: "Newest restore point", text: cluster.backup?.newest_ms ? `${age(cluster.backup.age_ms)} old` : "none" },
+    { key: "backup", label: "Restore point", text: cluster.backup?.newest_ms ? `${age(cluster.backup.age_ms)} old` : "none" },
   ];
   sync(at("facts"), facts, (fact) => fact.key,
     (fact) => make("div", {}, make("dt", {}, fact.label), make("dd"),

@@ -276,6 +276,7 @@ impl Cluster {
                 ));
             }
         }
+        self.cut_after_election();
         for work in out.offloaded {
             let mut usual = 5 * MS;
             match work {

@@ -431,7 +431,20 @@ mod planted {
     #[test]
     #[ignore = "long tier"]
     fn those_of_backups_are_found_there() {
-        all_are_found(of_backups(), Run::of_backups);
+        let needs_transactions = |bug: &&str| {
+            ["locks", "unprepared", "chunks", "hold_", "entries"]
+                .iter()
+                .any(|word| bug.starts_with(word))
+        };
+        let (cross_range, plain) = of_backups().into_iter().partition(needs_transactions);
+        all_are_found(plain, |seed| Run {
+            backup: true,
+            ..Run::of(seed)
+        });
+        all_are_found(cross_range, |seed| Run {
+            backup: true,
+            ..Run::of_cross_range(seed)
+        });
     }
 
     #[test]

@@ -80,6 +80,10 @@ pub(crate) struct Backups {
     open: BTreeMap<u64, Sender<Answer>>,
     /// By the ids of their holds.
     cuts: BTreeMap<u64, Cut>,
+    /// The token of the last long pause of a tailer.
+    pause: u64,
+    /// How many elections were won so far.
+    elections: u64,
 }
 
 fn draw_settings(seed: u64) -> Settings {
@@ -171,6 +175,8 @@ impl Cluster {
             shared,
             open: BTreeMap::new(),
             cuts: BTreeMap::new(),
+            pause: 0,
+            elections: 0,
         });
         self.run_backups();
     }
@@ -227,6 +233,18 @@ impl Cluster {
                 };
                 self.answer_backup(token, answer);
             }
+        }
+    }
+
+    /// In one seed of four, a cut follows each election at once.
+    pub(crate) fn cut_after_election(&mut self) {
+        let Some(backups) = self.backups.as_mut().filter(|_| self.seed % 4 == 3) else {
+            return;
+        };
+        if std::mem::replace(&mut backups.elections, self.checks.elections) != self.checks.elections
+        {
+            let woken = BackupEvent::Answer(backups.pause, Err("woken".into()));
+            self.schedule.after(0, Event::Backup(woken));
         }
     }
 
@@ -315,6 +333,10 @@ impl Cluster {
             backups.open.insert(token, caller);
             let wait = match call {
                 Call::Sleep(time) => time,
+                Call::Pause(time) => {
+                    backups.pause = backups.pause.max(if time > 50 * MS { token } else { 0 });
+                    time
+                }
                 Call::Ask(tailer, store, question) => {
                     trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
                     self.note_cut(tailer, &question);

@@ -22,6 +22,8 @@ pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 /// What a task waits for.
 pub(super) enum Call {
     Sleep(Time),
+    /// A sleep of the tailer itself, which may end early.
+    Pause(Time),
     /// With the name of the tailer.
     Ask(Rc<str>, StoreId, question::Kind),
 }
@@ -80,7 +82,8 @@ impl Outside {
 
     /// Waits for a random time below `bound`.
     pub fn rest(&self, bound: Time) -> LocalBoxFuture<'static, ()> {
-        self.sleep(self.random() as u64 % bound / 1_000)
+        let over = self.call(Call::Sleep(self.random() as u64 % bound / 1_000 * 1_000));
+        Box::pin(async { drop(over.await) })
     }
 
     fn call(&self, call: Call) -> outside::Call<answer::Kind> {
@@ -113,7 +116,7 @@ impl World for Outside {
     }
 
     fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
-        let over = self.call(Call::Sleep(us * 1_000));
+        let over = self.call(Call::Pause(us * 1_000));
         Box::pin(async { drop(over.await) })
     }
 

@@ -108,7 +108,12 @@ fn prove(reports: &BTreeMap<StoreId, Held>) -> Result<Cut, String> {
     let terms: BTreeMap<u64, u64> = replicas.map(|r| (r.replica, r.term)).collect();
     // leader-proven
     let is_proven = |(led, range): &(&Led, RangeDescriptor)| {
-        let term = led.applied.unwrap_or_default().term;
+        let mut term = led.applied.unwrap_or_default().term;
+        if bugs::active(Bug::CutBeforeFirstEntry) {
+            term = range
+                .replica_on(StoreId(led.store))
+                .map_or(term, |leader| terms[&leader.id.0]);
+        }
         let agrees = |r: &&rangekv_proto::Replica| terms.get(&r.id.0).is_some_and(|it| *it <= term);
         let agreeing = range.replicas.iter().filter(agrees).map(|r| r.store);
         has_quorum(range, &agreeing.collect()) || bugs::active(Bug::CutWithoutQuorum)

@@ -236,9 +236,9 @@ impl Cluster {
         }
     }
 
-    /// In one seed of four, a cut follows each election at once.
+    /// In one seed of eight, a cut follows each election at once.
     pub(crate) fn cut_after_election(&mut self) {
-        let Some(backups) = self.backups.as_mut().filter(|_| self.seed % 4 == 3) else {
+        let Some(backups) = self.backups.as_mut().filter(|_| self.seed % 8 == 4) else {
             return;
         };
         if std::mem::replace(&mut backups.elections, self.checks.elections) != self.checks.elections

@@ -4,3 +4,4 @@ mod archive;
 mod formats;
 mod load;
 mod memory;
+mod tailer;

@@ -22,6 +22,7 @@ pub struct Memory {
     pub objects: RefCell<BTreeMap<String, Bytes>>,
     /// It has no conditional writes.
     pub overwrites: Cell<bool>,
+    pub refuses_deletes: Cell<bool>,
 }
 
 impl Target for Memory {
@@ -50,21 +51,26 @@ impl Target for Memory {
     }
 
     fn delete(&self, name: &str) -> Call<()> {
+        if self.refuses_deletes.get() {
+            return Box::pin(ready(Err("access denied".into())));
+        }
         self.objects.borrow_mut().remove(name);
         Box::pin(ready(Ok(())))
     }
 }
 
-/// Its random numbers count up, in each thread.
-struct Counting;
+/// Its random numbers count up, in each thread. Its time passes only by sleeping.
+#[derive(Default)]
+pub struct Counting(Cell<u64>);
 
 impl World for Counting {
     fn now_us(&self) -> u64 {
-        unreachable!("a writer has no clock")
+        self.0.get()
     }
 
-    fn sleep(&self, _: u64) -> LocalBoxFuture<'static, ()> {
-        unreachable!("a writer does not wait")
+    fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
+        self.0.set(self.0.get() + us);
+        Box::pin(ready(()))
     }
 
     fn random(&self) -> u128 {
@@ -86,7 +92,7 @@ pub fn archive(target: &Rc<Memory>, keys: &str) -> Archive {
 pub fn writer(target: &Rc<Memory>, keys: &str, cluster: u64, name: &str) -> Result<Writer, Error> {
     let opened = Writer::open(
         Rc::new(archive(target, keys)),
-        Rc::new(Counting),
+        Rc::<Counting>::default(),
         cluster,
         name.into(),
     );

@@ -377,7 +377,8 @@ mod tests {
             ("", None),
             ("s", None),
             ("-1s", None),
-            ("10d", None),
+            ("10d", Some(Duration::from_secs(864_000))),
+            ("10w", None),
         ] {
             assert_eq!(parse_duration(text).ok(), expected, "{text}");
         }

@@ -8,6 +8,7 @@ use rangekv_backup::load::LoadModel;
 use rangekv_backup::spans::span;
 use rangekv_backup::writes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_model_redis::blocking::await_command;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::sweep;
 use rangekv_model_redis::layout::keys::record_key;
@@ -22,6 +23,8 @@ struct Store {
     credentials: closed::Records,
     closed: Arc<Closed>,
     now_ms: u64,
+    /// The database that restores close.
+    restored: u8,
 }
 
 fn database(db: u8) -> Scope {
@@ -32,17 +35,17 @@ fn database(db: u8) -> Scope {
 }
 
 impl Store {
-    /// Hands the restore of database 1 from one owner to another; 0 = none.
+    /// Hands the restore from one owner to another; 0 = none.
     fn hand_over(&mut self, expected: u64, owner: u64) -> Result<(), String> {
         let restore = (owner != 0).then(|| Restore {
             owner,
-            scope: Some(database(1)),
+            scope: Some(database(self.restored)),
             ..Restore::default()
         });
         closed::set_restore(
             &mut self.credentials,
             &SetRestore {
-                name: "database 1".into(),
+                name: format!("database {}", self.restored),
                 expected,
                 restore,
             },
@@ -92,7 +95,10 @@ impl Store {
 
 #[test]
 fn no_command_reaches_a_closed_database() {
-    let mut store = Store::default();
+    let mut store = Store {
+        restored: 1,
+        ..Store::default()
+    };
     store.redis(0, &["SET", "key", "value"]);
     store.hand_over(0, 7).unwrap();
     let before = store.records.clone();
@@ -121,7 +127,10 @@ fn no_command_reaches_a_closed_database() {
 
 #[test]
 fn only_the_present_owner_loads_and_only_inside_its_scope() {
-    let mut store = Store::default();
+    let mut store = Store {
+        restored: 1,
+        ..Store::default()
+    };
     store.redis(0, &["SET", "key", "value"]);
     let (before, value) = (
         store.records.clone(),
@@ -144,7 +153,10 @@ fn only_the_present_owner_loads_and_only_inside_its_scope() {
 
 #[test]
 fn the_sweep_passes_a_closed_database_by() {
-    let mut store = Store::default();
+    let mut store = Store {
+        restored: 1,
+        ..Store::default()
+    };
     for db in 0..3 {
         store.redis(db, &["SET", "key", "value", "PX", "10"]);
     }
@@ -158,4 +170,15 @@ fn the_sweep_passes_a_closed_database_by() {
         Vec::from_iter(store.records.into_keys()),
         [record_key(1, b"key")]
     );
+}
+
+#[test]
+fn a_wait_is_judged_by_the_database_of_its_keys() {
+    let mut store = Store::default();
+    store.hand_over(0, 7).unwrap();
+    for db in [0, 3] {
+        let wait = await_command(&"name".into(), 0, [record_key(db, b"queue")].into_iter());
+        let reply = store.evaluate(&GuardedRedis(store.closed.clone()), wait);
+        assert_eq!(reply.starts_with(b"-LOADING"), db == 0, "{reply:?}");
+    }
 }

@@ -54,11 +54,11 @@ class Caller:
     def is_foreign(self):
         return (self.certificate or "").startswith("foreign")
 
-    def passes(self, error):
+    def passes(self, method, error):
         if self.is_foreign() and error.code == "UNAVAILABLE":
             return False
         # An empty request to the service for backups is of no known kind.
-        assert error.code != "UNIMPLEMENTED" or "a newer version" in str(error), error
+        assert error.code != "UNIMPLEMENTED" or (".Backup/" in method and "a newer version" in str(error)), error
         return error.code not in ("UNAUTHENTICATED", "PERMISSION_DENIED")
 
     def grpc(self, method, message=b""):
@@ -72,7 +72,7 @@ class Caller:
                 next(channel.unary_stream(f"/{method}")(message, PATIENCE, list(self.headers.items())))
                 return True
             except grpc.RpcError as error:
-                return self.passes(Refused(error))
+                return self.passes(method, Refused(error))
 
     def ctl(self, name):
         request = ADMINISTRATOR.client._stub(f"{INTERNAL}/Ctl")[1](json=json.dumps(command(name)))

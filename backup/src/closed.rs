@@ -25,10 +25,15 @@ pub type Records = BTreeMap<String, Bytes>;
 const PREFIX: &str = "restore/";
 
 /// The names of the records of Redis's users and of access keys begin with these.
-pub const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
+const USER_PREFIXES: [&str; 2] = ["redis/", "dynamo/"];
 
 /// The name of the restore of a whole cluster.
 pub const CLUSTER: &str = "cluster";
+
+/// Whether the record `name` is that of a Redis user or of an access key.
+pub fn is_user(name: &str) -> bool {
+    USER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
 
 /// The restores among `records`, by name.
 pub fn restores(records: &Records) -> BTreeMap<String, Restore> {

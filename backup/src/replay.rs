@@ -36,7 +36,8 @@ pub enum Mapping {
     Tables(Vec<(u32, u32)>),
 }
 
-fn table_span(id: u32) -> Span {
+/// All keys of the table or index `id`.
+pub(crate) fn table_span(id: u32) -> Span {
     span(items::table_start(id), items::table_end(id))
 }
 

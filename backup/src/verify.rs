@@ -5,7 +5,7 @@
 //! later base. Those were read from the cluster. So a difference shows that entries were lost.
 
 use crate::archive::points::Contents;
-use crate::archive::Archive;
+use crate::archive::{bytes_of, Archive};
 use crate::outside::Progress;
 use crate::pb::{ArchivePosition, Catalog};
 use crate::replay::{Changes, Mapping, Replay};
@@ -62,14 +62,7 @@ pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Content
     };
     let nothing = Mapping::Tables(Vec::new());
     let mut replay = Replay::new(archive, point.archive, &nothing, start_of(first), end);
-    let (mut done, total) = (
-        0,
-        contents
-            .listing
-            .range(first..)
-            .map(|(_, bytes)| bytes)
-            .sum(),
-    );
+    let (mut done, total) = (0, bytes_of(&contents.listing, first..));
     while let Some(changes) = replay.next().await? {
         done += changes.stored_bytes;
         progress(done, total);
@@ -109,13 +102,7 @@ pub async fn verify_deep(
     let point = archive.point(&contents.listing, None).await?;
     let mut bases = contents.windows.iter().rev().map(|window| window.base);
     let earlier = bases.find(|base| *base < point.start.object);
-    let bytes = |first: u64| {
-        contents
-            .listing
-            .range(first..=point.end.object)
-            .map(|(_, bytes)| bytes)
-            .sum::<u64>()
-    };
+    let bytes = |first: u64| bytes_of(&contents.listing, first..=point.end.object);
     let (mut done, total) = (0, bytes(point.start.object) + earlier.map_or(0, bytes));
     let wrong = |why: String| {
         Error::Refused(format!(

@@ -89,7 +89,7 @@ pub enum BackupCommand {
 /// Restores a whole cluster, one Redis database, or one table.
 ///
 /// The destination must be empty. It is closed to clients while it is loaded, and opens by itself. Other databases and tables
-/// serve meanwhile. If the command is interrupted, run it again: it goes on where it was.
+/// serve meanwhile. If the command is interrupted, run it again without --at: it goes on where it was.
 #[derive(Args, Debug)]
 #[command(after_long_help = AFTER_HELP)]
 pub struct RestoreArgs {

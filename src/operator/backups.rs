@@ -7,7 +7,7 @@ use crate::clock;
 use crate::node::backups;
 use crate::node::running::Running;
 use prost::Message;
-use rangekv_backup::closed::{self, CLUSTER, USER_PREFIXES};
+use rangekv_backup::closed::{self, CLUSTER};
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::{ClusterVersion, EvaluatorId};
@@ -68,9 +68,7 @@ impl Cluster<'_> {
                 outcome.restores = self.change_credentials(change).await?;
             }
             order::Kind::AddUsers(mut added) => {
-                added
-                    .users
-                    .retain(|name, _| USER_PREFIXES.iter().any(|it| name.starts_with(it)));
+                added.users.retain(|name, _| closed::is_user(name));
                 let add = |records: &mut closed::Records| {
                     records.extend(added.users.clone());
                     Ok(())

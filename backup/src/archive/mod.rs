@@ -36,6 +36,11 @@ const SEARCH_READS_MAX: usize = 64;
 /// The sizes of objects, bytes, by their numbers.
 pub type Listing = BTreeMap<u64, u64>;
 
+/// The size of the objects with these numbers, bytes.
+pub(crate) fn bytes_of(listing: &Listing, numbers: impl std::ops::RangeBounds<u64>) -> u64 {
+    listing.range(numbers).map(|(_, bytes)| bytes).sum()
+}
+
 /// An object that was read.
 pub struct Stored {
     /// Its content.

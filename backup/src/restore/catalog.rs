@@ -6,9 +6,10 @@
 use super::loader::{Loader, Site};
 use crate::closed::whole_cluster;
 use crate::pb::{order, Catalog, Scope};
+use crate::replay::table_span;
 use crate::spans::{span, Spans};
 use crate::Error;
-use rangekv_model_dynamo::keys::{self, table_end, table_start};
+use rangekv_model_dynamo::keys::{self, table_end};
 use rangekv_model_dynamo::restored::is_loading;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables, RestoreTable};
 use rangekv_proto::internal::{Backfill, Generation, PlacementCommand, StreamRecord, TableRecord};
@@ -101,8 +102,7 @@ pub(super) async fn restore(
         loader.record.loaded = None;
         loader.note().await?;
         let mut unused = Spans::from_iter([span(table_end(keys::TOKENS), &keys::END[..])]);
-        kept.iter()
-            .for_each(|id| unused.remove(&span(table_start(*id), table_end(*id))));
+        kept.iter().for_each(|id| unused.remove(&table_span(*id)));
         loader.clear(&whole_cluster(), unused.iter()).await?;
         if catalog.closed_databases != 0 {
             let half_restored = Scope {

@@ -5,7 +5,7 @@
 //! before any later changes are sent. So a late copy never overwrites newer records.
 
 use crate::archive::points::RestorePoint;
-use crate::archive::{Archive, Listing};
+use crate::archive::{bytes_of, Archive, Listing};
 use crate::closed::CLUSTER;
 use crate::load::{BYTES_MAX, RECORDS_MAX};
 use crate::outside::{Destination, Progress, World};
@@ -310,14 +310,8 @@ impl<'a> Loader<'a> {
         let kept = std::mem::take(&mut self.record.catalog_checksum);
         self.note().await?;
 
-        let bytes = |first, last| {
-            listing
-                .range(first..=last)
-                .map(|(_, bytes)| bytes)
-                .sum::<u64>()
-        };
-        let total = bytes(point.start.object, point.end.object);
-        let mut done = total - bytes(from.object, point.end.object);
+        let total = bytes_of(listing, point.start.object..=point.end.object);
+        let mut done = total - bytes_of(listing, from.object..=point.end.object);
         progress(done, total);
         while let Some(changes) = next {
             let (applied, read) = join(self.apply(&changes, &mapping.scope()), replay.next()).await;

@@ -6,7 +6,7 @@
 //! 4. For a whole cluster: add its tables (`catalog`), and its users if they are wanted.
 //! 5. Open the destination. So half a restore never serves.
 //!
-//! A restore that was interrupted leaves its record in the destination. The same command goes on from there.
+//! A restore that was interrupted leaves its record in the destination. The same command without `--at` goes on from there.
 
 mod catalog;
 mod loader;

@@ -11,10 +11,8 @@ use crate::archive::writer::Writer;
 use crate::archive::{Archive, Listing};
 use crate::outside::World;
 use crate::pb::{Catalog, Restore};
-use crate::replay::{Mapping, Replay};
-use crate::spans::span;
+use crate::replay::{table_span, Mapping, Replay};
 use crate::{tailer, time_text, Error};
-use rangekv_model_dynamo::keys::{table_end, table_start};
 use rangekv_model_dynamo::restored::{copy_of, is_defined_as, is_loading};
 use rangekv_proto::internal::placement_command::{CreateTable, Kind, UpdateTable};
 use rangekv_proto::internal::{Backfill, IndexRecord, TableRecord};
@@ -245,7 +243,7 @@ pub async fn copy(
         writer.number(),
         Mapping::Tables(ids(table).map(|id| (id, id)).collect()),
     );
-    ids(table).for_each(|id| writer.clear(span(table_start(id), table_end(id))));
+    ids(table).for_each(|id| writer.clear(table_span(id)));
     let mut replay = Replay::new(from, point.archive, &mapping, point.start, point.end);
     while let Some(changes) = replay.next().await? {
         changes.cleared.iter().for_each(|span| writer.clear(span));

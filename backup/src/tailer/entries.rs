@@ -38,8 +38,8 @@ struct Cursor<'a> {
     at: LogPosition,
     /// The end of the range's keys at that entry.
     end: Bytes,
-    /// The chunks of a large write, and their term.
-    chunks: (Vec<Write>, u64),
+    /// The chunks of a large write. All are of the term of `at`.
+    chunks: Vec<Write>,
     /// The stores that may have the next entries. The first is asked.
     holders: Vec<StoreId>,
     /// A store has said that it lacks them.
@@ -79,7 +79,7 @@ impl<'a> Logs<'a> {
                 goal,
                 at,
                 end,
-                chunks: Default::default(),
+                chunks: Vec::new(),
                 holders: self.cut.holders(goal, true),
                 is_refused: false,
             };
@@ -168,13 +168,13 @@ impl<'a> Logs<'a> {
         if entry.changes_members && entry.term != cursor.at.term {
             self.holes.extend(spans_of(&descriptor(cursor.goal)));
         }
+        if entry.term != cursor.at.term {
+            cursor.chunks = Vec::new();
+        }
         cursor.at = LogPosition {
             index: cursor.at.index + 1,
             term: entry.term,
         };
-        if entry.term != cursor.chunks.1 {
-            cursor.chunks = (Vec::new(), entry.term);
-        }
         if entry.payload.is_empty() {
             return Ok(());
         }
@@ -188,11 +188,11 @@ impl<'a> Logs<'a> {
             }
             Payload::Chunk(mut chunk) => {
                 if chunk.number == 0 {
-                    cursor.chunks.0.clear();
+                    cursor.chunks.clear();
                 }
-                cursor.chunks.0.append(&mut chunk.writes);
+                cursor.chunks.append(&mut chunk.writes);
                 if chunk.is_last || bugs::active(Bug::ChunksPassedEarly) {
-                    sink.write_all(std::mem::take(&mut cursor.chunks.0));
+                    sink.write_all(std::mem::take(&mut cursor.chunks));
                 }
             }
             Payload::Split(split) => {

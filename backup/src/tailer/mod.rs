@@ -41,7 +41,7 @@ const HOLD_US: std::ops::RangeInclusive<u64> = 10_000..=HOLD_MAX_US;
 /// The longest hold that a store grants, µs.
 pub const HOLD_MAX_US: u64 = 80_000;
 
-/// The least time between two cuts, µs.
+/// The pause before a hurried cut, and the least one after a failed cut, µs.
 const PAUSE_MIN_US: u64 = 100_000;
 
 /// Pages that are read at the same time, of different ranges.
@@ -112,14 +112,8 @@ impl Settings {
 /// Counts since a tailer began.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
-    /// Cuts that were taken.
-    pub cuts: u64,
-    /// Tries that gave no cut.
-    pub failed_cuts: u64,
     /// Restore points, stored or not.
     pub points: u64,
-    /// Bases that were completed.
-    pub bases: u64,
     /// Steps that have made a hole, except for the first.
     pub breaks: u64,
     /// The space that the pages take on the stores' disks, approximately.
@@ -383,7 +377,7 @@ impl Tailer {
             if now_us - began_us < self.hold_us / 4 {
                 self.hold_us -= self.hold_us / 8;
             }
-            (self.failures, self.figures.cuts) = (0, self.figures.cuts + 1);
+            self.failures = 0;
             self.due.cut_us = began_us + self.settings.cut_every_us;
             self.due.hurried_cut_us = self.due.cut_us.min(now_us + PAUSE_MIN_US);
         } else {
@@ -392,8 +386,7 @@ impl Tailer {
             let pause_us = PAUSE_MIN_US << (self.failures / 2).min(4);
             // Two tailers whose holds have met must not meet again.
             let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
-            (self.failures, self.figures.failed_cuts) =
-                (self.failures + 1, self.figures.failed_cuts + 1);
+            self.failures += 1;
             (self.due.cut_us, self.due.hurried_cut_us) = (now_us + pause_us, now_us + pause_us);
             self.due.describe_us = 0;
         }
@@ -436,7 +429,6 @@ impl Tailer {
         bases.other_bytes += std::mem::take(&mut self.sink.bytes);
         if bases.next_base != 0 && self.unread.is_empty() {
             (bases.base, bases.next_base, bases.base_ms) = (bases.next_base, 0, time_ms);
-            self.figures.bases += 1;
         }
         // break-makes-a-hole
         if bases.base == 0 || !self.holes.is_empty() && !bugs::active(Bug::PointWithHoles) {

@@ -7,7 +7,7 @@
 
 use super::cut::Cut;
 use crate::archive::writer::Writer;
-use crate::closed::{self, USER_PREFIXES};
+use crate::closed;
 use crate::pb::{Catalog, Span};
 use crate::spans::span;
 use crate::writes::{self, Write};
@@ -132,7 +132,7 @@ impl Sink {
             let why = "the cluster is being restored, so it has no restore points of its own";
             return Err(Error::Cluster(why.into()));
         }
-        records.retain(|name, _| USER_PREFIXES.iter().any(|it| name.starts_with(it)));
+        records.retain(|name, _| closed::is_user(name));
         let tables = self
             .memory
             .range(Bytes::from(TABLES)..Bytes::from(TABLES_END));

@@ -21,7 +21,7 @@ impl ClusterVersion {
     /// The oldest version that this program supports. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(8);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(10);
+    pub const CURRENT: ClusterVersion = ClusterVersion(11);
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub const BATCHES: ClusterVersion = ClusterVersion(9);
     /// Stores serve backups, heed what a restore has closed, and keep the fields of tables that these need.
     pub const BACKUPS: ClusterVersion = ClusterVersion(10);
+    /// Stores serve imports, and know the records of streams with idempotent ids and released entries.
+    pub const IMPORTS: ClusterVersion = ClusterVersion(11);
 }
 
 impl Default for ClusterVersion {

@@ -133,7 +133,15 @@ impl Shape {
     /// The ranges of scores to search, at most nine: the cell around the middle, and those of its neighbours that the
     /// shape may reach. Cells are about as large as the shape, so the search visits little else.
     pub fn scores(self, middle: Place) -> Vec<Range<f64>> {
-        let (longitudes, latitudes) = self.bounds(middle);
+        self.scores_within(middle, self.bounds(middle))
+    }
+
+    /// As [`scores`](Self::scores), for the part of the shape within these degrees of longitude and latitude.
+    pub fn scores_within(
+        self,
+        middle: Place,
+        (longitudes, latitudes): (Range<f64>, Range<f64>),
+    ) -> Vec<Range<f64>> {
         let mut cell = Cell::at(middle, self.steps(middle.latitude), LATITUDE_MAX);
         let too_small = cell.beside(0, 1).latitudes().end < latitudes.end
             || cell.beside(0, -1).latitudes().start > latitudes.start

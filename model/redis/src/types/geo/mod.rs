@@ -5,6 +5,7 @@
 //! most nine ranges of scores, so its cost follows the area that it covers.
 
 pub(crate) mod geohash;
+mod polygon;
 
 use super::zset::zset_range;
 use super::zset::{self, AddOptions};
@@ -15,11 +16,16 @@ use crate::float;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
 use crate::layout::value::Kind;
-use crate::number::integer;
+use crate::number::{integer, parse_int};
 use crate::reply::{self, Reply};
 use bytes::Bytes;
 use geohash::{Place, Shape};
-use rangekv_model::eval::View;
+use polygon::Polygon;
+use rangekv_model::eval::{Txn, View};
+use std::ops::Range;
+
+/// To test a place against so many vertices takes as long as a step.
+const VERTICES_PER_STEP: u64 = 256;
 
 /// Meters in the unit that an argument names.
 fn unit(text: &[u8]) -> Result<f64, CommandError> {
@@ -205,6 +211,8 @@ enum Middle {
 struct Query {
     middle: Option<Middle>,
     shape: Option<Shape>,
+    /// In the place of the middle and the shape.
+    polygon: Option<Polygon>,
     /// The unit of all distances, in meters.
     unit: f64,
     with_distance: bool,
@@ -252,6 +260,7 @@ impl Query {
         }
         let mut rest = &args[form.options_at().min(args.len())..];
         while let [option, after @ ..] = rest {
+            let takes_shape = form.is_new() && query.polygon.is_none();
             let taken = match (&option.to_ascii_lowercase()[..], after) {
                 (b"withdist", _) => {
                     query.with_distance = true;
@@ -295,28 +304,33 @@ impl Query {
                     0
                 }
                 (b"frommember", [name, ..])
-                    if form.is_new() && !matches!(query.middle, Some(Middle::Place(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(Middle::Place(_))) =>
                 {
                     query.middle = Some(member(call, set, name)?);
                     1
                 }
                 (b"fromlonlat", [longitude, latitude, ..])
-                    if form.is_new() && !matches!(query.middle, Some(Middle::Member(_))) =>
+                    if takes_shape && !matches!(query.middle, Some(Middle::Member(_))) =>
                 {
                     query.middle = Some(Middle::Place(place(longitude, latitude)?));
                     2
                 }
                 (b"byradius", [radius, unit, ..])
-                    if form.is_new() && !matches!(query.shape, Some(Shape::Box { .. })) =>
+                    if takes_shape && !matches!(query.shape, Some(Shape::Box { .. })) =>
                 {
                     query.set_radius(radius, unit)?;
                     2
                 }
                 (b"bybox", [width, height, unit, ..])
-                    if form.is_new() && !matches!(query.shape, Some(Shape::Circle { .. })) =>
+                    if takes_shape && !matches!(query.shape, Some(Shape::Circle { .. })) =>
                 {
                     query.set_box(width, height, unit)?;
                     3
+                }
+                (b"bypolygon", [_, _, ..])
+                    if form.is_new() && query.middle.is_none() && query.shape.is_none() =>
+                {
+                    query.set_polygon(after)?
                 }
                 _ => return Err(CommandError::Syntax),
             };
@@ -349,6 +363,21 @@ impl Query {
         Ok(())
     }
 
+    /// Reads `count longitude latitude …`; returns the number of these arguments.
+    fn set_polygon(&mut self, args: &[Bytes]) -> Result<usize, CommandError> {
+        let count =
+            parse_int(&args[0]).ok_or(CommandError::Of("ERR invalid number of vertices"))?;
+        let pairs = args[1..].chunks_exact(2);
+        if !(3..=pairs.len() as i64).contains(&count) {
+            let error = "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
+            return Err(CommandError::Of(error));
+        }
+        let vertices = pairs.take(count as usize).map(|p| place(&p[0], &p[1]));
+        self.polygon = Some(Polygon(vertices.collect::<Result<_, _>>()?));
+        self.unit = 1.0;
+        Ok(1 + 2 * count as usize)
+    }
+
     /// Refuses options that are missing, or contradict each other.
     fn check(&self, call: &Call<'_, '_>, form: Search) -> Result<(), CommandError> {
         if self.destination_at.is_some()
@@ -367,7 +396,7 @@ impl Query {
             (self.middle.is_none(), "FROMMEMBER or FROMLONLAT"),
             (self.shape.is_none(), "BYRADIUS and BYBOX"),
         ] {
-            if is_missing && form.is_new() {
+            if is_missing && form.is_new() && self.polygon.is_none() {
                 let command = crate::error::printable(&call.args[0]);
                 return Err(CommandError::ExactlyOneOf { options, command });
             }
@@ -381,17 +410,34 @@ impl Query {
     }
 
     /// The members that the shape covers, in the order of the reply.
-    fn find(&self, set: &Collection, view: &dyn View) -> Vec<Found> {
-        let middle = match self.middle {
-            Some(Middle::Place(place) | Middle::Member(Some(place))) => place,
-            _ => return Vec::new(),
-        };
-        let Some(shape) = self.shape else {
-            return Vec::new();
-        };
+    fn find(&self, set: &Collection, txn: &Txn<'_>) -> Vec<Found> {
+        match (&self.polygon, self.shape, self.middle) {
+            (Some(polygon), ..) => {
+                let middle = polygon.middle();
+                self.find_in(set, txn, polygon.scores(), &|place| {
+                    txn.spend(polygon.0.len() as u64 / VERTICES_PER_STEP);
+                    polygon.covers(place).then(|| middle.distance(place))
+                })
+            }
+            (_, Some(shape), Some(Middle::Place(middle) | Middle::Member(Some(middle)))) => {
+                let within = |place| shape.distance_within(middle, place);
+                self.find_in(set, txn, shape.scores(middle), &within)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Searches these ranges of scores. `within` gives the distance of a place if the shape covers it.
+    fn find_in(
+        &self,
+        set: &Collection,
+        view: &dyn View,
+        ranges: Vec<Range<f64>>,
+        within: &dyn Fn(Place) -> Option<f64>,
+    ) -> Vec<Found> {
         let most = if self.any { self.count } else { usize::MAX };
         let mut found: Vec<Found> = Vec::new();
-        for scores in shape.scores(middle) {
+        for scores in ranges {
             if found.len() >= most {
                 break;
             }
@@ -401,7 +447,7 @@ impl Query {
             );
             zset::visit(set, view, (&from, &to), false, &mut |member, score| {
                 let place = Place::of_score(score);
-                if let Some(distance) = shape.distance_within(middle, place) {
+                if let Some(distance) = within(place) {
                     let member = Bytes::copy_from_slice(member);
                     found.push(Found {
                         member,
@@ -472,7 +518,7 @@ pub(crate) fn search(call: &mut Call<'_, '_>, form: Search) -> Outcome {
     let source = call.key(if form == Search::Stored { 2 } else { 1 });
     let set = call.open(&source, Kind::SortedSet)?;
     let query = Query::parse(call, form, set.as_ref())?;
-    let found = set.map_or(Vec::new(), |set| query.find(&set, &*call.txn));
+    let found = set.map_or(Vec::new(), |set| query.find(&set, call.txn));
     let Some(at) = query.destination_at else {
         return Ok(query.reply(call, &found));
     };

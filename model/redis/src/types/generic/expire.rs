@@ -69,7 +69,7 @@ pub(crate) fn set_expiry(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Byte
 
 /// Conditions on the old expiry, under which `EXPIRE` sets the new one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Conditions {
+pub(crate) struct Conditions {
     /// `NX`: there is none.
     absent: bool,
     /// `XX`: there is one.
@@ -81,7 +81,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(options: &[Bytes]) -> Result<Conditions, CommandError> {
+    pub fn parse(options: &[Bytes]) -> Result<Conditions, CommandError> {
         let mut conditions = Conditions::default();
         for option in options {
             match &option.to_ascii_lowercase()[..] {
@@ -107,7 +107,7 @@ impl Conditions {
         Ok(conditions)
     }
 
-    fn hold(self, old: Option<i64>, new: i64) -> bool {
+    pub fn hold(self, old: Option<i64>, new: i64) -> bool {
         !(self.absent && old.is_some()
             || self.present && old.is_none()
             || self.later && old.is_none_or(|old| new <= old)

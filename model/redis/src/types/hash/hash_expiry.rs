@@ -23,7 +23,7 @@ use crate::layout::meta::Meta;
 use crate::layout::value::{Kind, Value};
 use crate::number::parse_int;
 use crate::reply::{self, Reply};
-use crate::types::generic::expire::{moment_ms, Origin, Unit};
+use crate::types::generic::expire::{moment_ms, Conditions, Origin, Unit};
 use crate::types::hash;
 use crate::types::string::set_options::expiry_option;
 use bytes::Bytes;
@@ -179,6 +179,26 @@ fn fields(args: &[Bytes], wrong: &'static str) -> Result<Vec<Bytes>, CommandErro
     Ok(fields.to_vec())
 }
 
+/// Splits `… FIELDS count field …` behind its last field, if options follow there. Redis 8.8 takes options on both sides.
+fn split_options(args: &[Bytes], is_option: fn(&[u8]) -> bool) -> (&[Bytes], &[Bytes]) {
+    let split = || {
+        let at = args
+            .iter()
+            .position(|a| a.eq_ignore_ascii_case(b"fields"))?;
+        let count = usize::try_from(parse_int(args.get(at + 1)?)?).ok()?;
+        let (front, behind) = args.split_at_checked(count.checked_add(at + 2)?)?;
+        is_option(&behind.first()?.to_ascii_lowercase()).then_some((front, behind))
+    };
+    split().unwrap_or((args, &[]))
+}
+
+fn is_condition(name: &[u8]) -> bool {
+    matches!(
+        &name.to_ascii_lowercase()[..],
+        b"nx" | b"xx" | b"gt" | b"lt"
+    )
+}
+
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 fn open(call: &mut Call<'_, '_>) -> Result<Option<Collection>, CommandError> {
@@ -203,12 +223,11 @@ const NO_FIELD: i64 = -2;
 pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
     let hash = open(call)?;
     let at = moment(call, &call.args[2], unit, origin)?;
-    let condition = call.args[3].to_ascii_lowercase();
-    let is_condition = matches!(&condition[..], b"nx" | b"xx" | b"gt" | b"lt");
-    let fields = fields(
-        &call.args[3 + usize::from(is_condition)..],
-        "ERR Parameter `numFields` should be greater than 0",
-    )?;
+    let (front, behind) = split_options(&call.args[3..], is_condition);
+    let (before, rest) = front.split_at(front.iter().take_while(|a| is_condition(a)).count());
+    // As in Valkey, conditions may be combined like those of `EXPIRE`.
+    let conditions = Conditions::parse(&[before, behind].concat()).map_err(|_| MISPLACED)?;
+    let fields = fields(rest, "ERR Parameter `numFields` should be greater than 0")?;
     let Some(mut hash) = hash else {
         return Ok(integers(call, &vec![NO_FIELD; fields.len()]));
     };
@@ -219,13 +238,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
             continue;
         }
         let before = deadline(&hash, &*call.txn, field);
-        let holds = match &condition[..] {
-            b"nx" => before.is_none(),
-            b"xx" => before.is_some(),
-            b"gt" => before.is_some_and(|before| at > before),
-            b"lt" => before.is_none_or(|before| at < before),
-            _ => true,
-        };
+        let holds = conditions.hold(before.map(|before| before as i64), at as i64);
         done.push(if !holds {
             0
         } else if at <= call.context.now_ms {
@@ -338,14 +351,17 @@ pub(crate) fn hgetdel(call: &mut Call<'_, '_>) -> Outcome {
 /// expire.
 pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
     let hash = open(call)?;
-    let option = call.args[2].to_ascii_lowercase();
+    let is_option = |name: &[u8]| name == b"persist" || expiry_option(name).is_some();
+    let (front, behind) = split_options(&call.args[2..], is_option);
+    let args = [behind, front].concat();
+    let option = args[0].to_ascii_lowercase();
     // `Some(None)`: never.
     let (change, taken) = match expiry_option(&option) {
-        Some((unit, origin)) => (Some(Some(moment(call, &call.args[3], unit, origin)?)), 2),
+        Some((unit, origin)) => (Some(Some(moment(call, &args[1], unit, origin)?)), 2),
         None if option == b"persist" => (Some(None), 1),
         None => (None, 0),
     };
-    let fields = fields(&call.args[2 + taken..], NOT_POSITIVE)?;
+    let fields = fields(&args[taken..], NOT_POSITIVE)?;
     let Some(mut hash) = hash else {
         return Ok(values(call, &vec![None; fields.len()]));
     };
@@ -378,6 +394,8 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
 /// The options of `HSETEX`.
 #[derive(Default)]
 struct SetOptions {
+    /// Valkey's `NX` (false): the key does not exist. `XX` (true): it does.
+    key_exists: Option<bool>,
     /// `FNX` (false): none of the fields exists. `FXX` (true): all exist.
     exist: Option<bool>,
     expiry: Option<u64>,
@@ -407,22 +425,30 @@ impl SetOptions {
                         ));
                     }
                 }
+                b"nx" | b"xx" => {
+                    let wanted = lower[0] == b'x';
+                    if options.key_exists.replace(wanted) == Some(!wanted) {
+                        return Err(CommandError::Syntax);
+                    }
+                }
+                // Valkey lets it be repeated.
+                b"keepttl" if options.keeps_expiry => {}
                 b"keepttl" => {
                     options.check_expiry()?;
                     options.keeps_expiry = true;
                 }
-                b"fields" => {
+                b"fields" if options.pairs.is_empty() => {
                     let count = after.first().and_then(|count| parse_int(count));
                     let count = count
                         .and_then(|count| i32::try_from(count).ok())
                         .filter(|count| *count > 0)
                         .ok_or(CommandError::Of("ERR invalid number of fields"))?;
-                    let pairs = &after[1..];
-                    if pairs.len() != 2 * count as usize {
-                        break;
-                    }
-                    options.pairs = pairs.to_vec();
-                    return Ok(options);
+                    let split = after[1..].split_at_checked(2 * count as usize);
+                    let Some((pairs, behind)) = split else { break };
+                    (options.pairs, rest) = (pairs.to_vec(), behind);
+                }
+                _ if !options.pairs.is_empty() => {
+                    return Err(CommandError::Arity(call.name.to_owned()));
                 }
                 _ => {
                     let option = crate::error::printable(option);
@@ -430,7 +456,10 @@ impl SetOptions {
                 }
             }
         }
-        Err(CommandError::Arity(call.name.to_owned()))
+        if options.pairs.is_empty() {
+            return Err(CommandError::Arity(call.name.to_owned()));
+        }
+        Ok(options)
     }
 
     fn check_expiry(&self) -> Result<(), CommandError> {
@@ -443,11 +472,14 @@ impl SetOptions {
     }
 }
 
-/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …`: 1 if they were set.
 pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
     let mut hash = call.open_or_create(&key, Kind::Hash)?;
+    if options.key_exists == Some(hash.len() == 0) {
+        return Ok(reply::int(0));
+    }
     let mut fields = options.pairs.iter().step_by(2);
     let exists = |field: &Bytes| hash.member(&*call.txn, field).is_some();
     let wanted = options.exist;
@@ -497,6 +529,23 @@ mod tests {
             if !expected.is_empty() {
                 assert_eq!(reply.trim_end(), expected, "{command}");
             }
+        }
+    }
+
+    /// The expected replies are those of Valkey 9.1.
+    #[test]
+    fn options_of_valkey_are_understood() {
+        let mut keyspace = Keyspace::new();
+        for (line, expected) in [
+            ("HSETEX h XX FIELDS 1 a 1", ":0 "),
+            ("HSETEX h NX FNX EX 100 FIELDS 1 a 1", ":1 "),
+            ("HSETEX h NX FIELDS 1 b 1", ":0 "),
+            ("HSETEX h XX XX KEEPTTL KEEPTTL FIELDS 1 b 1", ":1 "),
+            ("HSETEX h XX NX FIELDS 1 b 1", "-ERR syntax error "),
+            ("HEXPIRE h 200 XX GT FIELDS 2 a b", "*2 :1 :0 "),
+            ("HEXPIRE h 200 NX NX FIELDS 2 a b", "*2 :0 :1 "),
+        ] {
+            assert_eq!(keyspace.run(line), expected, "{line}");
         }
     }
 

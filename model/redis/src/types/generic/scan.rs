@@ -31,7 +31,7 @@ pub struct Options<'a> {
     pub count: usize,
     /// `TYPE`, of `SCAN` alone.
     pub type_name: Option<&'a Bytes>,
-    /// `NOVALUES`, of `HSCAN` alone.
+    /// `NOVALUES` of `HSCAN`, or Valkey's `NOSCORES` of `ZSCAN`.
     without_values: bool,
 }
 
@@ -143,6 +143,15 @@ impl<'a> Options<'a> {
                         "ERR NOVALUES option can only be used in HSCAN",
                     ))
                 }
+                (b"noscores", _) if kind == Some(Kind::SortedSet) => {
+                    options.without_values = true;
+                    rest
+                }
+                (b"noscores", _) => {
+                    return Err(CommandError::Of(
+                        "ERR NOSCORES option can only be used in ZSCAN",
+                    ))
+                }
                 _ => return Err(CommandError::Syntax),
             };
         }
@@ -159,9 +168,9 @@ impl<'a> Options<'a> {
 mod tests {
     use crate::harness::Keyspace;
 
-    /// The expected replies are those of Redis 7.4.
+    /// The expected replies are those of Redis 7.4, and for `NOSCORES` those of Valkey 9.1.
     #[test]
-    fn only_a_hash_is_scanned_without_values() {
+    fn elements_are_scanned_without_values_or_scores() {
         let mut keyspace = Keyspace::new();
         keyspace.run("HSET h a 1 b 2");
         keyspace.run("ZADD z 1 a");
@@ -169,6 +178,11 @@ mod tests {
             ("HSCAN h 0 NOVALUES", "*2 $1 0 *2 $1 a $1 b"),
             ("HSCAN h 0 novalues MATCH b COUNT 5", "*2 $1 0 *1 $1 b"),
             ("HSCAN h 0 MATCH novalues", "*2 $1 0 *0"),
+            ("ZSCAN z 0 NOSCORES", "*2 $1 0 *1 $1 a"),
+            (
+                "HSCAN h 0 NOSCORES",
+                "-ERR NOSCORES option can only be used in ZSCAN",
+            ),
             ("HSCAN h -1", "-ERR invalid cursor"),
             (
                 "ZSCAN z 0 NOVALUES",

@@ -105,10 +105,11 @@ fn mask(at: u64, from: u64, to: u64) -> u8 {
     head & tail as u8
 }
 
-/// `BITCOUNT key [start end [BYTE | BIT]]`.
+/// `BITCOUNT key [start [end [BYTE | BIT]]]`. Only Valkey takes a start without an end.
 pub(crate) fn bitcount(call: &mut Call<'_, '_>) -> Outcome {
     let range = match &call.args[2..] {
         [] => None,
+        [start] => Some((integer(start)?, -1, false)),
         [start, end] => Some((integer(start)?, integer(end)?, false)),
         [start, end, unit] => Some((integer(start)?, integer(end)?, parse_unit(unit)?)),
         _ => return Err(CommandError::Syntax),
@@ -194,21 +195,72 @@ pub(crate) fn bitpos(call: &mut Call<'_, '_>) -> Outcome {
     }))
 }
 
-/// `BITOP AND | OR | XOR | NOT destination key …`: the length of the result.
-pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
-    let operation: fn(u8, u8) -> u8 = match &call.args[1].to_ascii_lowercase()[..] {
-        b"and" => |a, b| a & b,
-        b"or" => |a, b| a | b,
-        b"xor" => |a, b| a ^ b,
-        b"not" if call.args.len() != 4 => {
-            return Err(CommandError::Of(
+/// What `BITOP` computes.
+#[derive(Clone, Copy)]
+enum Operation {
+    /// A function of each source in turn.
+    All(fn(u8, u8) -> u8),
+    /// A function of the first source, and of the `OR` of the others.
+    FirstAndOthers(fn(u8, u8) -> u8),
+    Not,
+    /// The bits that exactly one source has.
+    One,
+}
+
+impl Operation {
+    fn parse(name: &[u8], sources: usize) -> Result<Operation, CommandError> {
+        let of_several = |operation, error| match sources {
+            1 => Err(CommandError::Of(error)),
+            _ => Ok(Operation::FirstAndOthers(operation)),
+        };
+        match &name.to_ascii_lowercase()[..] {
+            b"and" => Ok(Operation::All(|a, b| a & b)),
+            b"or" => Ok(Operation::All(|a, b| a | b)),
+            b"xor" => Ok(Operation::All(|a, b| a ^ b)),
+            b"not" if sources > 1 => Err(CommandError::Of(
                 "ERR BITOP NOT must be called with a single source key.",
-            ))
+            )),
+            b"not" => Ok(Operation::Not),
+            b"one" => Ok(Operation::One),
+            b"diff" => of_several(
+                |a, b| a & !b,
+                "ERR BITOP DIFF must be called with at least two source keys.",
+            ),
+            b"diff1" => of_several(
+                |a, b| !a & b,
+                "ERR BITOP DIFF1 must be called with at least two source keys.",
+            ),
+            b"andor" => of_several(
+                |a, b| a & b,
+                "ERR BITOP ANDOR must be called with at least two source keys.",
+            ),
+            _ => Err(CommandError::Syntax),
         }
-        b"not" => |a, _| a,
-        _ => return Err(CommandError::Syntax),
-    };
-    let negates = call.args[1].eq_ignore_ascii_case(b"not");
+    }
+
+    /// Combines the same part of all sources. For `NOT`, the caller negates the result.
+    fn of(self, mut parts: impl Iterator<Item = Chunks>) -> Chunks {
+        let or = |sum, other| combine(|a, b| a | b, sum, other);
+        let first = parts.next().unwrap_or_default();
+        match self {
+            Operation::All(all) => parts.fold(first, |sum, other| combine(all, sum, other)),
+            Operation::FirstAndOthers(both) => combine(both, first, parts.fold(Chunks::new(), or)),
+            Operation::Not => first,
+            Operation::One => {
+                let (mut any, mut several) = (first, Chunks::new());
+                for part in parts {
+                    several = or(several, combine(|a, b| a & b, part.clone(), any.clone()));
+                    any = or(any, part);
+                }
+                combine(|a, b| a & !b, any, several)
+            }
+        }
+    }
+}
+
+/// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key …`: the length of the result.
+pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
+    let operation = Operation::parse(&call.args[1], call.args.len() - 3)?;
     let keys: Vec<Bytes> = (3..call.args.len()).map(|at| call.key(at)).collect();
     let mut sources = Vec::with_capacity(keys.len());
     for key in &keys {
@@ -226,10 +278,8 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
     for from in (0..length).step_by(BITOP_STEP_BYTES) {
         let to = length.min(from + BITOP_STEP_BYTES as u64);
         let parts = sources.iter().map(|source| pieces(call, source, from, to));
-        let mut result = parts
-            .reduce(|sum, other| combine(operation, sum, other))
-            .unwrap_or_default();
-        if negates {
+        let mut result = operation.of(parts);
+        if matches!(operation, Operation::Not) {
             // Also of zeros that are stored nowhere.
             call.txn.spend((to - from) / BYTES_PER_STEP as u64);
             for start in (from..to).step_by(PIECE_BYTES) {
@@ -278,7 +328,7 @@ fn combine(operation: fn(u8, u8) -> u8, mut sum: Chunks, mut other: Chunks) -> C
             *byte = operation(*byte, other);
         }
     }
-    // Where `sum` has only zeros, AND leaves them, and the other operations take the other side's bytes.
+    // Where `sum` has only zeros, an operation either leaves them or takes the other side's bytes.
     if operation(0, 1) != 0 {
         sum.append(&mut other);
     }
@@ -296,6 +346,16 @@ mod tests {
         keyspace.run("SET k abc");
         keyspace.run("BITOP XOR d k");
         assert_eq!(keyspace.run("GET d"), "$3 abc ");
+    }
+
+    /// The expected replies are those of Valkey 9.1.
+    #[test]
+    fn bits_are_counted_from_a_start_to_the_end() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run("SET k foobar");
+        for (start, expected) in [(2, ":16 "), (-2, ":7 "), (-20, ":26 "), (6, ":0 ")] {
+            assert_eq!(keyspace.run(&format!("BITCOUNT k {start}")), expected);
+        }
     }
 
     #[test]

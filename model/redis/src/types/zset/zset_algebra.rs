@@ -24,14 +24,16 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights: each member counts as 1.
+    Count,
 }
 
 impl Aggregate {
     fn of(self, a: f64, b: f64) -> f64 {
         match self {
             // Opposite infinities have no sum.
-            Aggregate::Sum if (a + b).is_nan() => 0.0,
-            Aggregate::Sum => a + b,
+            Aggregate::Sum | Aggregate::Count if (a + b).is_nan() => 0.0,
+            Aggregate::Sum | Aggregate::Count => a + b,
             Aggregate::Min if b < a => b,
             Aggregate::Max if b > a => b,
             Aggregate::Min | Aggregate::Max => a,
@@ -42,6 +44,8 @@ impl Aggregate {
 struct Weighted {
     set: Option<Collection>,
     weight: f64,
+    /// Whether all its scores count as 1.
+    is_plain: bool,
 }
 
 impl Weighted {
@@ -61,22 +65,23 @@ impl Weighted {
     fn score(&self, view: &dyn View, member: &[u8]) -> Option<f64> {
         let set = self.set.as_ref()?;
         let record = set.member(view, member)?;
-        Some(self.weight * score_in(set, &record))
+        Some(self.weight * self.score_in(&record))
     }
 
     fn visit(&self, view: &dyn View, visit: &mut dyn FnMut(&[u8], f64) -> ControlFlow<()>) {
         if let Some(set) = &self.set {
             set.members(view, 0, &mut |_, member, record| {
-                visit(member, self.weighted(score_in(set, record)))
+                visit(member, self.weighted(self.score_in(record)))
             });
         }
     }
-}
 
-fn score_in(set: &Collection, record: &[u8]) -> f64 {
-    match set.meta.kind {
-        Kind::SortedSet => zset::score_from(record),
-        _ => 1.0,
+    fn score_in(&self, record: &[u8]) -> f64 {
+        if self.is_plain {
+            1.0
+        } else {
+            zset::score_from(record)
+        }
     }
 }
 
@@ -121,7 +126,12 @@ fn parse(
             Some(Kind::Set) => call.open(&key, Kind::Set)?,
             _ => call.open(&key, Kind::SortedSet)?,
         };
-        combination.sources.push(Weighted { set, weight: 1.0 });
+        let is_plain = set.as_ref().is_some_and(|set| set.meta.kind == Kind::Set);
+        combination.sources.push(Weighted {
+            set,
+            weight: 1.0,
+            is_plain,
+        });
     }
     let combines = operation != SetOperation::Difference && output != Output::Count;
     let mut rest = call.args[end..].iter();
@@ -140,6 +150,7 @@ fn parse(
                     b"sum" => Aggregate::Sum,
                     b"min" => Aggregate::Min,
                     b"max" => Aggregate::Max,
+                    b"count" => Aggregate::Count,
                     _ => return Err(CommandError::Syntax),
                 };
             }
@@ -152,13 +163,16 @@ fn parse(
             _ => return Err(CommandError::Syntax),
         }
     }
+    for source in &mut combination.sources {
+        source.is_plain |= matches!(combination.aggregate, Aggregate::Count);
+    }
     if combination.limit == 0 {
         combination.limit = usize::MAX;
     }
     Ok(combination)
 }
 
-/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]` and its kin.
+/// `ZUNION numkeys key … [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]` and its kin.
 pub(crate) fn evaluate(
     call: &mut Call<'_, '_>,
     operation: SetOperation,

@@ -104,9 +104,9 @@ pub enum CommandError {
         ids = if *.0 == "xread" { ", '+', or '$'" } else { " or '>'" }
     )]
     Unbalanced(&'static str),
-    /// `XCLAIM` has no such option.
-    #[error("ERR Unrecognized XCLAIM option '{0}'")]
-    UnknownClaimOption(String),
+    /// The named command, `XCLAIM` or `XNACK`, has no such option.
+    #[error("ERR Unrecognized {0} option '{1}'")]
+    UnknownOption(&'static str, String),
     /// `OBJECT FREQ`: how often a key is used is not recorded.
     #[error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \

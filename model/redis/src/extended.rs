@@ -12,7 +12,7 @@ const TEXT_BYTES_MAX: usize = 5 * 1024;
 const DECIMALS: usize = 17;
 
 /// An 80-bit extended-precision number.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
 pub(crate) struct Extended(X87DoubleExtended);
 
 impl Extended {
@@ -24,6 +24,15 @@ impl Extended {
         let is_lost = status.contains(Status::OVERFLOW)
             || status.contains(Status::UNDERFLOW) && value.is_zero();
         (!is_lost).then_some(Extended(value))
+    }
+
+    /// The greatest finite number.
+    pub fn largest() -> Extended {
+        Extended(X87DoubleExtended::largest())
+    }
+
+    pub fn negated(self) -> Extended {
+        Extended(-self.0)
     }
 
     /// The rounded sum.

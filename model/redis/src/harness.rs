@@ -21,6 +21,7 @@ pub(crate) struct Keyspace {
     pub start: Bytes,
     pub end: Bytes,
     pub db: u8,
+    pub cluster: ClusterVersion,
     /// Whether the disk has free space.
     pub has_disk_space: bool,
     /// Steps after which a command is given up.
@@ -54,6 +55,7 @@ impl Keyspace {
             start: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
             db: 0,
+            cluster: ClusterVersion::CURRENT,
             has_disk_space: true,
             steps: u64::MAX,
             subscriptions: 0,
@@ -96,7 +98,7 @@ impl Keyspace {
             seed: self.seed,
             start: &self.start,
             end: &self.end,
-            cluster: ClusterVersion::CURRENT,
+            cluster: self.cluster,
         };
         let command = encode_command(Protocol::Resp2, self.db, args);
         let reply = RedisModel.evaluate(&context, &command, &mut txn);
@@ -150,7 +152,7 @@ impl Keyspace {
             seed: self.seed,
             start: &self.start,
             end: &self.end,
-            cluster: ClusterVersion::CURRENT,
+            cluster: self.cluster,
         };
         edit(&mut Call {
             context: &context,

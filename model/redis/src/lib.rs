@@ -350,10 +350,10 @@ mod tests {
             .collect();
         assert_eq!(
             shrinking.join(" "),
-            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del expire expireat flushall flushdb getdel getex hdel \
-             hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat lmpop lpop lrem ltrim migrate persist \
-             pexpire pexpireat rpop smove spop srem swapdb unlink xack xackdel xautoclaim xclaim xdel xdelex xgroup xreadgroup xtrim \
-             zmpop zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore"
+            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq expire expireat flushall flushdb getdel getex \
+             hdel hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat lmpop lpop lrem ltrim migrate persist \
+             pexpire pexpireat rpop smove spop srem swapdb unlink xack xackdel xautoclaim xcfgset xclaim xdel xdelex xgroup \
+             xnack xreadgroup xtrim zmpop zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore"
         );
         let transaction = |lines: &[&str]| {
             let commands = lines.iter().map(|line| encode(line)).collect();

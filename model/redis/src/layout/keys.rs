@@ -24,7 +24,7 @@
 //!                             | 40 + level | nothing, or score, 8 bytes | member
 //!                             | 4f | nothing
 //!                             | 50 | number, 4 bytes
-//!                             | 60 to 62 | …
+//!                             | 60 to 63 | …
 //!                             | 70 | hash, 6 bytes | field
 //!                             | 71 | time, 8 bytes | field
 //! ```
@@ -40,7 +40,7 @@
 //! - `41` and above: numbers of members from one place to another; see [`rank`](super::rank).
 //! - `4f`: the mark of a value that is still arriving; see [`upload`](crate::internal::upload).
 //! - `50`: pieces of a large string; see [`text`](super::text).
-//! - `60` to `62`: entries and groups of streams; see [`stream`](crate::types::stream).
+//! - `60` to `63`: entries, groups and producers of streams; see [`stream`](crate::types::stream).
 //! - `70`, `71`: when fields of hashes expire; see [`hash_expiry`](crate::types::hash::hash_expiry).
 //! - The order of sub-keys never changes, so a range could be split inside a collection if that
 //!   ever became necessary.
@@ -209,6 +209,8 @@ pub const ENTRIES: u8 = 0x60;
 pub const GROUPS: u8 = 0x61;
 /// Sub-keys of what belongs to a consumer group.
 pub const GROUP: u8 = 0x62;
+/// Sub-keys of a stream's producers, and their idempotent ids.
+pub const PRODUCERS: u8 = 0x63;
 /// Sub-keys of the times at which fields of a hash expire.
 pub const DEADLINES: u8 = 0x70;
 /// Sub-keys of fields in the order of these times.

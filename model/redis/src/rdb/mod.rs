@@ -151,6 +151,8 @@ impl Writer {
             Some(stream::KIND_5_0) => 9,
             Some(stream::KIND_7_2) => 11,
             Some(deadlines::KIND) => 12,
+            Some(stream::KIND_8_6) => 13,
+            Some(stream::KIND_8_8) => 14,
             Some(deadlines::KIND_VALKEY) => VALKEY_VERSION,
             // Redis 7.0: its streams, and libraries of functions.
             _ => 10,

@@ -271,10 +271,11 @@ fn describe_keys(reply: &mut Reply, keys: &[KeySpec]) {
                 reply.bulk(b"keystep").int(i64::from(*step));
                 reply.bulk(b"limit").int(*limit);
             }
-            Find::Counted => {
+            Find::Counted { step } => {
                 reply.bulk(b"keynum").bulk(b"spec").map(3);
                 reply.bulk(b"keynumidx").int(0);
-                reply.bulk(b"firstkey").int(1).bulk(b"keystep").int(1);
+                reply.bulk(b"firstkey").int(1);
+                reply.bulk(b"keystep").int(i64::from(*step));
             }
             Find::Unknown => {
                 reply.bulk(b"unknown").bulk(b"spec").map(0);
@@ -411,7 +412,7 @@ fn getkeys(args: &[Bytes], protocol: Protocol, with_flags: bool) -> Outcome {
         .get(usize::from(spec.count_at))
         .filter(|_| spec.count_at > 0)
     {
-        let room = args.len() - usize::from(spec.count_at) - 1;
+        let room = (args.len() - usize::from(spec.count_at) - 1).div_ceil(spec.movable.step());
         let count = parse_int(count).and_then(|count| usize::try_from(count).ok());
         let least = usize::from(spec.group != Group::Scripting);
         if count.is_none_or(|count| count < least || count > room) {

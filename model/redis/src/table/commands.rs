@@ -12,12 +12,13 @@ use super::action::{
     Action, Broadcast, KeyspaceCommand, Local, Multi, NodeCommand, Space, Subscription, Upkeep,
 };
 use super::key_specs::Movable::{
-    AfterStreams, Counted, DatabaseOption, KeysOption, SameInDatabase, SortOptions, StoreOption,
+    AfterStreams, Counted, CountedPairs, DatabaseOption, KeysOption, SameInDatabase, SortOptions,
+    StoreOption,
 };
 use super::key_specs::Uses::{All, FirstThen};
 use super::key_specs::{
-    self, CACHES, CHANGES, CREATES, DELETES, INSERTS, LOOKS, MERGES, NOT_KEY, READS, REMOVES,
-    STORES, TAKES, UPDATES, UPDATES_AND_DELETES,
+    self, CACHES, CHANGES, CREATES, DELETES, INSERTS, LOOKS, MAY_CHANGE, MAY_DELETE, MERGES,
+    NOT_KEY, READS, REMOVES, STORES, TAKES, UPDATES, UPDATES_AND_DELETES,
 };
 use super::plan::Destination::{First, FirstAndSource, Last};
 use super::plan::Transfer::{Copy, Move, Rename, RenameIfAbsent};
@@ -36,7 +37,9 @@ use crate::types::geo::Search::{self, AroundMember, AroundPlace};
 use crate::types::hash::{self, hash_expiry};
 use crate::types::set::set_algebra::SetOperation::{Difference, Intersection, Union};
 use crate::types::set::{self, set_algebra};
-use crate::types::string::{self, bitfield, bitmap, counter, lcs, string_edit};
+use crate::types::string::{
+    self, bitfield, bitmap, compare, counter, increx, lcs, msetex, string_edit,
+};
 use crate::types::zset::zset_algebra::Output::{Count, Members, Stored};
 use crate::types::zset::zset_range::By;
 use crate::types::zset::{self, zset_algebra, zset_pop, zset_range};
@@ -95,7 +98,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Server, "1.0.0", "Has the continuous backup store a restore point at once.")),
     in_range("bitcount", -2, READ, one(READS), bitmap::bitcount,
         (Bitmap, "2.6.0", "Counts the bits of a string that are set.")),
-    in_range("bitfield", -2, GROW, one_by_options(key_specs::of_bitfield), bitfield::bitfield,
+    in_range("bitfield", -2, GROW, one_by_options(MAY_CHANGE, key_specs::of_bitfield), bitfield::bitfield,
         (Bitmap, "3.2.0", "Reads and writes integers of any width in a string."))
         .only_reads_if(bitfield::only_gets),
     in_range("bitfield_ro", -2, READ_FAST, one(READS), bitfield::bitfield_ro,
@@ -151,6 +154,12 @@ pub(crate) static TABLE: &[Spec] = &[
     in_range("del", -2, WRITE,
         several(MANY, All(REMOVES), Plan::AddIntegers), keyspace::del,
         (Generic, "1.0.0", "Deletes keys and answers how many there were.")),
+    in_range("delex", -2, WRITE_FAST, one_by_options(MAY_DELETE, key_specs::of_delex), compare::delex,
+        (Str, "8.4.0", "Deletes a key, if wanted only if its string or digest is or is not a given one.")),
+    in_range("delifeq", 3, WRITE_FAST, one(REMOVES), compare::delifeq,
+        (Str, "9.0.0", "Deletes a key if its string is a given one.")),
+    in_range("digest", 2, READ_FAST, one(READS), compare::digest,
+        (Str, "8.4.0", "Answers the XXH3 hash of a string.")),
     in_router("discard", 1, BRACKET, NONE, Action::Multi(Multi::Discard),
         (Transactions, "2.0.0", "Forgets the commands since MULTI.")),
     in_range("dump", 2, READ, one(READS), dump::dump,
@@ -300,6 +309,8 @@ pub(crate) static TABLE: &[Spec] = &[
         (Str, "1.0.0", "Adds a number to an integer; a missing key counts as 0.")),
     in_range("incrbyfloat", 3, GROW_FAST, one(CHANGES), counter::incrbyfloat,
         (Str, "2.6.0", "Adds a floating-point number to a number; a missing key counts as 0.")),
+    in_range("increx", -2, GROW_FAST, one(CHANGES), increx::increx,
+        (Str, "8.8.0", "Adds to a number, with bounds and an expiry if wanted; a missing key counts as 0.")),
     in_router("info", -1, ANYTIME.and(Flags::DANGEROUS), NONE, Action::Local(Local::Info),
         (Server, "1.0.0", "Describes the server."))
         .in_scripts(InScript::AsksNodes),
@@ -360,6 +371,9 @@ pub(crate) static TABLE: &[Spec] = &[
     in_range("mset", -3, GROW,
         several(PAIRS, All(STORES), Plan::SetPairs), string::mset,
         (Str, "1.0.1", "Sets several strings at once.")),
+    in_range("msetex", -4, GROW,
+        movable(NOWHERE, CountedPairs(1), All(STORES), Plan::SetPairsWithOptions), msetex::msetex,
+        (Str, "8.4.0", "Sets several strings at once, with a condition and an expiry if wanted.")),
     in_range("msetnx", -3, GROW,
         several(PAIRS, All(CREATES), Plan::SetPairsIfAbsent), string::msetnx,
         (Str, "1.0.1", "Sets several strings at once if none of the keys exists.")),
@@ -459,7 +473,7 @@ pub(crate) static TABLE: &[Spec] = &[
     in_router("select", 2, ANYTIME_FAST, NONE, Action::Local(Local::Select),
         (Connection, "1.0.0", "Changes the connection's database."))
         .in_scripts(InScript::Select),
-    in_range("set", -3, GROW, one_by_options(key_specs::of_set), string::set,
+    in_range("set", -3, GROW, one_by_options(MAY_CHANGE, key_specs::of_set), string::set,
         (Str, "1.0.0", "Sets a string, with conditions and an expiry if wanted.")),
     in_range("setbit", 4, GROW, one(CHANGES), bitmap::setbit,
         (Bitmap, "2.2.0", "Sets or clears a bit of a string.")),
@@ -572,6 +586,8 @@ pub(crate) static TABLE: &[Spec] = &[
         (Stream, "5.0.0", "Adds an entry to the end of a stream.")),
     in_range("xautoclaim", -6, WRITE_FAST, one(DELETES), stream::pending::xautoclaim,
         (Stream, "6.2.0", "Gives entries to a consumer that others have not acknowledged for some time.")),
+    in_range("xcfgset", -2, WRITE_FAST, one(UPDATES), stream::producers::xcfgset,
+        (Stream, "8.6.0", "Sets how many idempotent ids a stream remembers, and for how long.")),
     in_range("xclaim", -6, WRITE_FAST, one(UPDATES), stream::pending::xclaim,
         (Stream, "5.0.0", "Gives pending entries to another consumer.")),
     in_range("xdel", -3, WRITE_FAST, one(DELETES), stream::write::xdel,
@@ -580,10 +596,14 @@ pub(crate) static TABLE: &[Spec] = &[
         (Stream, "8.2.0", "Deletes entries, and says what becomes of those that are pending.")),
     in_range("xgroup", -2, WRITE.and(PARENT), after_subcommand(UPDATES), stream::group::xgroup,
         (Stream, "5.0.0", "A container for commands about consumer groups.")),
+    in_range("xidmprecord", 5, GROW_FAST, one(UPDATES), stream::producers::xidmprecord,
+        (Stream, "8.6.2", "Remembers an idempotent id for an entry that exists.")),
     in_range("xinfo", -2, READ.and(PARENT), after_subcommand(READS), stream::info::xinfo,
         (Stream, "5.0.0", "A container for commands that describe streams.")),
     in_range("xlen", 2, READ_FAST, one(LOOKS), stream::read::xlen,
         (Stream, "5.0.0", "Answers how many entries a stream has.")),
+    in_range("xnack", -7, WRITE_FAST, one(UPDATES), stream::release::xnack,
+        (Stream, "8.8.0", "Takes pending entries from their consumers, so that others can claim them at once.")),
     in_range("xpending", -3, READ, one(READS), stream::pending::xpending,
         (Stream, "5.0.0", "Lists the entries that a consumer group has got and not acknowledged.")),
     in_range("xrange", -4, READ, one(READS), |c| stream::read::xrange(c, false),

@@ -4,6 +4,7 @@
 //! and `delete` say what it does to the value.
 
 use super::spec::{self, Flags, Spec};
+use crate::types::string::compare::Comparison;
 use bytes::Bytes;
 
 /// How a command uses a key, as words. The rights that a user needs follow from them.
@@ -38,6 +39,11 @@ pub(crate) const REMOVES: Use = "RM delete";
 /// The argument has a slot, but needs no right to a key. A shard channel is an example.
 pub(crate) const NOT_KEY: Use = "not_key";
 
+/// What `COMMAND INFO` shows for a command whose options say whether it reads or changes its key.
+pub(crate) const MAY_CHANGE: Use = "RW access update variable_flags";
+/// The same for a command whose options say whether it looks at the key that it removes.
+pub(crate) const MAY_DELETE: Use = "RW delete variable_flags";
+
 /// How a command uses each of its keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Uses {
@@ -45,8 +51,8 @@ pub(crate) enum Uses {
     All(Use),
     /// The first key in one way, and the others in another.
     FirstThen(Use, Use),
-    /// As this function of the arguments says.
-    ByOptions(fn(&[Bytes]) -> Use),
+    /// As this function of the arguments says. `COMMAND INFO` shows the first field.
+    ByOptions(Use, fn(&[Bytes]) -> Use),
 }
 
 /// How a command finds the keys that have no fixed position, or that lie in another database.
@@ -56,6 +62,8 @@ pub(crate) enum Movable {
     No,
     /// The argument at this index gives the number of keys behind it.
     Counted(u8),
+    /// The same, but a value follows each key.
+    CountedPairs(u8),
     /// The first half of what follows the word `STREAMS`. That word stands at this index or later.
     AfterStreams(u8),
     /// The key behind `STORE` or `STOREDIST`.
@@ -73,11 +81,20 @@ pub(crate) enum Movable {
 }
 
 impl Movable {
+    /// The distance between these keys.
+    pub(super) const fn step(self) -> usize {
+        match self {
+            Movable::CountedPairs(_) => 2,
+            _ => 1,
+        }
+    }
+
     /// The flags that follow from it. A key in another database has a fixed position.
     pub(super) const fn flags(self) -> Flags {
         match self {
             Movable::No | Movable::SameInDatabase | Movable::DatabaseOption => Flags::NONE,
             Movable::Counted(_)
+            | Movable::CountedPairs(_)
             | Movable::AfterStreams(_)
             | Movable::StoreOption
             | Movable::SortOptions { .. }
@@ -105,8 +122,10 @@ pub(crate) enum Find {
         step: u8,
         limit: i64,
     },
-    /// As many as the first argument says.
-    Counted,
+    /// As many as the first argument says, in steps.
+    Counted {
+        step: u8,
+    },
     Unknown,
 }
 
@@ -129,7 +148,7 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
     let (first, others) = match spec.uses {
         Uses::All(all) => (all, None),
         Uses::FirstThen(first, others) => (first, Some(others)),
-        Uses::ByOptions(_) => ("RW access update variable_flags", None),
+        Uses::ByOptions(shown, _) => (shown, None),
     };
     let mut specs = Vec::new();
     let mut add = |uses, begin, find| specs.push(KeySpec { uses, begin, find });
@@ -154,7 +173,12 @@ pub(crate) fn of(spec: &Spec) -> Vec<KeySpec> {
         }
     }
     match spec.movable {
-        Movable::Counted(at) => add(others.unwrap_or(first), Begin::Index(at), Find::Counted),
+        Movable::Counted(at) => add(
+            others.unwrap_or(first),
+            Begin::Index(at),
+            Find::Counted { step: 1 },
+        ),
+        Movable::CountedPairs(at) => add(first, Begin::Index(at), Find::Counted { step: 2 }),
         Movable::StoreOption => {
             let from = i64::from(spec.arity.unsigned_abs());
             add(STORES, Begin::Keyword("STORE", from), ONE);
@@ -193,7 +217,7 @@ pub(crate) fn use_of(spec: &Spec, args: &[Bytes], n: usize) -> Use {
     match spec.uses {
         Uses::FirstThen(_, others) if n > 0 => others,
         Uses::All(first) | Uses::FirstThen(first, _) => first,
-        Uses::ByOptions(of) => of(args),
+        Uses::ByOptions(_, of) => of(args),
     }
 }
 
@@ -220,9 +244,26 @@ pub(super) fn of_set(args: &[Bytes]) -> Use {
     let mut options = args.iter().skip(3);
     if options.any(|option| option.eq_ignore_ascii_case(b"get")) {
         CHANGES
+    } else if compares(args, 3) {
+        UPDATES
     } else {
         STORES
     }
+}
+
+/// How a `DELEX` uses its key.
+pub(super) fn of_delex(args: &[Bytes]) -> Use {
+    if compares(args, 2) {
+        DELETES
+    } else {
+        REMOVES
+    }
+}
+
+/// Whether `IFEQ` or one of its kin is among the arguments from this index on.
+fn compares(args: &[Bytes], from: usize) -> bool {
+    let mut options = args.iter().skip(from);
+    options.any(|option| Comparison::parse(option).is_some())
 }
 
 /// How a `BITFIELD` uses its key.

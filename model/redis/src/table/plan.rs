@@ -31,6 +31,8 @@ pub enum Plan {
     SetPairs,
     /// As [`SetPairs`](Self::SetPairs), if none of the keys exists.
     SetPairsIfAbsent,
+    /// As [`SetPairs`](Self::SetPairs), with the condition and the expiry that the options name.
+    SetPairsWithOptions,
     /// An element goes from one list to another. The third and fourth argument name the ends.
     MoveElement,
     /// The last element of one list goes to the beginning of another.

@@ -45,8 +45,8 @@ pub(crate) const fn one(uses: Use) -> Keys {
 }
 
 /// As [`one`], if the options decide how the key is used.
-pub(crate) const fn one_by_options(uses: fn(&[Bytes]) -> Use) -> Keys {
-    several(FIRST, Uses::ByOptions(uses), Plan::OneKey)
+pub(crate) const fn one_by_options(shown: Use, uses: fn(&[Bytes]) -> Use) -> Keys {
+    several(FIRST, Uses::ByOptions(shown, uses), Plan::OneKey)
 }
 
 /// One key, behind the name of a subcommand. The subcommand's own row may name another use.
@@ -96,7 +96,7 @@ pub(crate) const fn in_range(
         last_key: keys.positions.1,
         key_step: keys.positions.2,
         count_at: match keys.movable {
-            Movable::Counted(at) => at,
+            Movable::Counted(at) | Movable::CountedPairs(at) => at,
             _ => 0,
         },
         movable: keys.movable,

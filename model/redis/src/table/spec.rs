@@ -339,12 +339,13 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
         (last + 1).max(0) as usize
     };
     let one = |at: Option<usize>| at.map_or(0..0, |at| at..at + 1);
+    let step = spec.movable.step();
     let movable = match spec.movable {
-        Movable::Counted(at) => {
+        Movable::Counted(at) | Movable::CountedPairs(at) => {
             let at = usize::from(at);
             let count = args.get(at).and_then(|text| number::parse_int(text));
             let count = count.map_or(0, |count| count.clamp(0, argc)) as usize;
-            at + 1..(at + 1 + count).min(args.len())
+            at + 1..(at + 1 + count * step).min(args.len())
         }
         Movable::AfterStreams(_) => stream::keys_of(args),
         Movable::StoreOption => one(geo::destination_at(args)),
@@ -358,7 +359,7 @@ pub fn keys(spec: &Spec, args: &[Bytes]) -> impl Iterator<Item = usize> {
         | Movable::Transaction => 0..0,
     };
     let fixed = (first..end).step_by(usize::from(spec.key_step).max(1));
-    fixed.chain(movable)
+    fixed.chain(movable.step_by(step))
 }
 
 /// The record keys that the leader will read or write for a command on database `db`. They decide
@@ -454,6 +455,7 @@ mod tests {
             ("mget a b c", &[1, 2, 3]),
             ("mset a 1 b 2", &[1, 3]),
             ("mset a 1 b", &[1, 3]),
+            ("msetex 2 a 1 b 2 ex 5", &[2, 4]),
             ("lcs a b idx", &[1, 2]),
             ("lcs a", &[1]),
             ("object encoding k", &[2]),

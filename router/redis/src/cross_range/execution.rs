@@ -7,6 +7,7 @@
 //! | keys in one range | the command itself |
 //! | `MGET DEL UNLINK EXISTS TOUCH MSET` | the same command for the keys of each range |
 //! | `MSETNX` | does any key exist? then `MSET` |
+//! | `MSETEX` | with a condition, which keys exist? then a `SET` for each key |
 //! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
 //! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
 //! | `RENAME RENAMENX COPY` | the value, [serialized]; then it is put there |
@@ -36,6 +37,7 @@ use rangekv_model_redis::script::{self, Progress, Replies, Rerun};
 use rangekv_model_redis::table::key_specs;
 use rangekv_model_redis::table::plan::{Destination, Plan, Transfer};
 use rangekv_model_redis::table::spec::{self, Scope, Spec};
+use rangekv_model_redis::types::string::msetex::ByKey;
 use rangekv_router::cache::Routes;
 use std::collections::BTreeMap;
 
@@ -225,6 +227,7 @@ impl Execution {
             Plan::Sort => self.begin_sort(),
             Plan::SetPairs => self.set(&groups, false),
             Plan::SetPairsIfAbsent => self.set(&groups, true),
+            Plan::SetPairsWithOptions => self.checked(|this, _| this.set_with_options(&groups)),
             Plan::ReadStreams => self.read_streams(groups, false),
             Plan::ReadStreamsInGroup => self.read_streams(groups, true),
             Plan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
@@ -442,7 +445,7 @@ impl Execution {
         Round::Last(pieces)
     }
 
-    // ---- MSET, MSETNX
+    // ---- MSET, MSETNX, MSETEX
 
     fn set(&mut self, groups: &[Vec<u32>], if_none: bool) -> Round {
         if self.args.len().is_multiple_of(2) {
@@ -478,6 +481,47 @@ impl Execution {
         let groups = gather::group_all(routes, &self.keys);
         let pieces = groups.iter().map(|(_, of)| self.pairs(of)).collect();
         self.last(reply::int(1), pieces)
+    }
+
+    fn set_with_options(&mut self, groups: &[Vec<u32>]) -> Round {
+        match ByKey::of(&self.args, self.origin.unix_us / 1000) {
+            Err(error) => return Round::Reply(error.to_reply()),
+            Ok(by_key) if by_key.must_exist.is_none() => return self.set_each(),
+            Ok(_) => {}
+        }
+        self.then = |this, replies, _| {
+            if let Some(error) = first_error(&replies) {
+                return Round::Reply(error);
+            }
+            let found: i64 = replies.iter().filter_map(|reply| parse::int(reply)).sum();
+            let wanted = match this.by_key().must_exist {
+                Some(true) => this.keys.len() as i64,
+                _ => 0,
+            };
+            if found == wanted {
+                this.set_each()
+            } else {
+                Round::Reply(reply::int(0))
+            }
+        };
+        let exists = |of: &Vec<u32>| self.keyed(of, true, b"EXISTS");
+        Round::More(groups.iter().map(exists).collect())
+    }
+
+    /// The pieces are `SET`s, which leaders of every version know. So none fails during a rolling upgrade.
+    fn set_each(&mut self) -> Round {
+        let (options, count) = (self.by_key().options, self.keys.len());
+        let set = |key: usize| {
+            let value = std::slice::from_ref(&self.args[self.positions[key] + 1]);
+            let rest = [value, &options].concat();
+            self.on(key, true, b"SET", &rest)
+        };
+        let pieces = (0..count).map(set).collect();
+        self.last(reply::int(1), pieces)
+    }
+
+    fn by_key(&self) -> ByKey {
+        ByKey::of(&self.args, 0).expect("the arguments were checked")
     }
 
     /// A command on some of the keys.

@@ -3,9 +3,9 @@
 //! `>` delivers the entries after the group's last one, and notes them as pending. Any other id asks for the consumer's
 //! own pending entries after it.
 
-use super::group::{Group, Pending};
+use super::group::{Group, Owner, Pending};
 use super::read::{reply_streams, Found, Reading};
-use super::{Id, Stream};
+use super::{release, Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::{printable, CommandError};
@@ -55,7 +55,7 @@ pub(super) fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
     ))
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key … id …`.
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [CLAIM min-idle] [NOACK] STREAMS key … id …`.
 pub(crate) fn xreadgroup(call: &mut Call<'_, '_>) -> Outcome {
     let reading = Reading::parse(call.args, call.name)?;
     let (name, consumer) = reading.group.ok_or(CommandError::Syntax)?;
@@ -130,7 +130,7 @@ pub(super) fn see(
     is_old
 }
 
-/// Delivers new entries.
+/// Delivers new entries, and before them those that `CLAIM` asks for.
 fn deliver(
     call: &mut Call<'_, '_>,
     stream: &Stream,
@@ -139,16 +139,23 @@ fn deliver(
     reading: &Reading<'_>,
     found: &mut Found,
 ) {
+    let is_old = see(call, stream, group, name);
+    if let Some(idle_ms) = reading.claim_idle_ms {
+        release::claim_idle(call, stream, group, name, (idle_ms, reading.limit), found);
+    }
+    let claimed = found.count() as u64;
     let mut ids = Vec::new();
-    if let Some(from) = group.last.next() {
+    if let Some(from) = group.last.next().filter(|_| claimed < reading.limit) {
         stream.entries(&*call.txn, from, Id::MAX, false, &mut |id, record| {
-            found.push(id, record);
+            match reading.claim_idle_ms {
+                Some(_) => found.push_with_history(id, record, 0, 0),
+                None => found.push(id, record),
+            }
             ids.push(id);
-            continue_if((ids.len() as u64) < reading.limit)
+            continue_if((found.count() as u64) < reading.limit)
         });
     }
-    let is_old = see(call, stream, group, name);
-    if ids.is_empty() {
+    if found.count() == 0 {
         if is_old {
             group.save(call, stream);
         }
@@ -162,12 +169,12 @@ fn deliver(
             let now = Pending {
                 delivered_ms: call.context.now_ms,
                 deliveries: 1,
-                consumer: name.clone(),
+                owner: Owner::Consumer(name.clone()),
             };
             group.give(call, stream, id, before.as_ref(), &now);
         }
     }
-    if !reading.without_ack {
+    if !reading.without_ack || claimed > 0 {
         let now_ms = call.context.now_ms;
         if let Some(consumer) = group.consumer(&*call.txn, stream, name) {
             consumer.active_ms = Some(now_ms);
@@ -202,11 +209,7 @@ fn repeat(
         };
         found.push(*id, &record);
         if let Some(before) = group.pending_at(&*call.txn, stream, *id) {
-            let now = Pending {
-                delivered_ms: call.context.now_ms,
-                deliveries: before.deliveries.saturating_add(1),
-                consumer: name.clone(),
-            };
+            let now = before.delivered_again(name, call.context.now_ms);
             group.give(call, stream, *id, Some(&before), &now);
         }
     }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Redis 5.0 has no first id, greatest deleted id, entries added and entries read. Redis 7.0 has no time `active`. Later
-//! versions add what RangeKV does not have. Their streams are taken only if they make no use of it:
+//! versions add [producers](super::producers) and [released entries](super::release):
 //!
 //! ```text
 //! 8.6, after the groups    IDMP-DURATION | IDMP-MAXSIZE | number of producers | producer × number | two counters
@@ -26,8 +26,10 @@
 //!
 //! If an entry has the same fields as the first one, only its values are there.
 
-use super::group::{Group, Pending};
+use super::group::{Group, Owner, Pending};
 use super::id::ID_BYTES;
+use super::producers::SavedProducers;
+use super::release::released;
 use super::write::NODE_ENTRIES;
 use super::{entry_record, fields, Id, Stream};
 use crate::call::Call;
@@ -43,18 +45,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const KIND_5_0: u8 = 15;
 const KIND_7_0: u8 = 19;
 pub(crate) const KIND_7_2: u8 = 21;
-const KIND_8_6: u8 = 26;
-const KIND_8_8: u8 = 27;
-
-/// Redis's defaults of `IDMP-DURATION` and `IDMP-MAXSIZE`.
-const IDMP_DEFAULTS: (u64, u64) = (100, 100);
-
-const IDEMPOTENT: CommandError = CommandError::Of(
-    "ERR Bad data format: RangeKV can't hold a stream with idempotent ids (XADD IDMP) or their settings (XCFGSET)",
-);
-const RELEASED: CommandError = CommandError::Of(
-    "ERR Bad data format: RangeKV can't hold a stream with pending entries that have no consumer (XNACK)",
-);
+pub(crate) const KIND_8_6: u8 = 26;
+pub(crate) const KIND_8_8: u8 = 27;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -66,7 +58,7 @@ type Read<T> = Result<T, CommandError>;
 // ---- Writing
 
 /// Writes a stream. The payload may end early if it has more than `bytes_max`.
-pub(crate) fn dump(stream: &Stream, view: &dyn View, bytes_max: usize) -> Writer {
+pub(crate) fn dump(stream: &Stream, view: &dyn View, now_ms: u64, bytes_max: usize) -> Writer {
     let groups = stream.all_groups(view);
     let kind = oldest_kind(stream, view, &groups);
     let mut payload = Writer::new(kind);
@@ -96,6 +88,9 @@ pub(crate) fn dump(stream: &Stream, view: &dyn View, bytes_max: usize) -> Writer
         }
         dump_group(&mut payload, kind, stream, view, &group);
     }
+    if kind >= KIND_8_6 {
+        SavedProducers::of(stream, view, now_ms).write(&mut payload);
+    }
     payload
 }
 
@@ -105,7 +100,11 @@ fn oldest_kind(stream: &Stream, view: &dyn View, groups: &[Group]) -> u8 {
         .iter()
         .flat_map(|group| group.all_consumers(view, stream));
     let is_whole = stream.added == stream.length && stream.max_deleted == Id::ZERO;
-    if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
+    if groups.iter().any(|group| group.released > 0) {
+        KIND_8_8
+    } else if stream.idempotence.is_used() {
+        KIND_8_6
+    } else if consumers.any(|(_, consumer)| consumer.active_ms != Some(consumer.seen_ms)) {
         KIND_7_2
     } else if groups.is_empty() && is_whole && stream.length > 0 {
         KIND_5_0
@@ -118,7 +117,7 @@ fn write_id(payload: &mut Writer, id: Id) {
     payload.number(id.ms).number(id.seq);
 }
 
-/// `kind` is that of Redis 7.0 or 7.2.
+/// `kind` is that of Redis 7.0 or later.
 fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, group: &Group) {
     payload.text(&group.name);
     write_id(payload, group.last);
@@ -137,7 +136,9 @@ fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, 
                 .raw(&id.to_bytes())
                 .raw(&pending.delivered_ms.to_le_bytes());
             payload.number(pending.deliveries);
-            owned.entry(pending.consumer).or_default().push(id);
+            if let Owner::Consumer(name) = pending.owner {
+                owned.entry(name).or_default().push(id);
+            }
             continue_if(true)
         },
     );
@@ -149,6 +150,13 @@ fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, 
             payload.raw(&consumer.active_ms.unwrap_or(UNKNOWN).to_le_bytes());
         }
         let ids = owned.remove(&name).unwrap_or_default();
+        payload.length(ids.len());
+        for id in ids {
+            payload.raw(&id.to_bytes());
+        }
+    }
+    if kind >= KIND_8_8 {
+        let ids = released(view, stream, group);
         payload.length(ids.len());
         for id in ids {
             payload.raw(&id.to_bytes());
@@ -218,6 +226,7 @@ pub(crate) struct Saved {
     max_deleted: Id,
     added: u64,
     groups: Vec<SavedGroup>,
+    producers: SavedProducers,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -226,6 +235,8 @@ struct SavedGroup {
     last: Id,
     read: Option<u64>,
     consumers: Vec<SavedConsumer>,
+    /// In the order of their release, each with its number of deliveries.
+    released: Vec<(Id, u64)>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -269,26 +280,9 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
         saved.groups.push(group);
     }
     if kind >= KIND_8_6 {
-        read_idempotency(reader)?;
+        saved.producers = SavedProducers::read(reader)?;
     }
     Ok(saved)
-}
-
-fn read_idempotency(reader: &mut Reader<'_>) -> Read<()> {
-    if (reader.number()?, reader.number()?) != IDMP_DEFAULTS {
-        return Err(IDEMPOTENT);
-    }
-    for _ in 0..reader.length()? {
-        reader.note_element()?;
-        reader.text()?;
-        if reader.length()? > 0 {
-            return Err(IDEMPOTENT);
-        }
-    }
-    // Statistics: how many idempotent ids there have been, and how many duplicates.
-    reader.number()?;
-    reader.number()?;
-    Ok(())
 }
 
 fn id_of(bytes: &[u8]) -> Read<Id> {
@@ -363,7 +357,11 @@ impl Saved {
         key: &Bytes,
         expires_at_ms: Option<u64>,
     ) -> Read<()> {
+        if self.groups.iter().any(|group| !group.released.is_empty()) {
+            call.check_stream_formats()?;
+        }
         let mut stream = call.new_stream(key);
+        self.producers.store(call, &mut stream)?;
         stream.expires_at_ms = expires_at_ms;
         stream.length = self.entries.len() as u64;
         stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
@@ -413,11 +411,15 @@ fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
             pending: own,
         });
     }
-    if kind >= KIND_8_8 && reader.length()? > 0 {
-        return Err(RELEASED);
+    let mut released = Vec::new();
+    if kind >= KIND_8_8 {
+        for _ in 0..reader.length()? {
+            let id = id_of(&reader.take(ID_BYTES)?)?;
+            released.push((id, pending.remove(&id).ok_or(BAD)?.1));
+        }
     }
     let names: BTreeSet<&Bytes> = consumers.iter().map(|consumer| &consumer.name).collect();
-    // Each pending entry has a consumer.
+    // Each pending entry has a consumer, or is released.
     if !pending.is_empty() || names.len() < consumers.len() {
         return Err(BAD);
     }
@@ -426,6 +428,7 @@ fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
         last,
         read,
         consumers,
+        released,
     })
 }
 
@@ -442,10 +445,13 @@ impl SavedGroup {
                 let now = Pending {
                     delivered_ms,
                     deliveries,
-                    consumer: name.clone(),
+                    owner: Owner::Consumer(name.clone()),
                 };
                 group.give(call, stream, id, None, &now);
             }
+        }
+        for (id, deliveries) in self.released {
+            group.release(call, stream, id, None, deliveries);
         }
         group.save(call, stream);
     }

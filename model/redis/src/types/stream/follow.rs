@@ -52,6 +52,8 @@ pub struct Follow {
     pub group: Bytes,
     /// Indexes of the keys among the arguments.
     pub keys: std::ops::Range<usize>,
+    /// It has `CLAIM`, so it may get entries without any write.
+    pub claims: bool,
 }
 
 impl Follow {
@@ -68,6 +70,7 @@ impl Follow {
         Some(Follow {
             group: group.unwrap_or_default().into(),
             keys: reading.keys,
+            claims: reading.claim_idle_ms.is_some(),
         })
     }
 

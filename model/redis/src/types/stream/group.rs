@@ -3,20 +3,23 @@
 //! ```text
 //! 61 | group                                  number, 8 bytes | consumers, 8 | pending, 8 | entries read + 1, 8; 0 = unknown
 //!                                             | last delivered id, 16 | first and last pending id, 16 each
+//!                                             | if entries are released: their count, 8 | the next place, 8
 //! 62 | number, 8 | nothing                    the mark: the group exists
 //!                | 01 | consumer              seen, 8 | active, 8; 0 = never | pending, 8 | first pending id, 16
 //!                | 02 | id, 16                delivered, 8 | deliveries, 8 | consumer
+//!                                             or, if the entry is released: deliveries, 8 | place, 7
 //!                | 03 | length, 4 | consumer | id, 16       nothing
 //! ```
 //!
 //! Times are in milliseconds since the Unix epoch. A pending entry has a record by its id and one by its consumer.
+//! A [released](super::release) one has no consumer; the length of its record says so.
 //!
 //! Invariants:
 //! - The number was never used before in this stream. So to destroy a group is to remove its record and its mark, whatever
 //!   is pending. The sweep collects the records behind a mark that is gone.
 //! - No pending entry lies before the first pending id of its group, or of its consumer. So a group whose entries are
 //!   acknowledged in their order never steps over those that are gone.
-//! - No command but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's own record. Requests that
+//! - No command on a group but `XGROUP`, and an `XREADGROUP` that leaves entries behind, writes the stream's own record. Requests that
 //!   wait for entries are woken by writes of that record.
 
 use super::id::{Id, ID_BYTES};
@@ -38,6 +41,10 @@ const PENDING: u8 = 0x02;
 const OWNED: u8 = 0x03;
 
 const NUMBER_BYTES: usize = 8;
+/// Bytes of the record of a released entry. That of any other pending entry is longer.
+const RELEASED_BYTES: usize = 15;
+/// Counts of deliveries stop here.
+pub(super) const DELIVERIES_MAX: u64 = i64::MAX as u64;
 
 /// Whether what follows the version in a key is that of a group's mark.
 pub(super) fn is_mark(sub_key: &[u8]) -> bool {
@@ -67,6 +74,10 @@ pub(super) struct Group {
     pub first: Id,
     /// No pending entry has a greater id.
     pub top: Id,
+    /// Number of the pending entries that are released.
+    pub released: u64,
+    /// The place of the entry that is released next.
+    next_place: u64,
     /// The first pending entry is gone, and [`save`](Self::save) is to find the next.
     is_first_gone: bool,
     /// The consumers that the command uses.
@@ -91,9 +102,20 @@ pub(super) struct Consumer {
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Pending {
+    /// 0 if it is released.
     pub delivered_ms: u64,
     pub deliveries: u64,
-    pub consumer: Bytes,
+    pub owner: Owner,
+}
+
+/// Who has a pending entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Owner {
+    Consumer(Bytes),
+    /// Nobody: it was released. Entries that were released later have greater places.
+    Released {
+        place: u64,
+    },
 }
 
 /// Called with the id and state of a pending entry, until it breaks.
@@ -136,18 +158,59 @@ impl Consumer {
 }
 
 impl Pending {
+    /// The name of its consumer; empty if it is released.
+    pub fn consumer(&self) -> &[u8] {
+        match &self.owner {
+            Owner::Consumer(name) => name,
+            Owner::Released { .. } => &[],
+        }
+    }
+
+    /// Its place among the released entries, if it is one.
+    pub fn place(&self) -> Option<u64> {
+        match self.owner {
+            Owner::Consumer(_) => None,
+            Owner::Released { place } => Some(place),
+        }
+    }
+
+    /// The same entry when it is delivered once more.
+    pub fn delivered_again(&self, consumer: &Bytes, now_ms: u64) -> Pending {
+        Pending {
+            delivered_ms: now_ms,
+            deliveries: self.deliveries.saturating_add(1).min(DELIVERIES_MAX),
+            owner: Owner::Consumer(consumer.clone()),
+        }
+    }
+
     fn parse(record: &[u8]) -> Option<Pending> {
         let mut fields = Fields(record);
+        if record.len() == RELEASED_BYTES {
+            let deliveries = fields.number()?;
+            let place = fields.0.iter().fold(0, |sum, b| sum << 8 | u64::from(*b));
+            return Some(Pending {
+                delivered_ms: 0,
+                deliveries,
+                owner: Owner::Released { place },
+            });
+        }
         Some(Pending {
             delivered_ms: fields.number()?,
             deliveries: fields.number()?,
-            consumer: Bytes::copy_from_slice(fields.0),
+            owner: Owner::Consumer(Bytes::copy_from_slice(fields.0)),
         })
     }
 
     fn record(&self) -> Vec<u8> {
+        if let Some(place) = self.place() {
+            return [
+                &self.deliveries.to_be_bytes()[..],
+                &place.to_be_bytes()[1..],
+            ]
+            .concat();
+        }
         let numbers = [self.delivered_ms, self.deliveries].map(u64::to_be_bytes);
-        [&numbers.concat()[..], &self.consumer].concat()
+        [&numbers.concat()[..], self.consumer()].concat()
     }
 }
 
@@ -163,6 +226,8 @@ impl Group {
             last: fields.id()?,
             first: fields.id()?,
             top: fields.id()?,
+            released: fields.number().unwrap_or(0),
+            next_place: fields.number().unwrap_or(0),
             is_first_gone: false,
             opened: BTreeMap::new(),
         })
@@ -172,7 +237,15 @@ impl Group {
         let read = self.read.map_or(0, |read| read.saturating_add(1));
         let numbers = [self.number, self.consumers, self.pending, read];
         let ids = [self.last, self.first, self.top].map(Id::to_bytes);
-        [numbers.map(u64::to_be_bytes).concat(), ids.concat()].concat()
+        let mut record = [numbers.map(u64::to_be_bytes).concat(), ids.concat()].concat();
+        if self.released > 0 {
+            record.extend(
+                [self.released, self.next_place]
+                    .map(u64::to_be_bytes)
+                    .concat(),
+            );
+        }
+        record
     }
 
     /// A group without consumers, whose number is new in the stream. It is not saved yet.
@@ -195,6 +268,8 @@ impl Group {
             last,
             first: Id::ZERO,
             top: Id::ZERO,
+            released: 0,
+            next_place: 0,
             is_first_gone: false,
             opened: BTreeMap::new(),
         }
@@ -338,7 +413,7 @@ impl Group {
         ids
     }
 
-    /// Gives an entry to a consumer that exists. `before` is what was known about the entry: `None` if it was not pending.
+    /// Gives an entry to its new owner. A consumer must exist. `before` is what was known about the entry: `None` if it was not pending.
     pub fn give(
         &mut self,
         call: &mut Call<'_, '_>,
@@ -347,9 +422,9 @@ impl Group {
         before: Option<&Pending>,
         now: &Pending,
     ) {
-        let moves = before.is_none_or(|before| before.consumer != now.consumer);
+        let moves = before.is_none_or(|before| before.owner != now.owner);
         if let Some(before) = before.filter(|_| moves) {
-            self.disown(call, stream, id, &before.consumer);
+            self.disown(call, stream, id, &before.owner);
         }
         if before.is_none() {
             let is_first = self.pending == 0 || id < self.first;
@@ -361,28 +436,54 @@ impl Group {
             };
             self.pending += 1;
         }
-        if moves {
-            call.txn
-                .put(self.owned_key(stream, &now.consumer, id), Bytes::new());
-            if let Some(consumer) = self.consumer(&*call.txn, stream, &now.consumer) {
-                if consumer.pending == 0 || id < consumer.first {
-                    consumer.first = id;
+        match &now.owner {
+            _ if !moves => {}
+            Owner::Released { .. } => self.released += 1,
+            Owner::Consumer(name) => {
+                call.txn.put(self.owned_key(stream, name, id), Bytes::new());
+                if let Some(consumer) = self.consumer(&*call.txn, stream, name) {
+                    if consumer.pending == 0 || id < consumer.first {
+                        consumer.first = id;
+                    }
+                    consumer.pending += 1;
                 }
-                consumer.pending += 1;
             }
         }
         call.txn.put(self.pending_key(stream, id), now.record());
     }
 
+    /// Makes an entry the last of the released ones. `before` is as for [`give`](Self::give).
+    pub fn release(
+        &mut self,
+        call: &mut Call<'_, '_>,
+        stream: &Stream,
+        id: Id,
+        before: Option<&Pending>,
+        deliveries: u64,
+    ) {
+        let place = self.next_place;
+        self.next_place += 1;
+        let now = Pending {
+            delivered_ms: 0,
+            deliveries,
+            owner: Owner::Released { place },
+        };
+        self.give(call, stream, id, before, &now);
+    }
+
     /// Removes a pending entry.
     pub fn take(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, before: &Pending) {
-        self.disown(call, stream, id, &before.consumer);
+        self.disown(call, stream, id, &before.owner);
         call.txn.delete(self.pending_key(stream, id));
         self.pending -= 1;
         self.is_first_gone |= id == self.first;
     }
 
-    fn disown(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, consumer: &Bytes) {
+    fn disown(&mut self, call: &mut Call<'_, '_>, stream: &Stream, id: Id, owner: &Owner) {
+        let Owner::Consumer(consumer) = owner else {
+            self.released -= 1;
+            return;
+        };
         call.txn.delete(self.owned_key(stream, consumer, id));
         if let Some(consumer) = self.consumer(&*call.txn, stream, consumer) {
             consumer.pending -= 1;

@@ -78,7 +78,7 @@ fn full(call: &Call<'_, '_>) -> Result<Option<u64>, CommandError> {
 }
 
 /// The fields that both forms of `XINFO STREAM` begin with.
-fn begin(reply: &mut Reply, stream: &Stream) {
+fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream) {
     let nodes = stream.length.div_ceil(NODE_ENTRIES) as i64;
     reply.bulk(b"length").int(stream.length as i64);
     reply.bulk(b"radix-tree-keys").int(nodes);
@@ -87,6 +87,7 @@ fn begin(reply: &mut Reply, stream: &Stream) {
     push_id(reply, b"max-deleted-entry-id", stream.max_deleted);
     reply.bulk(b"entries-added").int(stream.added as i64);
     push_id(reply, b"recorded-first-entry-id", stream.first);
+    stream.describe_producers(reply, &*call.txn, call.context.now_ms);
 }
 
 fn push_id(reply: &mut Reply, name: &[u8], id: Id) {
@@ -103,8 +104,8 @@ fn push_known(reply: &mut Reply, name: &[u8], number: Option<i64>) {
 
 fn summary(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
     let mut reply = Reply::new(call.protocol);
-    reply.map(10);
-    begin(&mut reply, stream);
+    reply.map(16);
+    begin(&mut reply, call, stream);
     reply.bulk(b"groups").int(stream.groups as i64);
     for (name, reverse) in [(&b"first-entry"[..], false), (b"last-entry", true)] {
         reply.bulk(name);
@@ -160,15 +161,15 @@ fn consumers(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
 fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
     let view = &*call.txn;
     let mut reply = Reply::new(call.protocol);
-    reply.map(9);
-    begin(&mut reply, stream);
+    reply.map(15);
+    begin(&mut reply, call, stream);
     let mut entries = Found::new(call);
     entries.take(stream, view, Id::ZERO, Id::MAX, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);
     reply.bulk(b"groups").array(groups.len());
     for mut group in groups {
-        reply.map(7).bulk(b"name").bulk(&group.name);
+        reply.map(8).bulk(b"name").bulk(&group.name);
         push_id(&mut reply, b"last-delivered-id", group.last);
         push_known(
             &mut reply,
@@ -177,6 +178,7 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
         );
         push_known(&mut reply, b"lag", stream.lag(&group));
         reply.bulk(b"pel-count").int(group.pending as i64);
+        reply.bulk(b"nacked-count").int(group.released as i64);
         let mut pending = Vec::new();
         group.pending_from(view, stream, Id::ZERO, Id::MAX, false, &mut |id, entry| {
             pending.push((id, entry));
@@ -187,7 +189,7 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
             reply
                 .array(4)
                 .bulk(id.to_string().as_bytes())
-                .bulk(&entry.consumer);
+                .bulk(entry.consumer());
             reply
                 .int(entry.delivered_ms as i64)
                 .int(entry.deliveries as i64);

@@ -3,9 +3,11 @@
 //! ```text
 //! version, 8 bytes | length, 8 | entries ever added, 8 | groups, 8        the key's own record, after its header
 //!                  | last id, 16 | greatest deleted id, 16 | first id, 16
+//!                  | see producers/; nothing if the stream has never used them
 //! 60 | id, 16 bytes                           number of fields and values | (length | bytes) × number       an entry
 //! 61 | group                                                              see group.rs
 //! 62 | number of a group, 8 | …                                           see group.rs
+//! 63 | …                                                                  see producers/
 //! ```
 //!
 //! Numbers in the key's own record, and ids, are big-endian; those in an entry are varints. The sub-keys follow the
@@ -18,10 +20,13 @@
 //! | [`group`] | `XGROUP`, and how groups are stored |
 //! | [`deliver`] | `XREADGROUP XACK` |
 //! | [`pending`] | `XPENDING XCLAIM XAUTOCLAIM` |
+//! | [`release`] | `XNACK`, and `CLAIM` of `XREADGROUP` |
+//! | [`producers`] | `XCFGSET XIDMPRECORD`, and `IDMP` of `XADD` |
 //! | [`refs`] | `XDELEX XACKDEL` |
 //! | [`info`] | `XINFO` |
 //! | [`dump`] | `DUMP` and `RESTORE` of streams |
 //! | [`follow`] | how `BLOCK` waits |
+//! | [`replicated`] | forms of `XADD` and `XTRIM` that only a master sends |
 //!
 //! Invariants:
 //! - A new entry has a greater id than all entries before it, so its record is new.
@@ -36,8 +41,11 @@ pub(crate) mod group;
 mod id;
 pub(crate) mod info;
 pub(crate) mod pending;
+pub(crate) mod producers;
 pub(crate) mod read;
 pub(crate) mod refs;
+pub(crate) mod release;
+pub mod replicated;
 mod stream_type;
 #[cfg(test)]
 mod tests;
@@ -52,8 +60,9 @@ use crate::layout::value::{self, Kind, Value};
 use crate::reply::Reply;
 use bytes::Bytes;
 pub(crate) use id::Id;
+use producers::Idempotence;
 use rangekv_model::eval::{View, Visitor};
-use rangekv_proto::varint;
+use rangekv_proto::{varint, ClusterVersion};
 pub use read::reply_streams;
 use std::ops::{ControlFlow, Range};
 pub(super) use stream_type::Streams;
@@ -81,6 +90,7 @@ pub(crate) struct Stream {
     pub max_deleted: Id,
     /// The id of the first entry; 0-0 if there is none.
     pub first: Id,
+    pub idempotence: Idempotence,
 }
 
 impl Call<'_, '_> {
@@ -105,6 +115,7 @@ impl Call<'_, '_> {
             last: Id::ZERO,
             max_deleted: Id::ZERO,
             first: Id::ZERO,
+            idempotence: Idempotence::default(),
         };
         self.txn.begin_prefix(stream.prefix());
         stream
@@ -113,6 +124,16 @@ impl Call<'_, '_> {
     /// Writes the key's own record.
     pub fn save_stream(&mut self, stream: &Stream) {
         self.put(stream.key.clone(), stream.record());
+    }
+
+    /// Refuses to write idempotent ids and released entries while a node would misread them.
+    fn check_stream_formats(&self) -> Result<(), CommandError> {
+        if self.context.cluster < ClusterVersion::IMPORTS {
+            return Err(CommandError::Of(
+                "ERR idempotent ids and released entries of streams need cluster version 11: upgrade all nodes first",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -123,7 +144,7 @@ impl Stream {
             return None;
         }
         let (numbers, ids) = value.payload().split_at_checked(4 * 8)?;
-        let ids: &[u8; 3 * id::ID_BYTES] = ids.try_into().ok()?;
+        let (ids, rest) = ids.split_at_checked(3 * id::ID_BYTES)?;
         let number = |at: usize| {
             numbers[8 * at..]
                 .first_chunk()
@@ -140,6 +161,7 @@ impl Stream {
             last: id(0)?,
             max_deleted: id(1)?,
             first: id(2)?,
+            idempotence: Idempotence::parse(rest)?,
         })
     }
 
@@ -152,6 +174,7 @@ impl Stream {
         for id in [self.last, self.max_deleted, self.first] {
             payload.extend_from_slice(&id.to_bytes());
         }
+        self.idempotence.append_to(&mut payload);
         value::stream(self.expires_at_ms, &payload)
     }
 
@@ -238,7 +261,7 @@ impl Stream {
                 live = key.to_vec();
             }
             let is_live =
-                key[prefix.len()] == keys::GROUPS || key.starts_with(&live) && !live.is_empty();
+                key[prefix.len()] != keys::GROUP || key.starts_with(&live) && !live.is_empty();
             continue_if(!is_live || visit(&key[prefix.len()..], record).is_continue())
         });
     }
@@ -253,7 +276,10 @@ impl Stream {
                 .saturating_add(group.consumers);
             records.saturating_add(2)
         });
-        of_groups.fold(self.length, u64::saturating_add)
+        let others = self
+            .length
+            .saturating_add(self.count_producer_records(view));
+        of_groups.fold(others, u64::saturating_add)
     }
 
     /// The first possible key after all its records.
@@ -322,6 +348,10 @@ fn fields(record: &[u8]) -> Vec<&[u8]> {
 /// Writes an entry: its id, and its fields with their values.
 fn reply_entry(reply: &mut Reply, id: Id, record: &[u8]) {
     reply.array(2).bulk(id.to_string().as_bytes());
+    reply_fields(reply, record);
+}
+
+fn reply_fields(reply: &mut Reply, record: &[u8]) {
     let fields = fields(record);
     reply.array(fields.len());
     for field in fields {

@@ -1,7 +1,7 @@
 //! `XPENDING XCLAIM XAUTOCLAIM`: entries that were delivered and not acknowledged.
 
 use super::deliver::see;
-use super::group::{no_group, Group, Pending};
+use super::group::{no_group, Group, Owner, Pending, DELIVERIES_MAX};
 use super::read::Found;
 use super::{Id, Stream};
 use crate::call::{Call, Outcome};
@@ -22,7 +22,7 @@ const PAGE: u64 = 1000;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
 
 /// The stream and the group that the first arguments name.
-fn open(call: &mut Call<'_, '_>) -> Result<(Stream, Group), CommandError> {
+pub(super) fn open(call: &mut Call<'_, '_>) -> Result<(Stream, Group), CommandError> {
     let key = call.key(1);
     let stream = call.stream(&key)?;
     let found = stream.and_then(|stream| {
@@ -56,12 +56,16 @@ pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
     );
     let (stream, mut group) = open(call)?;
     let (view, now_ms) = (&*call.txn, call.context.now_ms);
-    let idle_of = |pending: &Pending| now_ms.saturating_sub(pending.delivered_ms) as i64;
+    // A released entry has no idle time, and passes any `IDLE`.
+    let idle_of = |pending: &Pending| match pending.owner {
+        Owner::Consumer(_) => now_ms.saturating_sub(pending.delivered_ms) as i64,
+        Owner::Released { .. } => -1,
+    };
     let mut found = Vec::new();
     match call.args.get(at + 3) {
         _ if limit == 0 => {}
         None => group.pending_from(view, &stream, from, to, false, &mut |id, pending| {
-            if idle_of(&pending) >= idle_ms {
+            if pending.place().is_some() || idle_of(&pending) >= idle_ms {
                 found.push((id, pending));
             }
             continue_if((found.len() as u64) < limit)
@@ -82,7 +86,7 @@ pub(crate) fn xpending(call: &mut Call<'_, '_>) -> Outcome {
     reply.array(found.len());
     for (id, pending) in &found {
         reply.array(4).bulk(id.to_string().as_bytes());
-        reply.bulk(&pending.consumer).int(idle_of(pending));
+        reply.bulk(pending.consumer()).int(idle_of(pending));
         reply.int(pending.deliveries as i64);
     }
     Ok(reply.finish())
@@ -170,7 +174,9 @@ impl Claim<'_> {
             return Claimed::Deleted;
         };
         let now_ms = call.context.now_ms;
-        let is_recent = |b: &Pending| now_ms.saturating_sub(b.delivered_ms) < self.idle_ms;
+        let is_recent = |b: &Pending| {
+            b.place().is_none() && now_ms.saturating_sub(b.delivered_ms) < self.idle_ms
+        };
         if before.as_ref().is_some_and(is_recent) {
             return Claimed::No;
         }
@@ -178,8 +184,10 @@ impl Claim<'_> {
         let more = u64::from(!self.just_ids);
         let now = Pending {
             delivered_ms: self.delivered_ms,
-            deliveries: self.deliveries.unwrap_or(so_far.saturating_add(more)),
-            consumer: self.consumer.clone(),
+            deliveries: self
+                .deliveries
+                .unwrap_or(so_far.saturating_add(more).min(DELIVERIES_MAX)),
+            owner: Owner::Consumer(self.consumer.clone()),
         };
         group.give(call, stream, id, before.as_ref(), &now);
         if let Some(consumer) = group.consumer(&*call.txn, stream, self.consumer) {
@@ -249,7 +257,7 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
             (b"lastid", Some(id)) => last = Id::parse(id, 0)?,
             _ => {
                 let option = printable(option);
-                return Err(CommandError::UnknownClaimOption(option));
+                return Err(CommandError::UnknownOption("XCLAIM", option));
             }
         }
         options.next();

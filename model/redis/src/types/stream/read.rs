@@ -1,6 +1,6 @@
 //! `XLEN XRANGE XREVRANGE XREAD`, and the arguments that `XREAD` and `XREADGROUP` share.
 
-use super::{limit_of, reply_entry, Id, Stream};
+use super::{limit_of, reply_entry, reply_fields, Id, Stream};
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;
 use crate::continue_if;
@@ -69,6 +69,14 @@ impl Found {
         self.count += 1;
     }
 
+    /// Adds an entry with its idle time and its number of earlier deliveries, as `CLAIM` answers it.
+    pub fn push_with_history(&mut self, id: Id, record: &[u8], idle_ms: u64, deliveries: u64) {
+        self.entries.array(4).bulk(id.to_string().as_bytes());
+        reply_fields(&mut self.entries, record);
+        self.entries.int(idle_ms as i64).int(deliveries as i64);
+        self.count += 1;
+    }
+
     /// Adds nothing but the id of an entry.
     pub fn push_id(&mut self, id: Id) {
         self.entries.bulk(id.to_string().as_bytes());
@@ -127,13 +135,15 @@ pub(super) struct Reading<'a> {
     pub without_ack: bool,
     /// How long to wait for entries; 0 = for ever.
     pub block_ms: Option<u64>,
+    /// `CLAIM`: pending entries that have been idle for so long come before new ones.
+    pub claim_idle_ms: Option<u64>,
 }
 
 impl<'a> Reading<'a> {
     pub fn parse(args: &'a [Bytes], name: &'static str) -> Result<Reading<'a>, CommandError> {
         let in_group = name == "xreadgroup";
         let (mut limit, mut group, mut without_ack) = (u64::MAX, None, false);
-        let mut waits_ms = None;
+        let (mut waits_ms, mut claim_idle_ms) = (None, None);
         let mut at = 1;
         while let Some(option) = args.get(at) {
             let more = args.len() - at - 1;
@@ -160,6 +170,7 @@ impl<'a> Reading<'a> {
                         group,
                         without_ack,
                         block_ms: waits_ms,
+                        claim_idle_ms,
                     });
                 }
                 b"group" if more > 1 && in_group => {
@@ -169,6 +180,15 @@ impl<'a> Reading<'a> {
                 b"group" if more > 1 => {
                     return Err(CommandError::Of(
                         "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+                    ))
+                }
+                b"claim" if more > 0 && in_group => {
+                    claim_idle_ms = Some(min_idle_ms(&args[at + 1])?);
+                    at += 1;
+                }
+                b"claim" if more > 0 => {
+                    return Err(CommandError::Of(
+                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
                     ))
                 }
                 b"noack" if in_group => without_ack = true,
@@ -192,13 +212,20 @@ fn block_ms(typed: &[u8]) -> Result<u64, CommandError> {
     u64::try_from(ms).map_err(|_| CommandError::Of("ERR timeout is negative"))
 }
 
+/// The milliseconds after `CLAIM`.
+fn min_idle_ms(typed: &[u8]) -> Result<u64, CommandError> {
+    let wrong = CommandError::Of("ERR min-idle-time is not an integer or out of range");
+    let ms = parse_int(typed).ok_or(wrong)?;
+    u64::try_from(ms).map_err(|_| CommandError::Of("ERR min-idle-time must be a positive integer"))
+}
+
 /// Where the keys begin among the arguments of an `XREAD` or `XREADGROUP`, which need not be right.
 pub(super) fn keys_at(args: &[Bytes]) -> Option<usize> {
     let mut at = 1;
     loop {
         at += match &args.get(at)?.to_ascii_lowercase()[..] {
             b"streams" => return Some(at + 1),
-            b"block" | b"count" => 2,
+            b"block" | b"count" | b"claim" => 2,
             b"group" => 3,
             b"noack" => 1,
             _ => return None,

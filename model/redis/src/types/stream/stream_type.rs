@@ -1,4 +1,4 @@
-//! Streams as a [`DataType`]. The sub-records of a stream are its entries and the records of its groups.
+//! Streams as a [`DataType`]. The sub-records of a stream are its entries and the records of its groups and producers.
 
 use super::{dump, Stream};
 use crate::call::Call;
@@ -32,7 +32,12 @@ impl DataType for Streams {
 
     fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
         let stream = Stream::parse(key, value).ok_or(WrongType)?;
-        Ok(dump::dump(&stream, &*call.txn, DUMP_BYTES_MAX))
+        Ok(dump::dump(
+            &stream,
+            &*call.txn,
+            call.context.now_ms,
+            DUMP_BYTES_MAX,
+        ))
     }
 
     fn restore(

@@ -7,6 +7,7 @@
 //! removes entries by the hundred here, too.
 
 use super::id::{Id, Wanted};
+use super::producers::{Idempotent, Producer};
 use super::refs::{Groups, Refs};
 use super::{entry_record, Stream};
 use crate::call::{Call, Outcome};
@@ -47,9 +48,10 @@ struct Trim {
 }
 
 /// The options of `XADD` and `XTRIM`.
-struct StreamOptions {
+struct StreamOptions<'a> {
     trim: Option<Trim>,
     if_exists: bool,
+    idempotent: Option<Idempotent<'a>>,
     /// `XADD`: the id, and where it stands among the arguments.
     id: Option<(Wanted, usize)>,
 }
@@ -58,11 +60,11 @@ const NOT_BOTH: CommandError = CommandError::Of(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 
-impl StreamOptions {
-    fn parse(args: &[Bytes], adds: bool) -> Result<StreamOptions, CommandError> {
+impl<'a> StreamOptions<'a> {
+    fn parse(args: &'a [Bytes], adds: bool) -> Result<Self, CommandError> {
         let (mut keep, mut by_nodes, mut limit) = (None, false, None);
         let (mut if_exists, mut id) = (false, None);
-        let mut refs = None;
+        let (mut refs, mut idempotent) = (None, None);
         let mut at = 2;
         while let Some(option) = args.get(at) {
             let name = option.to_ascii_lowercase();
@@ -89,9 +91,21 @@ impl StreamOptions {
                     limit = Some(number.map_err(|_| negative)?);
                 }
                 b"nomkstream" if adds => if_exists = true,
+                b"idmp" | b"idmpauto" if adds && more > usize::from(name == b"idmp") => {
+                    let has_id = name == b"idmp";
+                    let id = has_id.then(|| &args[at + 2]);
+                    idempotent = Some(parse_idempotent(idempotent, &args[at + 1], id)?);
+                    at += 1 + usize::from(has_id);
+                }
                 name if refs.is_none() && Refs::parse(name).is_some() => refs = Refs::parse(name),
                 _ if adds => {
-                    id = Some((Wanted::parse(option)?, at));
+                    let wanted = Wanted::parse(option)?;
+                    if idempotent.is_some() && wanted != Wanted::Any {
+                        return Err(CommandError::Of(
+                            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                        ));
+                    }
+                    id = Some((wanted, at));
                     break;
                 }
                 _ => return Err(CommandError::Syntax),
@@ -123,13 +137,31 @@ impl StreamOptions {
                 refs: refs.unwrap_or_default(),
             }),
             if_exists,
+            idempotent,
             id,
         })
     }
 }
 
-/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`:
-/// the entry's id.
+/// Checks the arguments of `IDMP` or `IDMPAUTO`. `before` is what an earlier option has said.
+fn parse_idempotent<'a>(
+    before: Option<Idempotent<'a>>,
+    producer: &'a Bytes,
+    id: Option<&'a Bytes>,
+) -> Result<Idempotent<'a>, CommandError> {
+    Err(CommandError::Of(match id {
+        _ if before.is_some() => "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+        None if producer.is_empty() => {
+            "ERR syntax error, IDMPAUTO requires a non-empty producer ID"
+        }
+        Some(_) if producer.is_empty() => "ERR syntax error, IDMP requires a non-empty producer ID",
+        Some(id) if id.is_empty() => "ERR syntax error, IDMP requires a non-empty idempotent ID",
+        _ => return Ok(Idempotent { producer, id }),
+    }))
+}
+
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMP producer id | IDMPAUTO producer]
+/// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value …`: the entry's id.
 pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
     let options = StreamOptions::parse(call.args, true)?;
     let fields = options
@@ -150,6 +182,21 @@ pub(crate) fn xadd(call: &mut Call<'_, '_>) -> Outcome {
         None => call.new_stream(&key),
     };
     let id = new_id(&stream, wanted, call.context.latest_ms)?;
+    if let Some(idempotent) = options.idempotent {
+        call.check_stream_formats()?;
+        let name = idempotent.id_for(fields);
+        let mut producer = Producer::open(call, &stream, idempotent.producer);
+        let known = producer.entry_of(&*call.txn, &stream, &name);
+        if known.is_none() {
+            producer.add(call, &mut stream, &name, id);
+        }
+        producer.save(call, &stream);
+        if let Some(known) = known {
+            Producer::count_duplicate(&mut stream);
+            call.save_stream(&stream);
+            return Ok(reply::bulk(known.to_string().as_bytes()));
+        }
+    }
     call.txn.put(stream.entry_key(id), entry_record(fields));
     if stream.length == 0 {
         stream.first = id;

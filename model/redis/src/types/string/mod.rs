@@ -4,8 +4,11 @@
 
 pub(crate) mod bitfield;
 pub(crate) mod bitmap;
+pub(crate) mod compare;
 pub(crate) mod counter;
+pub(crate) mod increx;
 pub mod lcs;
+pub mod msetex;
 pub(crate) mod set_options;
 pub(crate) mod string_edit;
 mod string_type;
@@ -74,7 +77,7 @@ fn get_replaced(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     Ok(text.reply(call))
 }
 
-/// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
+/// `SET key value [NX | XX | IFEQ v | IFNE v | IFDEQ digest | IFDNE digest] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
 pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
     if call.args.len() == 3 {
         put_string(call, call.key(1), (1, 2), None)?;
@@ -91,32 +94,45 @@ pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
 fn set_with_options(
     call: &mut Call<'_, '_>,
     options: &SetOptions<'_>,
-    mut expires_at_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
 ) -> Outcome {
     let key = call.key(1);
     let mut answer = None;
     if options.get {
         answer = Some(get_replaced(call, &key)?);
     }
-    if options.condition.is_some() || options.keep_expiry {
-        let before = call.read(&key);
-        let unmet = match options.condition {
-            Some(Condition::Absent) => before.is_some(),
-            Some(Condition::Present) => before.is_none(),
-            None => false,
-        };
-        if unmet {
-            return Ok(answer.unwrap_or_else(|| reply::nil(call.protocol)));
+    let holds = match options.condition {
+        None => true,
+        Some(Condition::Absent) => call.read(&key).is_none(),
+        Some(Condition::Present) => call.read(&key).is_some(),
+        Some(Condition::Compared(comparison)) => {
+            let text = call.read_string(&key)?;
+            comparison.holds(call.txn, text.as_ref(), options.compared_with)?
         }
-        if options.keep_expiry {
-            expires_at_ms = before.and_then(|value| value.expires_at_ms);
-        }
+    };
+    if !holds {
+        return Ok(answer.unwrap_or_else(|| reply::nil(call.protocol)));
     }
-    put_string(call, key, (1, 2), expires_at_ms)?;
-    if options.expiry.is_some() && expires_at_ms > Some(call.context.now_ms) {
-        call.notify(Classes::GENERIC, "expire", 1);
-    }
+    put_with_options(call, key, 1, options, expires_at_ms)?;
     Ok(answer.unwrap_or_else(reply::ok))
+}
+
+/// Sets `key`, which the argument at `key_at` names, to the argument behind that one. The options' condition holds.
+fn put_with_options(
+    call: &mut Call<'_, '_>,
+    key: Bytes,
+    key_at: usize,
+    options: &SetOptions<'_>,
+    mut expires_at_ms: Option<u64>,
+) -> Result<(), CommandError> {
+    if options.keep_expiry {
+        expires_at_ms = call.read(&key).and_then(|value| value.expires_at_ms);
+    }
+    put_string(call, key, (key_at, key_at + 1), expires_at_ms)?;
+    if options.expiry.is_some() && expires_at_ms > Some(call.context.now_ms) {
+        call.notify(Classes::GENERIC, "expire", key_at);
+    }
+    Ok(())
 }
 
 /// Sets `key`, which the argument at `key_at` names, to the argument at `index`. If the expiry has already passed, this deletes the key.

@@ -1,16 +1,18 @@
-//! The options of `SET` and `GETEX`, in any order.
+//! The options of `SET`, `MSETEX` and `GETEX`, in any order.
 //!
 //! As in Redis, an option may be repeated, and the last one counts. Options that contradict each
 //! other are a syntax error in any order.
 
+use super::compare::Comparison;
 use crate::error::CommandError;
 use crate::types::generic::expire::{Origin, Unit};
 use bytes::Bytes;
 
-/// Which of the two commands is parsed.
+/// Which command is parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Of {
     Set,
+    SetMany,
     GetEx,
 }
 
@@ -21,6 +23,8 @@ pub(crate) enum Condition {
     Absent,
     /// `XX`: only if it does.
     Present,
+    /// `IFEQ` and its kin.
+    Compared(Comparison),
 }
 
 /// `EX`, `PX`, `EXAT` or `PXAT`, with its number as typed. The number is checked after all options are known.
@@ -34,6 +38,8 @@ pub(crate) struct Expiry<'a> {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct SetOptions<'a> {
     pub condition: Option<Condition>,
+    /// What `IFEQ` and its kin compare the string with.
+    pub compared_with: &'a [u8],
     /// `GET`: answer the old value.
     pub get: bool,
     /// `KEEPTTL`.
@@ -54,7 +60,7 @@ pub(crate) fn expiry_option(name: &[u8]) -> Option<(Unit, Origin)> {
     }
 }
 
-/// Parses what follows the key and value of `SET`, or the key of `GETEX`.
+/// Parses what follows the key and value of `SET`, the last value of `MSETEX`, or the key of `GETEX`.
 pub(crate) fn parse(of: Of, args: &[Bytes]) -> Result<SetOptions<'_>, CommandError> {
     let mut options = SetOptions::default();
     let mut rest = args.iter();
@@ -64,11 +70,18 @@ pub(crate) fn parse(of: Of, args: &[Bytes]) -> Result<SetOptions<'_>, CommandErr
         name.copy_from_slice(option);
         name.make_ascii_lowercase();
         match (of, &*name) {
-            (Of::Set, b"nx") => options.set_condition(Condition::Absent)?,
-            (Of::Set, b"xx") => options.set_condition(Condition::Present)?,
+            (Of::Set | Of::SetMany, b"nx") => options.set_condition(Condition::Absent)?,
+            (Of::Set | Of::SetMany, b"xx") => options.set_condition(Condition::Present)?,
             (Of::Set, b"get") => options.get = true,
-            (Of::Set, b"keepttl") if options.expiry.is_none() => options.keep_expiry = true,
+            (Of::Set | Of::SetMany, b"keepttl") if options.expiry.is_none() => {
+                options.keep_expiry = true
+            }
             (Of::GetEx, b"persist") if options.expiry.is_none() => options.persist = true,
+            (Of::Set, [b'i', b'f', ..]) => {
+                let comparison = Comparison::parse(option).ok_or(CommandError::Syntax)?;
+                options.set_condition(Condition::Compared(comparison))?;
+                options.compared_with = rest.next().ok_or(CommandError::Syntax)?;
+            }
             (_, name) => {
                 let (unit, origin) = expiry_option(name).ok_or(CommandError::Syntax)?;
                 options.set_expiry(unit, origin, rest.next())?;
@@ -128,6 +141,11 @@ mod tests {
             ("nx xx", false),
             ("xx nx", false),
             ("nx get", true),
+            ("ifeq nx ifeq b get", true),
+            ("ifeq", false),
+            ("ifeq a ifne a", false),
+            ("ifeq a nx", false),
+            ("xx ifdne a", false),
             ("ex", false),
             ("ex 1 ex 2", true),
             ("ex 1 px 2", false),

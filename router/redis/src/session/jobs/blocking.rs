@@ -216,7 +216,8 @@ impl Blocked {
             self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
         );
         let wait = follow::for_entries(wait, spec, args);
-        let run = Run::new(transactions, Box::new(wait), self.until_ms);
+        let until_ms = self.until_ms.min(follow::next_try_ms(args, cx.now_ms));
+        let run = Run::new(transactions, Box::new(wait), until_ms);
         self.run.insert(run).begin(cx.io())
     }
 

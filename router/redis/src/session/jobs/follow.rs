@@ -11,6 +11,17 @@ use rangekv_model_redis::table::plan::Plan;
 use rangekv_model_redis::table::spec::{Group, Spec};
 use rangekv_model_redis::types::stream::follow::Follow;
 
+/// An `XREADGROUP` with `CLAIM` tries again after so many milliseconds. No write tells it that an entry has become idle.
+const CLAIM_AGAIN_MS: u64 = 200;
+
+/// When a command must try again although none of its keys has been written.
+pub(crate) fn next_try_ms(args: &[Bytes], now_ms: u64) -> u64 {
+    match Follow::parse(args) {
+        Some(follow) if follow.claims => now_ms + CLAIM_AGAIN_MS,
+        _ => u64::MAX,
+    }
+}
+
 /// Whether the command is an `XREAD` that waits and still has a `$`.
 pub(crate) fn has_open_end(spec: &Spec, args: &[Bytes]) -> bool {
     spec.plan == Plan::ReadStreams

@@ -1,0 +1,250 @@
+//! `INCREX`: adds to a number within bounds, and sets its expiry.
+//!
+//! If the sum lies outside the bounds, nothing changes, not even the expiry. With `SATURATE`, the nearer bound is stored instead.
+
+use super::set_options::{expiry_option, Expiry};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::events::Classes;
+use crate::extended::Extended;
+use crate::layout::text::Text;
+use crate::layout::value::{self, TEXT};
+use crate::number::parse_int;
+use crate::reply::Reply;
+use crate::types::generic::expire;
+use bytes::Bytes;
+
+/// `INCREX key [BYINT n | BYFLOAT x] [LBOUND min] [UBOUND max] [SATURATE] [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]`:
+/// the new value, and what was added.
+pub(crate) fn increx(call: &mut Call<'_, '_>) -> Outcome {
+    let options = Options::parse(&call.args[2..])?;
+    match options.by {
+        None => add(call, &options, 1),
+        Some(By::Integer(by)) => add(call, &options, by),
+        Some(By::Float(by)) => add(call, &options, by),
+    }
+}
+
+#[derive(Clone, Copy)]
+enum By {
+    Integer(i64),
+    Float(Extended),
+}
+
+#[derive(Default)]
+struct Options<'a> {
+    by: Option<By>,
+    /// The bounds as typed. The kind of the increment says how to read them.
+    lower: Option<&'a Bytes>,
+    upper: Option<&'a Bytes>,
+    saturates: bool,
+    expiry: Option<Expiry<'a>>,
+    persists: bool,
+    /// `ENX`: an expiry that the key has already stays.
+    keeps_expiry: bool,
+}
+
+impl<'a> Options<'a> {
+    /// No option may be repeated.
+    fn parse(args: &'a [Bytes]) -> Result<Self, CommandError> {
+        let mut options = Options::default();
+        let mut rest = args.iter();
+        while let Some(option) = rest.next() {
+            let mut value = || rest.next().ok_or(CommandError::Syntax);
+            let has_expiry = options.expiry.is_some() || options.persists;
+            match &option.to_ascii_lowercase()[..] {
+                b"byint" if options.by.is_none() => {
+                    let error = "ERR Increment is not an integer or out of range";
+                    let by = parse_int(value()?).ok_or(CommandError::Of(error))?;
+                    options.by = Some(By::Integer(by));
+                }
+                b"byfloat" if options.by.is_none() => {
+                    let error = "ERR Increment is not a valid float";
+                    let by = Extended::parse(value()?).ok_or(CommandError::Of(error))?;
+                    if by.is_infinite() {
+                        return Err(CommandError::Of("ERR BYFLOAT increment cannot be Infinity"));
+                    }
+                    options.by = Some(By::Float(by));
+                }
+                b"lbound" if options.lower.is_none() => options.lower = Some(value()?),
+                b"ubound" if options.upper.is_none() => options.upper = Some(value()?),
+                b"saturate" if !options.saturates => options.saturates = true,
+                b"persist" if !has_expiry && !options.keeps_expiry => options.persists = true,
+                b"enx" if !options.persists && !options.keeps_expiry => options.keeps_expiry = true,
+                name => {
+                    let found = expiry_option(name).filter(|_| !has_expiry);
+                    let (unit, origin) = found.ok_or(CommandError::Syntax)?;
+                    options.expiry = Some(Expiry {
+                        unit,
+                        origin,
+                        number: value()?,
+                    });
+                }
+            }
+        }
+        Ok(options)
+    }
+
+    fn bounds<N: Number>(&self) -> Result<(N, N), CommandError> {
+        let bound = |typed: Option<&Bytes>, default, error| match typed {
+            Some(typed) => N::parse(typed).ok_or(CommandError::Of(error)),
+            None => Ok(default),
+        };
+        let (min, max) = N::limits();
+        let lower = bound(self.lower, min, N::WRONG_BOUNDS[0])?;
+        let upper = bound(self.upper, max, N::WRONG_BOUNDS[1])?;
+        if lower > upper {
+            return Err(CommandError::Of("ERR LBOUND can't be greater than UBOUND"));
+        }
+        Ok((lower, upper))
+    }
+}
+
+/// What differs between `BYINT` and `BYFLOAT`.
+trait Number: Copy + PartialOrd {
+    const ZERO: Self;
+    const EVENT: &'static str;
+    /// The flags of the string's record.
+    const FLAGS: u8;
+    /// The errors for a lower and an upper bound that can't be read.
+    const WRONG_BOUNDS: [&'static str; 2];
+
+    fn limits() -> (Self, Self);
+    fn parse(text: &[u8]) -> Option<Self>;
+    /// The number that a key holds.
+    fn stored(text: &Text<'_>) -> Result<Self, CommandError>;
+    /// `None` if the sum is out of range.
+    fn plus(self, by: Self) -> Option<Self>;
+    fn minus(self, other: Self) -> Result<Self, CommandError>;
+    /// The digits of a finite number.
+    fn text(self) -> String;
+    fn add_to(self, reply: &mut Reply);
+}
+
+fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outcome {
+    let (lower, upper) = options.bounds::<N>()?;
+    if options.keeps_expiry && options.expiry.is_none() {
+        return Err(CommandError::Of("ERR ENX flag requires an expiration"));
+    }
+    let deadline = options.expiry.map(|e| expire::deadline_ms(call, &e));
+    let deadline = deadline.transpose()?;
+    let key = call.key(1);
+    let (before, old_deadline) = match call.read_string(&key)? {
+        Some(text) => (N::stored(&text)?, text.expires_at_ms()),
+        None => (N::ZERO, None),
+    };
+    let after = match before.plus(by) {
+        Some(sum) if lower <= sum && sum <= upper => sum,
+        _ if !options.saturates => return Ok(answer(call, before, N::ZERO)),
+        Some(sum) if sum < lower => lower,
+        None if by < N::ZERO => lower,
+        _ => upper,
+    };
+    let answer = answer(call, after, after.minus(before)?);
+    let deadline = deadline.filter(|_| !options.keeps_expiry || old_deadline.is_none());
+    if deadline.is_some_and(|at| at <= call.context.now_ms) {
+        call.delete_and_notify(key);
+        return Ok(answer);
+    }
+    let expires_at_ms = deadline.or(old_deadline).filter(|_| !options.persists);
+    let record = value::string(N::FLAGS, expires_at_ms, &[after.text().as_bytes()]);
+    call.put(key, record);
+    call.notify(Classes::STRING, N::EVENT, 1);
+    if deadline.is_some() {
+        call.notify(Classes::GENERIC, "expire", 1);
+    } else if options.persists && old_deadline.is_some() {
+        call.notify(Classes::GENERIC, "persist", 1);
+    }
+    Ok(answer)
+}
+
+fn answer<N: Number>(call: &Call<'_, '_>, value: N, added: N) -> Bytes {
+    let mut reply = Reply::new(call.protocol);
+    value.add_to(reply.array(2));
+    added.add_to(&mut reply);
+    reply.finish()
+}
+
+impl Number for i64 {
+    const ZERO: Self = 0;
+    const EVENT: &'static str = "incrby";
+    const FLAGS: u8 = 0;
+    const WRONG_BOUNDS: [&'static str; 2] = [
+        "ERR LBOUND is not an integer or out of range",
+        "ERR UBOUND is not an integer or out of range",
+    ];
+
+    fn limits() -> (Self, Self) {
+        (i64::MIN, i64::MAX)
+    }
+
+    fn parse(text: &[u8]) -> Option<Self> {
+        parse_int(text)
+    }
+
+    fn stored(text: &Text<'_>) -> Result<Self, CommandError> {
+        let number = text.whole().and_then(parse_int);
+        number.ok_or(CommandError::NotInteger)
+    }
+
+    fn plus(self, by: Self) -> Option<Self> {
+        self.checked_add(by)
+    }
+
+    fn minus(self, other: Self) -> Result<Self, CommandError> {
+        let error = CommandError::Of("ERR applied increment would overflow");
+        self.checked_sub(other).ok_or(error)
+    }
+
+    fn text(self) -> String {
+        self.to_string()
+    }
+
+    fn add_to(self, reply: &mut Reply) {
+        reply.int(self);
+    }
+}
+
+impl Number for Extended {
+    const ZERO: Self = Extended::ZERO;
+    const EVENT: &'static str = "incrbyfloat";
+    const FLAGS: u8 = TEXT;
+    const WRONG_BOUNDS: [&'static str; 2] = [
+        "ERR LBOUND is not a valid float",
+        "ERR UBOUND is not a valid float",
+    ];
+
+    fn limits() -> (Self, Self) {
+        (Extended::largest().negated(), Extended::largest())
+    }
+
+    fn parse(text: &[u8]) -> Option<Self> {
+        Extended::parse(text)
+    }
+
+    fn stored(text: &Text<'_>) -> Result<Self, CommandError> {
+        match text.whole().and_then(Extended::parse) {
+            Some(number) if number.is_infinite() => {
+                Err(CommandError::Of("ERR value cannot be Infinity"))
+            }
+            number => number.ok_or(CommandError::NotFloat),
+        }
+    }
+
+    fn plus(self, by: Self) -> Option<Self> {
+        Some(self.add(by)).filter(|sum| !sum.is_infinite())
+    }
+
+    fn minus(self, other: Self) -> Result<Self, CommandError> {
+        let error = CommandError::Of("ERR applied increment would be Infinity");
+        self.plus(other.negated()).ok_or(error)
+    }
+
+    fn text(self) -> String {
+        self.to_decimal().expect("the number is finite")
+    }
+
+    fn add_to(self, reply: &mut Reply) {
+        reply.number(&self.text());
+    }
+}

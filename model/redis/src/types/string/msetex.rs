@@ -1,0 +1,88 @@
+//! `MSETEX`: sets several strings, all or none, with one condition and one expiry.
+//!
+//! Each key gets the events of a `SET` with the same options, in one range and across ranges.
+
+use super::set_options::{self, Condition, Of, SetOptions};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::number::{integer, parse_int};
+use crate::reply;
+use crate::types::generic::expire::{self, Origin, Unit};
+use bytes::Bytes;
+
+/// Index of the first key.
+const PAIRS_AT: usize = 2;
+
+/// `MSETEX numkeys key value … [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: 1 if the keys were set.
+pub(crate) fn msetex(call: &mut Call<'_, '_>) -> Outcome {
+    let (end, options) = parse(call.args)?;
+    let deadline = options.expiry.map(|e| expire::deadline_ms(call, &e));
+    let deadline = deadline.transpose()?;
+    let indexes = (PAIRS_AT..end).step_by(2);
+    if let Some(must_exist) = must_exist(&options) {
+        for index in indexes.clone() {
+            if call.read(&call.key(index)).is_some() != must_exist {
+                return Ok(reply::int(0));
+            }
+        }
+    }
+    for index in indexes {
+        super::put_with_options(call, call.key(index), index, &options, deadline)?;
+    }
+    Ok(reply::int(1))
+}
+
+/// An `MSETEX` as commands on one key each.
+#[derive(Debug)]
+pub struct ByKey {
+    /// `NX` (false): none of the keys may exist. `XX` (true): all must exist.
+    pub must_exist: Option<bool>,
+    /// The options of the `SET` of each key.
+    pub options: Vec<Bytes>,
+}
+
+impl ByKey {
+    /// Fails if the options are wrong, or if an expiry that counts from `now_ms` lies too far ahead.
+    pub fn of(args: &[Bytes], now_ms: u64) -> Result<ByKey, CommandError> {
+        let (end, options) = parse(args)?;
+        if let Some(expiry) = options.expiry.filter(|e| e.origin == Origin::Now) {
+            let unit_ms = if expiry.unit == Unit::Seconds {
+                1000
+            } else {
+                1
+            };
+            let after_ms = integer(expiry.number)?.checked_mul(unit_ms);
+            let at_ms = after_ms.and_then(|ms| ms.checked_add_unsigned(now_ms));
+            at_ms.ok_or(CommandError::InvalidExpire("msetex"))?;
+        }
+        let is_condition =
+            |word: &&Bytes| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
+        let mut words = args[end..].iter();
+        let mut others = Vec::new();
+        while let Some(word) = words.find(|word| !is_condition(word)) {
+            others.push(word.clone());
+            if set_options::expiry_option(&word.to_ascii_lowercase()).is_some() {
+                others.extend(words.next().cloned());
+            }
+        }
+        Ok(ByKey {
+            must_exist: must_exist(&options),
+            options: others,
+        })
+    }
+}
+
+/// The index behind the last value, and the options from there on.
+fn parse(args: &[Bytes]) -> Result<(usize, SetOptions<'_>), CommandError> {
+    let count = parse_int(&args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(CommandError::Of("ERR invalid numkeys value"))?;
+    let end = PAIRS_AT + 2 * count as usize;
+    let options = args.get(end..);
+    let options = options.ok_or(CommandError::Of("ERR wrong number of key-value pairs"))?;
+    Ok((end, set_options::parse(Of::SetMany, options)?))
+}
+
+fn must_exist(options: &SetOptions<'_>) -> Option<bool> {
+    let condition = options.condition?;
+    Some(condition == Condition::Present)
+}

@@ -9,17 +9,6 @@ const CLOCK_SKEW_MS_MAX: i64 = 10_000;
 /// How Redis 7 ends the error for an unknown command without arguments. Redis 8.8 leaves it out.
 pub const NO_ARGUMENTS: &str = ", with args beginning with: \r\n";
 
-/// Fields of `XINFO STREAM` about features that are new in Redis 8: idempotent producers, and `XNACK`.
-const NEW_FIELDS: &[&str] = &[
-    "idmp-duration",
-    "idmp-maxsize",
-    "pids-tracked",
-    "iids-tracked",
-    "iids-added",
-    "iids-duplicates",
-    "nacked-count",
-];
-
 /// Whether the two replies to a command are the same, except for the known differences.
 pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
     if ours == theirs {
@@ -61,10 +50,10 @@ pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
         b"hscan" | b"zscan" => (ours.page_sorted(2), theirs.page_sorted(2)),
         // With `BY`, elements may be unsorted or equal. Their order then depends on how sets are stored.
         b"sort" | b"sort_ro" if has_word(command, "by") => (ours.shape(), theirs.shape()),
-        b"xpending" | b"xinfo" => (
-            ours.without_times(),
-            theirs.without_fields(NEW_FIELDS).without_times(),
-        ),
+        b"xpending" | b"xinfo" => (ours.without_times(), theirs.without_times()),
+        b"xreadgroup" if has_word(command, "claim") => {
+            (ours.without_times(), theirs.without_times())
+        }
         name if name.starts_with(b"geo") => (ours.with_17_decimals(), theirs.with_17_decimals()),
         b"srandmember" | b"hrandfield" | b"zrandmember" => (ours.shape(), theirs.shape()),
         _ => (ours, theirs),
@@ -80,7 +69,8 @@ pub fn same_order(ours: &[u8], theirs: &[u8]) -> bool {
 }
 
 /// Whether versions of Redis differ in what the command does. With an index of more than 32 bits, `LSET` in 7.2 may set
-/// another element. A new set of integers is no `intset` in 7.2 if one `SADD` names more than 512 of them.
+/// another element. A new set of integers is no `intset` in 7.2 if one `SADD` names more than 512 of them. Only Valkey takes
+/// a `BITCOUNT` without an end.
 pub fn differs_by_version(command: &[Bytes]) -> bool {
     let index = command
         .get(2)
@@ -89,6 +79,7 @@ pub fn differs_by_version(command: &[Bytes]) -> bool {
     let is_cut = index.is_some_and(|i| i32::try_from(i).is_err());
     command[0].eq_ignore_ascii_case(b"lset") && is_cut
         || command[0].eq_ignore_ascii_case(b"sadd") && command.len() > 2 + 512
+        || command[0].eq_ignore_ascii_case(b"bitcount") && command.len() == 3
 }
 
 /// Whether the server is an old one, and Redis has changed since what the command does. `ours` is the model's reply.
@@ -97,6 +88,15 @@ pub fn is_mended(command: &[Bytes], ours: &[u8]) -> bool {
     let has_changed = match &name[..] {
         // Their arguments are checked before the key.
         b"bitcount" | b"bitpos" => ours.starts_with(b"-ERR"),
+        // These came with Redis 8.
+        b"delex" | b"digest" | b"increx" | b"msetex" => true,
+        b"set" => ["ifeq", "ifne", "ifdeq", "ifdne"]
+            .iter()
+            .any(|word| has_word(command, word)),
+        b"bitop" => ["diff", "diff1", "andor", "one"]
+            .iter()
+            .any(|word| has_word(command, word)),
+        b"zunion" | b"zinter" | b"zunionstore" | b"zinterstore" => has_word(command, "count"),
         b"lrem" => has_word(command, "-9223372036854775808"),
         b"hscan" | b"sscan" | b"zscan" => {
             has_word(command, "novalues")

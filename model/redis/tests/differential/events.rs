@@ -82,6 +82,14 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
         {
             break;
         }
+        if sets_several_with_expiry(command) {
+            // Redis 8.8 writes keys whose time is over. The two then differ in which keys are new.
+            if command.iter().any(|word| word == "1") {
+                break;
+            }
+            heard.sort();
+            noted.sort();
+        }
         let is_same = heard == noted
             || compares_times_from_now(command) && ours[..] != theirs[0][..]
             || !server::is_current() && sets_until_a_moment(command);
@@ -106,6 +114,11 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
 fn sets_until_a_moment(command: &Command) -> bool {
     let is_moment = |word: &Bytes| word.to_ascii_lowercase().ends_with(b"xat");
     command[0].eq_ignore_ascii_case(b"set") && command.iter().any(is_moment)
+}
+
+/// Whether it is an `MSETEX` with an expiry. Redis 8.8 emits `expire` before `set`. The model has the order of Valkey, and of `SET`.
+fn sets_several_with_expiry(command: &Command) -> bool {
+    command[0] == "MSETEX" && command.iter().any(|word| word == "EX" || word == "PXAT")
 }
 
 /// Whether `GT` or `LT` compares a time from now. If the key got the same time before, the outcome depends on whether

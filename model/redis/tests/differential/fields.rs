@@ -36,7 +36,7 @@ fn line(rng: &mut Rng) -> String {
     let (names, pairs) = (fields(rng, ""), fields(rng, " 1"));
     let condition = rng.pick(&["", "", "NX ", "XX ", "GT ", "LT "]);
     let exist = rng.pick(&["", "", "FNX ", "FXX "]);
-    match rng.below(24) {
+    match rng.below(27) {
         0..3 => format!("HSET {key} {field} 5 {} 6", rng.pick(FIELDS)),
         3..7 => format!("HPEXPIREAT {key} {moment} {condition}{names}"),
         7 => format!("HEXPIREAT {key} 33177117421 {condition}{names}"),
@@ -54,6 +54,13 @@ fn line(rng: &mut Rng) -> String {
             rng.pick(&["HINCRBY", "HINCRBYFLOAT", "HSETNX"])
         ),
         21 => format!("HDEL {key} {field}"),
+        // Options behind the fields.
+        23 => format!(
+            "HPEXPIREAT {key} 33177117421000 {names} {}",
+            rng.pick(&["NX", "XX", "GT"])
+        ),
+        24 => format!("HSETEX {key} {pairs} {exist}PXAT 33177117420000"),
+        25 => format!("HGETEX {key} {names} {}", rng.pick(&["PERSIST", "PXAT 1"])),
         22 => format!("HSCAN {key} 0 NOVALUES"),
         _ => rng
             .pick(&["COPY h g REPLACE", "RENAME g h", "SET string x", "HLEN h"])

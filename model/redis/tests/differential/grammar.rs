@@ -1,6 +1,8 @@
 //! Random commands that favour edge cases: numbers at and beyond their bounds, empty strings,
 //! missing and surplus arguments, options that contradict each other.
 
+#[path = "conditions.rs"]
+mod conditions;
 #[path = "geo.rs"]
 mod geo;
 
@@ -260,13 +262,13 @@ const BITS: Commands = &[
     ("BITCOUNT", "B"),
     ("BITCOUNT", "Bnn"),
     ("BITCOUNT", "Bnn5"),
-    ("BITCOUNT", "Bn"),
     ("BITPOS", "B1"),
     ("BITPOS", "B1n"),
     ("BITPOS", "B1nn"),
     ("BITPOS", "B1nn5"),
     ("BITPOS", "Bn"),
     ("BITOP", "6BBB*"),
+    ("BITOP", "6BBBB*"),
     ("BITFIELD", "B7"),
     ("BITFIELD", "B77*"),
     ("BITFIELD", "B777"),
@@ -539,6 +541,9 @@ pub fn command(rng: &mut Rng, seed: u64) -> Vec<Bytes> {
         1 => return geo::command(rng),
         n => FAMILIES[n - 2],
     };
+    if family == STRINGS && rng.one_in(4) {
+        return conditions::command(rng);
+    }
     let family = if rng.one_in(6) { KEYS } else { family };
     let (name, letters) = family[rng.below(family.len())];
     let mut words = vec![vary_case(rng, name)];
@@ -684,7 +689,9 @@ fn argument(rng: &mut Rng, kind: char, words: &mut Vec<Bytes>) {
         '5' => option(rng, &["BIT", "BYTE", "BIT", "BYTE", "FOO"]),
         '6' => option(
             rng,
-            &["AND", "OR", "XOR", "NOT", "AND", "OR", "XOR", "NOT", "FOO"],
+            &[
+                "AND", "OR", "XOR", "NOT", "DIFF", "DIFF1", "ANDOR", "ONE", "FOO",
+            ],
         ),
         '7' => {
             field(rng, words);
@@ -780,7 +787,7 @@ fn argument(rng: &mut Rng, kind: char, words: &mut Vec<Bytes>) {
         'g' if words[0].starts_with(b"Z") || words[0].starts_with(b"z") => match rng.below(4) {
             0 => {
                 words.push(option(rng, &["AGGREGATE"]));
-                option(rng, &["SUM", "MIN", "MAX", "FOO"])
+                option(rng, &["SUM", "MIN", "MAX", "COUNT", "FOO"])
             }
             1 => option(rng, &["WITHSCORES"]),
             2 => {

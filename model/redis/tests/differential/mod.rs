@@ -11,9 +11,8 @@
 //! The reference is Redis 8.8. With Debian's 7.0, streams and fields that expire are not compared, and a sequence ends at
 //! a command that Redis has mended since ([`is_mended`]).
 //!
-//! The model says that it is Redis 7.4, and has the mends of later versions. It leaves out what is new in Redis 8:
-//! - The fields of `XINFO STREAM` about idempotent producers and `XNACK`.
-//! - Options behind the fields of `HEXPIRE` and its kin, and the errors of that grammar.
+//! The model says that it is Redis 7.4, and has the mends of later versions. It differs from Redis 8 in these:
+//! - The errors for misplaced options of `HEXPIRE` and its kin.
 //! - Other notations: of coordinates, and of an unknown command without arguments.
 //! - `SORT` refuses an empty text as a number, and one with spaces or a zero byte ([`is_stale_error`]).
 //!
@@ -57,6 +56,7 @@ mod floats;
 mod grammar;
 mod long;
 mod option_words;
+mod replica;
 mod reply;
 #[allow(dead_code, reason = "the router's test uses more of it")]
 mod server;
@@ -88,6 +88,7 @@ const LONG_SEQUENCES: u64 = 500;
 const FLOAT_SEQUENCES: u64 = 500;
 const FIELD_SEQUENCES: u64 = 500;
 const DUMP_SEQUENCES: u64 = 500;
+const REPLICA_SEQUENCES: u64 = 1000;
 
 struct Setting {
     protocol: Protocol,
@@ -114,6 +115,8 @@ struct Model {
     db: u8,
     /// Whether collections may have their elements in another order than in Redis.
     is_unordered: bool,
+    /// Whether it has only followed the server's replication stream.
+    is_replica: bool,
     /// The classes of events that are noted, and the notes of the last command.
     subscriptions: u32,
     notes: Vec<u8>,
@@ -127,6 +130,7 @@ impl Model {
             protocol: setting.protocol,
             db: setting.db,
             is_unordered: false,
+            is_replica: false,
             subscriptions: 0,
             notes: Vec::new(),
         }
@@ -297,7 +301,8 @@ fn compare_what_is_left(server: &mut Server, model: &mut Model, sorted: bool) ->
         let is_ordered = model.is_ordered(dump);
         let ours = model.run(dump);
         let same = same_reply(dump, &ours, &theirs) && (!is_ordered || same_order(&ours, &theirs))
-            || sorted && same_but_for_zeros(dump, &ours, &theirs);
+            || sorted && same_but_for_zeros(dump, &ours, &theirs)
+            || model.is_replica && replica::same_as_replicated(&ours, &theirs);
         (!same).then(|| format!("{}: ours {ours:?}, theirs {theirs:?}", show(dump)))
     })
 }
@@ -349,6 +354,11 @@ fn sums_of_fractions_answer_as_in_redis() {
 #[test]
 fn values_are_exchanged_with_redis() {
     run_all(DUMP_SEQUENCES, dumps::run);
+}
+
+#[test]
+fn the_replication_stream_of_redis_makes_the_same_data() {
+    run_all_if_current(REPLICA_SEQUENCES, replica::run);
 }
 
 #[test]

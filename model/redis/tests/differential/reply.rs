@@ -112,6 +112,7 @@ impl Tree {
     }
 
     /// Removes the fields with these names, and their values.
+    #[allow(dead_code)] // The router's comparison has no use for it.
     pub fn without_fields(self, names: &[&str]) -> Tree {
         let Tree::Node(kind, elements) = self else {
             return self;

@@ -1,7 +1,7 @@
 //! A private `redis-server`, on a Unix socket in a directory of its own.
 
 use bytes::Bytes;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -33,6 +33,7 @@ pub struct Server {
     directory: PathBuf,
     stream: BufReader<UnixStream>,
     other: BufReader<UnixStream>,
+    replica: Option<BufReader<UnixStream>>,
 }
 
 impl Server {
@@ -47,6 +48,7 @@ impl Server {
         let socket = directory.join("s");
         let mut process = Command::new("redis-server")
             .args(["--port", "0", "--save", "", "--appendonly", "no"])
+            .args(["--repl-diskless-sync", "no"])
             .arg("--unixsocket")
             .arg(&socket)
             .arg("--dir")
@@ -65,6 +67,7 @@ impl Server {
                         directory,
                         stream: BufReader::new(stream),
                         other: BufReader::new(other),
+                        replica: None,
                     });
                 }
                 Err(error) if Instant::now() > deadline => {
@@ -87,6 +90,26 @@ impl Server {
         let mut reply = Vec::new();
         read_reply(&mut self.stream, &mut reply);
         reply.into()
+    }
+
+    /// Connects as a replica, unless that was done before. The snapshot is skipped.
+    pub fn attach_replica(&mut self) {
+        if self.replica.is_some() {
+            return;
+        }
+        let mut stream = BufReader::new(UnixStream::connect(self.directory.join("s")).unwrap());
+        stream.get_mut().write_all(b"PSYNC ? -1\r\n").unwrap();
+        let mut lines = (&mut stream).lines().map(Result::unwrap);
+        let length = lines.find_map(|line| line.strip_prefix('$')?.parse().ok());
+        stream.read_exact(&mut vec![0; length.unwrap()]).unwrap();
+        self.replica = Some(stream);
+    }
+
+    /// Reads the next command of the replication stream.
+    pub fn read_replicated(&mut self) -> Bytes {
+        let mut command = Vec::new();
+        read_reply(self.replica.as_mut().expect("it is attached"), &mut command);
+        command.into()
     }
 
     /// Empties the server, and sets the protocol version and the database.

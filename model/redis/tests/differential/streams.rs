@@ -150,7 +150,9 @@ fn read_group(rng: &mut Rng, step: usize) -> String {
 fn claim(rng: &mut Rng, step: usize) -> String {
     let mut line = format!("XCLAIM {} {} {} ", key(rng), group(rng), consumer(rng));
     line += rng.pick(&["0 ", "0 ", "1000000 ", "-1 ", "x "]);
-    line += &ids(rng, step);
+    let ids = ids(rng, step);
+    let is_one = !ids.contains(' ');
+    line += &ids;
     for _ in 0..rng.below(3) {
         line += rng.pick(&[
             " JUSTID",
@@ -159,14 +161,19 @@ fn claim(rng: &mut Rng, step: usize) -> String {
             " RETRYCOUNT 5",
             " RETRYCOUNT -1",
             " IDLE 5000000",
-            " TIME 5",
+            " TIME OLD",
             " TIME x",
             " LASTID 7",
             " FOO",
             " IDLE",
         ]);
     }
-    line
+    // Redis orders entries of the same millisecond by their deliveries, the model by their ids. So no two get the same old time.
+    if is_one {
+        line.replace("OLD", &(step + 1).to_string())
+    } else {
+        line.replace("TIME OLD", "IDLE 7000000")
+    }
 }
 
 fn manage(rng: &mut Rng, step: usize) -> String {
@@ -213,8 +220,66 @@ fn remove(rng: &mut Rng, step: usize) -> String {
     format!("{command}{refs} IDS {count} {ids}")
 }
 
+fn release(rng: &mut Rng, step: usize) -> String {
+    let mode = rng.pick(&["SILENT", "FAIL", "FAIL", "FATAL", "FOO"]);
+    let options = rng.pick(&[
+        "",
+        "",
+        " FORCE",
+        " FORCE",
+        " RETRYCOUNT 4",
+        " RETRYCOUNT -1",
+        " FOO",
+    ]);
+    let ids = ids(rng, step);
+    let count = ids.split(' ').count() + usize::from(rng.one_in(20));
+    format!(
+        "XNACK {} {} {mode} IDS {count} {ids}{options}",
+        key(rng),
+        group(rng)
+    )
+}
+
+/// Only released entries, and those with an old `TIME`, have been idle for so long.
+fn read_released(rng: &mut Rng) -> String {
+    let idle = rng.pick(&["1000000000", "1000000000", "99999999999999", "-1", "x"]);
+    let options = rng.pick(&["", " COUNT 1", " COUNT 2", " NOACK"]);
+    let (group, consumer) = (group(rng), consumer(rng));
+    format!("XREADGROUP GROUP {group} {consumer} CLAIM {idle}{options} STREAMS s >")
+}
+
+/// A command on a stream whose ids lie far ahead. So both servers choose the same ids, and no idempotent id expires.
+fn produce(rng: &mut Rng) -> String {
+    const AHEAD: &str = "99999999999999";
+    let (producer, id) = (
+        rng.pick(&["p", "p", "p", "q", ""]),
+        rng.pick(&["i", "j", "k", "1", ""]),
+    );
+    let fields = rng.pick(&["f v", "f v g w", "g w f v", "f v f v", "fv "]);
+    let trim = rng.pick(&["", "", "", "MAXLEN 0 ", "MAXLEN ~ 0 LIMIT 500 "]);
+    match rng.below(16) {
+        0..3 => format!("XADD ahead {AHEAD}-* f v"),
+        3..7 => format!("XADD ahead NOMKSTREAM IDMP {producer} {id} {trim}* {fields}"),
+        7..10 => format!("XADD ahead NOMKSTREAM IDMPAUTO {producer} {trim}* {fields}"),
+        10 => format!(
+            "XADD ahead IDMP p i {}",
+            rng.pick(&["1 f v", "IDMPAUTO p * f v"])
+        ),
+        11 | 12 => format!("XIDMPRECORD ahead {producer} {id} {AHEAD}-{}", rng.below(4)),
+        13 => {
+            let name = rng.pick(&["IDMP-MAXSIZE", "IDMP-MAXSIZE", "IDMP-DURATION", "FOO"]);
+            format!(
+                "XCFGSET ahead {name} {}",
+                rng.pick(&["1", "2", "100", "0", "x"])
+            )
+        }
+        14 => "COPY ahead copy REPLACE".to_owned(),
+        _ => "XINFO STREAM ahead".to_owned(),
+    }
+}
+
 fn line(rng: &mut Rng, step: usize) -> String {
-    match rng.below(106) {
+    match rng.below(136) {
         0..28 => add(rng, step),
         28..33 => format!(
             "XRANGE {} {} {}{}",
@@ -307,7 +372,10 @@ fn line(rng: &mut Rng, step: usize) -> String {
         97 => "RENAME s t".to_owned(),
         98 => "SET string x".to_owned(),
         99 => format!("DEL {}", key(rng)),
-        _ => remove(rng, step),
+        100..106 => remove(rng, step),
+        106..114 => release(rng, step),
+        114..118 => read_released(rng),
+        _ => produce(rng),
     }
 }
 

@@ -25,6 +25,9 @@ const NAMES: &[&str] = &["a", "ab", "b", "c", "a*", "other", "1"];
 const OPTIONS: &[&str] = &[
     "set _ v get",
     "set _ get",
+    "set _ v ifeq v",
+    "delex _ ifne v",
+    "msetex 2 _ v _ v keepttl",
     "set _ v ex 1 GET",
     "bitfield _ get u8 0",
     "bitfield _ set u8 0 1",

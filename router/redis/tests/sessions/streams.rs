@@ -123,3 +123,18 @@ fn streams_are_read_across_ranges() {
         assert_eq!(reply, expected, "{command}");
     }
 }
+
+#[test]
+fn a_consumer_that_waits_claims_entries_without_a_new_one() {
+    let mut world = World::new(53, 3, Faults::default());
+    write(&mut world, "XADD a 1 f v");
+    write(&mut world, "XGROUP CREATE a g 0");
+    write(&mut world, "XREADGROUP GROUP g other STREAMS a >");
+    world.send("XREADGROUP GROUP g me BLOCK 0 CLAIM 10000000 STREAMS a >");
+    (0..50).for_each(|_| world.step());
+    assert_eq!(world.replies(), Vec::<Bytes>::new());
+    write(&mut world, "XNACK a g FAIL IDS 1 1");
+    world.settle();
+    let reply = text(&world.replies()[0]).replace("\r\n", " ");
+    assert!(reply.starts_with("*1 *2 $1 a *1 *4 $3 1-0 "), "{reply}");
+}

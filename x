@@ -7,8 +7,8 @@
 #   ./x test --long       the tests that are too slow for every change: hours
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, store, pd, net, router, router-redis,
-#                         router-dynamo, backup, bench, sim, protocol, tidy, rangekv (unit tests of the binary), fuzz
-#                         or process (clusters, containers, the package)
+#                         router-dynamo, backup, transfer, bench, sim, protocol, tidy, rangekv (unit tests of the
+#                         binary), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
 #   ./x check [--quick]   format, clippy, ./x test, docs. Changes no file
@@ -66,6 +66,7 @@ missing_for_processes() {
     compgen -G '/usr/lib/*/libeatmydata.so' >/dev/null || echo eatmydata
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
     have gdb || echo gdb
+    [ -x /usr/bin/openssl ] || echo openssl
     ! have docker || have docker-compose || echo docker-compose
     have dpkg-shlibdeps || echo dpkg-dev
     have systemd-analyze || echo systemd
@@ -94,6 +95,8 @@ setup_for_processes() {
     conda_program actionlint actionlint
     conda_program vault vault=2.0
     conda_program seaweedfs seaweedfs=4
+    # The sources of imports. Their tests skip without them.
+    conda_install redis-6.2 redis-server=6.2 && conda_install redis-7.4 redis-server=7.4 && conda_install valkey-9 valkey-server=9.1 || true
 }
 
 # Sets ROCKSDB_LIB_DIR, so that tests, demo and release share one RocksDB. store/build.rs checks its version.
@@ -218,7 +221,7 @@ part_flags() {
     case $1 in
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
-        proto | model | model-dynamo | net | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        proto | model | model-dynamo | net | transfer | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
         model-redis | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;

@@ -43,6 +43,8 @@ fn main() -> ExitCode {
         Command::Ctl(args) => ctl::ctl(&args),
         Command::Backup(args) => backup::backup(&args),
         Command::Restore(args) => backup::restore(&args),
+        Command::Import(args) => backup::transfer::import(&args),
+        Command::Export(args) => backup::transfer::export(&args),
         Command::Probe(args) => ctl::probe(&args),
         Command::Bench(args) => rangekv_bench::main(&args, |figures| output::print(figures)),
         Command::Completions { shell } => exit_code(output::print(cli::completions(shell))),

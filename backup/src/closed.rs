@@ -1,10 +1,10 @@
-//! The parts of the keyspace that restores have closed to clients.
+//! The parts of the keyspace that restores and imports have closed to clients.
 //!
 //! Each restore has a record among the cluster's credentials, of which every node keeps a copy on its disk. A store's leaders
 //! heed that copy: they refuse clients' commands inside a closed scope (closed-while-loading), and loads outside it
 //! (load-stays-inside). So a door that has not heard of a restore does no harm.
 
-use crate::pb::{Restore, Scope, SetRestore};
+use crate::pb::{Cutover, Restore, Scope, SetRestore};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
@@ -15,7 +15,7 @@ use rangekv_model_redis::closed::{self as redis, ALL_DATABASES};
 use rangekv_model_redis::layout::keys::{self, DATABASES, FUNCTIONS, SLOTS};
 use rangekv_model_redis::RedisModel;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 
 /// The records of the credentials, by name.
@@ -52,7 +52,7 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
     // The second one is a repetition.
     if ![set.expected, owner(&set.restore)].contains(&owner(&present)) {
         return Err(format!(
-            "another process has taken over the restore of the {}",
+            "another process has taken over the loading of the {}",
             set.name
         ));
     }
@@ -60,10 +60,19 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         records.remove(&name);
         return Ok(());
     };
-    let mut others = all.keys();
-    if let Some(other) = others.find(|other| [*other, &set.name].iter().any(|it| *it == CLUSTER)) {
-        return Err(format!("a restore of the {other} is under way"));
+    let databases = |it: &Restore| it.scope.as_ref().map_or(0, |scope| scope.databases);
+    let overlaps = |(name, other): &(&String, &Restore)| {
+        [*name, &set.name].iter().any(|it| *it == CLUSTER)
+            || databases(other) & databases(&restore) != 0
+    };
+    match all.iter().find(overlaps) {
+        Some((_, other)) if other.import.is_some() => {
+            return Err(format!("an import from {} is under way", other.what))
+        }
+        Some((name, _)) => return Err(format!("a restore of the {name} is under way")),
+        None => {}
     }
+    restore.cutover = present.as_ref().and_then(|it| it.cutover.clone());
     // These are never taken back, not even by a process that has read the record before they were set.
     restore.is_promoted |= present.as_ref().is_some_and(|it| it.is_promoted);
     restore.is_loaded |= present.is_some_and(|it| it.is_loaded);
@@ -81,13 +90,29 @@ pub fn promote(records: &mut Records) -> bool {
     })
 }
 
+/// Asks an import to cut over. Nothing happens if it has ended.
+pub fn cut_over(records: &mut Records, cutover: &Cutover) {
+    let record = restores(records).remove(&cutover.name);
+    if let Some(mut record) = record.filter(|it| it.import.is_some()) {
+        record.cutover = Some(cutover.clone());
+        records.insert(
+            format!("{PREFIX}{}", cutover.name),
+            record.encode_to_vec().into(),
+        );
+    }
+}
+
 /// The scope of all data of clients: Redis's keys and functions, DynamoDB's items, indexes and tokens.
 pub fn whole_cluster() -> Scope {
     Scope {
         is_cluster: true,
         databases: ALL_DATABASES,
-        tables: Vec::new(),
+        ..Scope::default()
     }
+}
+
+fn has_functions(scope: &Scope) -> bool {
+    scope.is_cluster || scope.functions
 }
 
 /// Whether `scope` has the record at `key`.
@@ -95,7 +120,7 @@ pub fn contains(scope: &Scope, key: &[u8]) -> bool {
     match (keys::slot_and_database(key), items::table_of(key)) {
         (Some((_, db)), _) => scope.databases & 1 << db != 0,
         (_, Some(table)) => scope.is_cluster || scope.tables.contains(&table),
-        _ => scope.is_cluster && key == FUNCTIONS,
+        _ => has_functions(scope) && key == FUNCTIONS,
     }
 }
 
@@ -106,8 +131,12 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
         let databases = (0..DATABASES).filter(|db| scope.databases & 1 << db != 0);
         databases.map(move |db| keys::database_start(slot, db))
     });
-    let rest = [FUNCTIONS, &[TABLE_TAG]].map(Bytes::from_static);
-    let rest = rest.into_iter().filter(|_| scope.is_cluster);
+    let functions = has_functions(scope).then_some(FUNCTIONS);
+    let all_tables = scope.is_cluster.then_some(&[TABLE_TAG][..]);
+    let rest = functions
+        .into_iter()
+        .chain(all_tables)
+        .map(Bytes::from_static);
     let tables = scope.tables.iter().map(|id| items::table_start(*id));
     databases
         .chain(rest)
@@ -120,6 +149,7 @@ pub fn next_part(scope: &Scope, key: &[u8]) -> Option<Bytes> {
 pub struct Closed {
     /// The bits of [`rangekv_model_redis::closed`].
     redis: AtomicU32,
+    cluster: AtomicBool,
     /// By name. Written a few times a minute during a restore, and read by loads.
     restores: RwLock<BTreeMap<String, Restore>>,
 }
@@ -131,7 +161,7 @@ impl Closed {
         *known = restores(records);
         let bits = |scope: &Scope| {
             scope.databases
-                | if scope.is_cluster {
+                | if has_functions(scope) {
                     redis::FUNCTIONS
                 } else {
                     0
@@ -140,6 +170,8 @@ impl Closed {
         let scopes = known.values().filter_map(|restore| restore.scope.as_ref());
         let closed = scopes.fold(0, |all, scope| all | bits(scope));
         self.redis.store(closed, Ordering::SeqCst);
+        self.cluster
+            .store(known.contains_key(CLUSTER), Ordering::SeqCst);
     }
 
     /// The restores that are heeded, by name.
@@ -154,7 +186,12 @@ impl Closed {
 
     /// Whether the whole cluster is closed.
     pub fn has_cluster(&self) -> bool {
-        self.redis() & redis::FUNCTIONS != 0
+        self.cluster.load(Ordering::Relaxed)
+    }
+
+    /// Whether all Redis databases are closed.
+    pub fn has_all_databases(&self) -> bool {
+        self.redis() & ALL_DATABASES == ALL_DATABASES
     }
 
     /// What this owner may load.

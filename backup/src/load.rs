@@ -1,4 +1,4 @@
-//! The commands of a restore, as a data model: a leader evaluates them like any other, and its log carries their writes.
+//! The commands of a restore or an import, as a data model: a leader evaluates them like any other, and its log carries their writes.
 //!
 //! Invariants:
 //! - loads-use-the-log: no file is ingested, so the next backup has what a restore has written.
@@ -64,7 +64,7 @@ impl LoadModel {
             return Err("the load begins outside this range".into());
         }
         let closed = self.0.scope_of(load.owner).unwrap_or_default();
-        let mut loaded = Loaded::default();
+        let (mut loaded, mut records) = (Loaded::default(), Vec::new());
         loaded.end = match load.kind.ok_or("a load of a newer version")? {
             Kind::Put(records) => {
                 let is_here = |key: &Bytes| span.start <= *key && *key < span.end;
@@ -80,15 +80,29 @@ impl LoadModel {
                 let mut found = Vec::new();
                 let end = scan(txn, &scope, span, &mut |key, _| {
                     found.push(Bytes::copy_from_slice(key));
-                    None
+                    (0, None)
                 });
                 found.into_iter().for_each(|key| txn.delete(key));
                 end
             }
             Kind::Count(scope) => scan(txn, &scope, span, &mut |key, record| {
-                count(&mut loaded, key, record, context.now_ms)
+                (0, count(&mut loaded, key, record, context.now_ms))
             }),
+            Kind::Read(scope) => scan(txn, &scope, span, &mut |key, record| {
+                writes::put(&mut records, key, Some(record));
+                (record.len(), None)
+            }),
+            Kind::Get(keys) => {
+                let decoded = writes::decode(keys, |(key, _)| match key {
+                    _ if key < span.start || key >= span.end => {}
+                    _ if records.len() >= BYTES_MAX => span.end = key,
+                    _ => writes::put(&mut records, &key, txn.get(&key).as_deref()),
+                });
+                decoded.ok_or("the keys of a load are cut short")?;
+                span.end
+            }
         };
+        loaded.records = records.into();
         // load-stays-inside
         if !txn.written().all(|key| closed::contains(&closed, key)) {
             return Err("this store does not know that the restore has closed these keys".into());
@@ -111,8 +125,8 @@ fn count(loaded: &mut Loaded, key: &[u8], record: &[u8], now_ms: u64) -> Option<
     keys::next_user_key_prefix(key).filter(|_| !is_own)
 }
 
-/// Is given a record. It may name a later key at which to go on.
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<Bytes>;
+/// Is given a record. It returns the bytes that it keeps of the value, and may name a later key at which to go on.
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> (usize, Option<Bytes>);
 
 /// Visits the first records of `scope` in `span`. Returns the key up to which that is done.
 fn scan(view: &dyn View, scope: &Scope, Span { mut start, end }: Span, visit: Visit<'_>) -> Bytes {
@@ -124,11 +138,13 @@ fn scan(view: &dyn View, scope: &Scope, Span { mut start, end }: Span, visit: Vi
             next = if is_full(records, bytes) {
                 Some(Bytes::copy_from_slice(key))
             } else if closed::contains(scope, key) {
-                visit(key, record)
+                let (kept, next) = visit(key, record);
+                bytes += kept;
+                next
             } else {
                 Some(closed::next_part(scope, key).unwrap_or_else(|| end.clone()))
             };
-            // Long values only take time: the command writes none of them.
+            // Long values take time even if they are not kept.
             (records, bytes) = (records + 1, bytes + key.len() + record.len() / 16);
             match next {
                 Some(_) => ControlFlow::Break(()),

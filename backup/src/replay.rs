@@ -12,6 +12,7 @@ use crate::Error;
 use bytes::Bytes;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use rangekv_model_dynamo::keys as items;
+use rangekv_model_redis::closed::ALL_DATABASES;
 use rangekv_model_redis::layout::keys;
 
 /// Changes end with the object that exceeds so many bytes of batches.
@@ -25,6 +26,8 @@ const AHEAD: usize = 4;
 pub enum Mapping {
     /// All data of clients, under its own keys.
     Cluster,
+    /// All Redis databases, and the functions.
+    Redis,
     /// One Redis database, as another one.
     Database {
         /// Its number in the archive.
@@ -54,6 +57,7 @@ impl Mapping {
         let mut scope = Scope::default();
         match self {
             Mapping::Cluster => scope = closed::whole_cluster(),
+            Mapping::Redis => (scope.databases, scope.functions) = (ALL_DATABASES, true),
             Mapping::Database { to, .. } => scope.databases = 1 << to,
             Mapping::Tables(ids) => scope.tables.extend(ids.iter().map(|(_, to)| to)),
         }
@@ -62,11 +66,13 @@ impl Mapping {
     }
 
     /// The key of a record in the destination; `None` if it is left out.
-    fn key(&self, key: Bytes) -> Option<Bytes> {
+    pub fn key(&self, key: Bytes) -> Option<Bytes> {
         match self {
             // plans-are-made-anew: they lie where ranges began.
             _ if items::is_plan(&key) => None,
-            Mapping::Cluster => closed::contains(&closed::whole_cluster(), &key).then_some(key),
+            Mapping::Cluster | Mapping::Redis => {
+                closed::contains(&self.scope(), &key).then_some(key)
+            }
             Mapping::Database { from, to } => {
                 let (_, db) = keys::slot_and_database(&key)?;
                 (db == *from).then(|| replaced(&key, 3, &[*to]))
@@ -82,7 +88,7 @@ impl Mapping {
     /// Adds the spans of the destination whose records of the [scope](Self::scope) correspond to those of `cleared`.
     fn add_spans(&self, cleared: &Span, spans: &mut Spans) {
         match self {
-            Mapping::Cluster => spans.add(cleared.clone()),
+            Mapping::Cluster | Mapping::Redis => spans.add(cleared.clone()),
             Mapping::Database { from, to } => {
                 let bound = |key: &Bytes| {
                     let slot = keys::slot_at(key);

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::{self, Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
+use rangekv_backup::replay::Mapping;
 use rangekv_backup::spans::span;
 use rangekv_backup::writes;
 use rangekv_model::eval::{Context, Evaluator, Txn};
@@ -13,7 +14,7 @@ use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::sweep;
 use rangekv_model_redis::layout::keys::record_key;
 use rangekv_proto::backup::load::Kind;
-use rangekv_proto::backup::{Load, Loaded, Restore, Scope, SetRestore};
+use rangekv_proto::backup::{Cutover, Import, Load, Loaded, Restore, Scope, SetRestore};
 use rangekv_proto::ClusterVersion;
 use std::sync::Arc;
 
@@ -180,5 +181,84 @@ fn a_wait_is_judged_by_the_database_of_its_keys() {
         let wait = await_command(&"name".into(), 0, [record_key(db, b"queue")].into_iter());
         let reply = store.evaluate(&GuardedRedis(store.closed.clone()), wait);
         assert_eq!(reply.starts_with(b"-LOADING"), db == 0, "{reply:?}");
+    }
+}
+
+#[test]
+fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
+    let import = |name: &str, scope, expected| SetRestore {
+        name: name.into(),
+        expected,
+        restore: Some(Restore {
+            owner: 9,
+            scope: Some(scope),
+            what: "old".into(),
+            import: Some(Import::default()),
+            ..Restore::default()
+        }),
+    };
+    let (mut store, all) = (Store::default(), Mapping::Redis.scope());
+    store.hand_over(0, 1).unwrap();
+    let refusal = closed::set_restore(&mut store.credentials, &import("all", all.clone(), 0));
+    assert_eq!(
+        refusal.unwrap_err(),
+        "a restore of the database 0 is under way"
+    );
+    closed::set_restore(&mut store.credentials, &import("one", database(1), 0)).unwrap();
+    store.restored = 1;
+    assert_eq!(
+        store.hand_over(0, 2).unwrap_err(),
+        "an import from old is under way"
+    );
+
+    let mut records = closed::Records::new();
+    let request = Cutover {
+        name: "all".into(),
+        id: 5,
+        ..Cutover::default()
+    };
+    closed::cut_over(&mut records, &request);
+    assert!(records.is_empty());
+    closed::set_restore(&mut records, &import("all", all.clone(), 0)).unwrap();
+    closed::cut_over(&mut records, &request);
+    closed::set_restore(&mut records, &import("all", all, 9)).unwrap();
+    assert_eq!(closed::restores(&records)["all"].cutover, Some(request));
+    store.closed.follow(&records);
+    assert!(store.closed.has_all_databases() && !store.closed.has_cluster());
+}
+
+#[test]
+fn reads_of_large_records_end_early_and_go_on() {
+    let (mut store, value) = (Store::default(), Bytes::from(vec![7; 150 << 10]));
+    let keys =
+        [0, 1].map(|db| ["{a}1", "{a}2", "{a}3"].map(|name| record_key(db, name.as_bytes())));
+    store
+        .records
+        .extend(keys.concat().into_iter().map(|key| (key, value.clone())));
+    let mut listed = Vec::new();
+    keys[1]
+        .iter()
+        .for_each(|key| writes::put(&mut listed, key, None));
+    for kind in [Kind::Read(database(1)), Kind::Get(listed.into())] {
+        let (mut rest, mut pages) = (span(&b"\x20"[..], &b"\x21"[..]), Vec::new());
+        while rest.start < rest.end {
+            let load = Load {
+                owner: 0,
+                span: Some(rest.clone()),
+                kind: Some(kind.clone()),
+            };
+            let reply = store.evaluate(
+                &LoadModel(store.closed.clone()),
+                load.encode_to_vec().into(),
+            );
+            let (loaded, mut page) = (Loaded::decode(reply).unwrap(), Vec::new());
+            writes::decode(loaded.records, |(key, found)| {
+                page.extend((found.as_ref() == Some(&value)).then_some(key))
+            })
+            .unwrap();
+            pages.push(page);
+            rest.start = loaded.end;
+        }
+        assert_eq!(pages, [&keys[1][..2], &keys[1][2..]]);
     }
 }

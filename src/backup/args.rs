@@ -173,6 +173,30 @@ pub struct ContinuousArgs {
     /// Allow a backup without --backup-key under --secure.
     #[arg(long, requires = "backup_to", conflicts_with = "backup_key", help_heading = HEADING)]
     backup_unencrypted: bool,
+
+    /// Let DynamoDB's ImportTable and ExportTableToPointInTime use this S3 bucket, with the node's credentials. NAME=TARGET lets the
+    /// name stand for a directory, or for s3://BUCKET/PREFIX. May be repeated; give all nodes the same ones.
+    #[arg(long, value_name = "NAME[=TARGET]", env = "RANGEKV_DYNAMO_BUCKET", hide_env_values = true, value_delimiter = ',', value_parser = bucket, help_heading = HEADING)]
+    pub dynamo_bucket: Vec<(String, String)>,
+}
+
+/// Accepts the name of a bucket, with the target that it stands for.
+pub fn bucket(typed: &str) -> Result<(String, String), String> {
+    let (name, target) = typed
+        .split_once('=')
+        .map_or((typed, format!("s3://{typed}")), |(name, target)| {
+            (name, target.to_owned())
+        });
+    if name.is_empty()
+        || !name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    {
+        return Err("expected the name of a bucket, or NAME=TARGET".into());
+    }
+    target
+        .parse::<Location>()
+        .map(|_| (name.to_owned(), target))
 }
 
 /// Accepts a time with its unit. A bare 7 is not meant as seconds.

@@ -13,12 +13,13 @@ use futures::future::join_all;
 use rangekv_backup::archive::points::Contents;
 use rangekv_backup::archive::writer::GAP_MS;
 use rangekv_backup::archive::Archive;
-use rangekv_backup::outside::Source;
+use rangekv_backup::outside::{Progress, Source};
 use rangekv_backup::restore::{self, Part, Restored, Site, When};
 use rangekv_backup::tailer::{self, Settings, Tailer};
 use rangekv_backup::verify;
 use rangekv_backup::{time_text, Error};
-use rangekv_proto::backup::{answer, question, Describe, StoredPoints};
+use rangekv_proto::backup::{answer, question, Describe, Description, StoredPoints};
+use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
 use rangekv_router_dynamo::request::check_table_name;
 use rangekv_router_dynamo::table::layout;
@@ -37,7 +38,7 @@ const TRY_FOR: Duration = Duration::from_secs(30);
 const STORED_WITHIN_MS: u64 = 15_000;
 
 /// A result for people, and the same as JSON.
-type Report = (String, Json);
+pub(super) type Report = (String, Json);
 
 /// Runs `rangekv backup`.
 pub fn backup(args: &BackupArgs) -> ExitCode {
@@ -121,7 +122,11 @@ fn run(common: &CommonArgs, command: impl Future<Output = Result<Report, Error>>
     }
 }
 
-fn open(common: &CommonArgs, location: &Location, create: bool) -> Result<Archive, Error> {
+pub(super) fn open(
+    common: &CommonArgs,
+    location: &Location,
+    create: bool,
+) -> Result<Archive, Error> {
     let keys = target::keys(common.backup_key.as_deref()).map_err(Error::Refused)?;
     Ok(Archive::new(
         Rc::new(location.open(create).map_err(Error::Refused)?),
@@ -129,7 +134,7 @@ fn open(common: &CommonArgs, location: &Location, create: bool) -> Result<Archiv
     ))
 }
 
-fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
+pub(super) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
     let login = cluster
         .login
         .read()
@@ -141,6 +146,48 @@ fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
     ))
 }
 
+/// Asks all stores of a cluster.
+async fn ask_all(
+    remote: &Remote,
+    description: &Description,
+    question: question::Kind,
+) -> Vec<Result<answer::Kind, String>> {
+    let ask = |store: &StoreAddress| remote.ask(StoreId(store.store), question.clone());
+    join_all(description.stores.iter().map(ask)).await
+}
+
+/// Reads the whole cluster into `archive`, up to a restore point. `progress` hears the bytes that are read, and about how many there are.
+pub(super) async fn back_up(
+    remote: Rc<Remote>,
+    archive: Rc<Archive>,
+    progress: Progress<'_>,
+) -> Result<Tailer, Error> {
+    let description = tailer::describe(&*remote).await?;
+    let led_bytes = |answer| match answer {
+        Ok(answer::Kind::Description(description)) => description.led_bytes,
+        _ => 0,
+    };
+    let answers = ask_all(&remote, &description, question::Kind::Describe(Describe {})).await;
+    let total = answers.into_iter().map(led_bytes).sum();
+    let settings = Settings::single(format!(
+        "`rangekv backup create` (process {})",
+        std::process::id()
+    ));
+    let mut tailer = Tailer::open(remote, archive, Rc::new(Process), settings).await?;
+    let mut worked = Instant::now();
+    loop {
+        match tailer.step(true).await {
+            Ok(true) => return Ok(tailer),
+            Ok(false) => worked = Instant::now(),
+            Err(error) if error.is_passing() && worked.elapsed() < TRY_FOR => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            Err(error) => return Err(error),
+        }
+        progress(tailer.figures().disk_bytes, total);
+    }
+}
+
 async fn create(
     common: &CommonArgs,
     to: &Location,
@@ -148,47 +195,14 @@ async fn create(
 ) -> Result<Report, Error> {
     let (remote, began) = (Rc::new(connect(cluster)?), Instant::now());
     let description = tailer::describe(&*remote).await?;
-    let stores: Vec<StoreId> = description
-        .stores
-        .iter()
-        .map(|it| StoreId(it.store))
-        .collect();
-    let ask_all = |question: question::Kind| {
-        join_all(
-            stores
-                .iter()
-                .map(|store| remote.ask(*store, question.clone())),
-        )
-    };
-    let led_bytes = |answer| match answer {
-        Ok(answer::Kind::Description(description)) => description.led_bytes,
-        _ => 0,
-    };
-    let total = ask_all(question::Kind::Describe(Describe {}))
-        .await
-        .into_iter()
-        .map(led_bytes)
-        .sum();
-
-    let archive = Rc::new(open(common, to, true)?);
-    let settings = Settings::single(format!(
-        "`rangekv backup create` (process {})",
-        std::process::id()
-    ));
-    let mut tailer =
-        Tailer::open(remote.clone(), archive.clone(), Rc::new(Process), settings).await?;
-    let (display, mut worked) = (Display::new("backing up", common.json), Instant::now());
-    loop {
-        match tailer.step(true).await {
-            Ok(true) => break,
-            Ok(false) => worked = Instant::now(),
-            Err(error) if error.is_passing() && worked.elapsed() < TRY_FOR => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            Err(error) => return Err(error),
-        }
-        display.set(tailer.figures().disk_bytes, total);
-    }
+    let (archive, display) = (
+        Rc::new(open(common, to, true)?),
+        Display::new("backing up", common.json),
+    );
+    let tailer = back_up(remote.clone(), archive.clone(), &|done, total| {
+        display.set(done, total)
+    })
+    .await?;
 
     let (windows, time) = (tailer.stored(), time_text(tailer.newest_ms()));
     let (oldest, newest) = windows
@@ -200,7 +214,11 @@ async fn create(
         oldest_ms: oldest.first_ms,
         newest_ms: newest.last_ms,
     });
-    if let Some(Err(why)) = ask_all(note).await.into_iter().min_by_key(Result::is_err) {
+    if let Some(Err(why)) = ask_all(&remote, &description, note)
+        .await
+        .into_iter()
+        .min_by_key(Result::is_err)
+    {
         display.warn(&format!(
             "the backup is complete, but `rangekv ctl status` does not show it: {why}"
         ));
@@ -342,7 +360,7 @@ async fn verify(
 }
 
 /// Waits for a continuous backup that has yet to store the points up to `at_ms`.
-async fn await_point(archive: &Archive, at_ms: u64, display: &Display) {
+pub(super) async fn await_point(archive: &Archive, at_ms: u64, display: &Display) {
     if at_ms > clock::wall_ms() + STORED_WITHIN_MS {
         return display.warn(&format!("{} lies in the future", time_text(at_ms)));
     }

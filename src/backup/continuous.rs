@@ -50,9 +50,10 @@ const ENDED_PAUSE: Duration = Duration::from_secs(5);
 pub struct Continuous {
     pub(super) location: Location,
     keys: Keys,
-    keep: Duration,
     /// This node has the lease.
     pub(super) is_chosen: AtomicBool,
+    /// As they were typed.
+    pub(super) options: BackupOptions,
     /// Why a job for a table has failed; empty = none has.
     pub(super) job_trouble: Mutex<String>,
 }
@@ -63,7 +64,7 @@ impl Continuous {
         Ok(Arc::new(Continuous {
             location: options.target.parse().map_err(anyhow::Error::msg)?,
             keys: target::keys(options.key_file.as_deref()).map_err(anyhow::Error::msg)?,
-            keep: options.keep,
+            options: options.clone(),
             is_chosen: AtomicBool::new(false),
             job_trouble: Mutex::default(),
         }))
@@ -196,7 +197,7 @@ impl Continuous {
         next: &RefCell<ContinuousBackup>,
         requested: &Cell<u64>,
     ) -> Result<std::convert::Infallible, Error> {
-        let keep_ms = u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX);
+        let keep_ms = u64::try_from(self.options.keep.as_millis()).unwrap_or(u64::MAX);
         let settings = Settings::continuous(format!("store {}", node.identity.name), keep_ms);
         let hint = next.borrow().last_object.saturating_sub(1);
         let mut tailer = Tailer::open(

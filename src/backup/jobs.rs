@@ -92,7 +92,7 @@ async fn find(node: &Running) -> Result<Vec<Job>, DoorError> {
         let restore = table
             .restore
             .clone()
-            .filter(|it| it.in_progress && it.is_job && !table.deleting)?;
+            .filter(|it| it.in_progress && it.is_job && it.import.is_empty() && !table.deleting)?;
         Some(Job::Restore(table, restore))
     };
     // Copies first: a restore may need one.

@@ -4,12 +4,14 @@ use crate::ctl::table::{bytes, duration};
 use indicatif::{ProgressBar, ProgressStyle};
 use rangekv_backup::restore::Observer;
 use rangekv_backup::{time_text, Error};
+use rangekv_transfer::Unit;
 use serde_json::{json, Value as Json};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-const TEMPLATE: &str =
+const BYTES_TEMPLATE: &str =
     "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left";
+const KEYS_TEMPLATE: &str = "{msg} {wide_bar} {human_pos} of {human_len}, {eta} left";
 
 /// Without a terminal, a line is written this often.
 const LINE_EVERY: Duration = Duration::from_secs(5);
@@ -17,7 +19,8 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 /// See the module's documentation. The bar goes when this is dropped.
 pub struct Display {
     bar: ProgressBar,
-    doing: &'static str,
+    pub doing: &'static str,
+    unit: Unit,
     /// Lines are JSON.
     json: bool,
     /// When the last line was written.
@@ -25,16 +28,26 @@ pub struct Display {
 }
 
 impl Display {
+    /// For work that is counted in bytes.
     pub fn new(doing: &'static str, json: bool) -> Display {
+        Display::counting(doing, Unit::Bytes, json)
+    }
+
+    pub fn counting(doing: &'static str, unit: Unit, json: bool) -> Display {
         let bar = if json {
             ProgressBar::hidden()
         } else {
             ProgressBar::no_length()
         };
-        bar.set_style(ProgressStyle::with_template(TEMPLATE).expect("our own template"));
+        let template = match unit {
+            Unit::Bytes => BYTES_TEMPLATE,
+            Unit::Keys => KEYS_TEMPLATE,
+        };
+        bar.set_style(ProgressStyle::with_template(template).expect("our own template"));
         Display {
             bar: bar.with_message(doing),
             doing,
+            unit,
             json,
             shown: Cell::new(Instant::now()),
         }
@@ -55,7 +68,7 @@ impl Display {
         );
     }
 
-    /// So many bytes are done, of about `total`.
+    /// So much is done, of about `total`.
     pub fn set(&self, done: u64, total: u64) {
         let (is_first, total) = (self.bar.length().is_none(), total.max(done));
         self.bar.set_length(total);
@@ -71,9 +84,16 @@ impl Display {
                 self.bar.per_sec() as u64,
                 self.bar.eta().as_millis() as u64,
             );
+            let (unit, shown): (_, fn(u64) -> String) = match self.unit {
+                Unit::Bytes => ("bytes", bytes),
+                Unit::Keys => ("keys", |count| count.to_string()),
+            };
             self.say(
-                &format!("{doing}: {} of {}, {}/s, {} left", bytes(done), bytes(total), bytes(rate), duration(left_ms)),
-                &json!({ "doing": doing, "done_bytes": done, "total_bytes": total, "bytes_per_second": rate, "left_ms": left_ms }),
+                &format!("{doing}: {} of {}, {}/s, {} left", shown(done), shown(total), shown(rate), duration(left_ms)),
+                &json!({
+                    "doing": doing, format!("done_{unit}"): done, format!("total_{unit}"): total, format!("{unit}_per_second"): rate,
+                    "left_ms": left_ms,
+                }),
             );
         }
     }

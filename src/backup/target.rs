@@ -10,6 +10,7 @@ use object_store::path::Path as Name;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use rangekv_backup::archive::Keys;
 use rangekv_backup::outside::{Call, Target};
+use rangekv_transfer::export::Bucket;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -91,6 +92,16 @@ impl Location {
 
     /// Opens the target. With `create`, a missing directory is made. The error names the place.
     pub fn open(&self, create: bool) -> Result<Objects, String> {
+        let Bucket { store, root } = self.bucket(create)?;
+        Ok(Objects {
+            store,
+            prefix: root,
+            name: self.to_string(),
+        })
+    }
+
+    /// As [`open`](Self::open), for the files of tables.
+    pub fn bucket(&self, create: bool) -> Result<Bucket, String> {
         let opened = match self {
             Location::Directory(path) => directory(path, create),
             Location::S3 {
@@ -99,13 +110,8 @@ impl Location {
                 settings,
             } => s3(bucket, settings).map(|store| (store, prefix.clone())),
         };
-        let (store, prefix) = opened.map_err(|error| format!("{self}: {}", with_causes(&error)))?;
-        let name = self.to_string();
-        Ok(Objects {
-            store,
-            prefix,
-            name,
-        })
+        let (store, root) = opened.map_err(|error| format!("{self}: {}", with_causes(&error)))?;
+        Ok(Bucket { store, root })
     }
 }
 

@@ -258,6 +258,9 @@ fn start_store(
     if args.secure {
         command.arg("--secure").arg(dir.join(CERTS));
     }
+    for (name, target) in &args.dynamo_bucket {
+        command.arg(format!("--dynamo-bucket={name}={target}"));
+    }
     if let Some(target) = &args.backup_to {
         command.args(["--backup-to", target]);
         if std::env::var_os("RANGEKV_BACKUP_KEY").is_none() {

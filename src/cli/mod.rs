@@ -10,6 +10,7 @@ pub mod start;
 pub mod trace;
 
 use crate::backup::args::{BackupArgs, RestoreArgs};
+use crate::backup::transfer::args::{ExportArgs, ImportArgs};
 use crate::ctl::args::{CtlArgs, ProbeArgs};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -43,6 +44,10 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a cluster, a database or a table to a point in time, or keep a standby
     Restore(RestoreArgs),
+    /// Move in from an RDB file, a live Redis or a live DynamoDB table
+    Import(Box<ImportArgs>),
+    /// Write an RDB file, or a table in DynamoDB's export format, from a cluster or from a backup
+    Export(Box<ExportArgs>),
     /// Print a store's identity
     Probe(ProbeArgs),
     /// Measure a running cluster, or another server that speaks RESP, DynamoDB or etcd's gRPC
@@ -126,6 +131,10 @@ pub struct DemoArgs {
     /// place of its own.
     #[arg(long, value_name = "TARGET")]
     pub backup_to: Option<String>,
+
+    /// Let DynamoDB's ImportTable and ExportTableToPointInTime use this S3 bucket. NAME=TARGET lets the name stand for a directory.
+    #[arg(long, value_name = "NAME[=TARGET]", value_parser = crate::backup::args::bucket)]
+    pub dynamo_bucket: Vec<(String, String)>,
 
     /// For applications that expect a single Redis.
     #[command(flatten)]

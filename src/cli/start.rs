@@ -433,6 +433,7 @@ impl StartArgs {
         options.workers_min = self.workers_min.map_or(1, usize::from);
         options.secure = self.secure.plan();
         options.backup = self.backup.plan(options.secure.is_some())?;
+        options.buckets = self.backup.dynamo_bucket.iter().cloned().collect();
         options.trace = self.trace.plan()?;
         Ok(Start {
             options,

@@ -31,6 +31,10 @@ pub struct LoginArgs {
     /// Show the token in this file in place of a certificate [default: the token in RANGEKV_TOKEN, if any].
     #[arg(long, value_name = "FILE", conflicts_with = "client", global = true)]
     token_file: Option<PathBuf>,
+
+    /// Show the certificate of this node. A node gives it to the processes that it starts.
+    #[arg(long, value_name = "NAME", global = true, hide = true)]
+    pub of_node: Option<String>,
 }
 
 /// Credentials that were read.
@@ -56,6 +60,9 @@ impl LoginArgs {
         };
         let stem = match &self.client {
             Some(name) => Some(format!("client.{name}")),
+            None if self.of_node.is_some() => {
+                self.of_node.as_ref().map(|name| format!("node.{name}"))
+            }
             None if authorization.is_some() => None,
             None => dir.usual_stem()?,
         };

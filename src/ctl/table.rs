@@ -177,6 +177,33 @@ fn backups(status: &Status, names: &Names) -> String {
         );
     }
     for restore in &status.restores {
+        if let Some(import) = &restore.import {
+            let (into, source, heard) =
+                (&restore.into, &restore.what, duration(restore.heard_ms_ago));
+            let (phase, keys, lag, lag_bytes) = (
+                &import.phase,
+                import.keys,
+                duration(import.lag_ms),
+                bytes(import.lag_bytes),
+            );
+            text += &format!(
+                "{into} is closed for an import from {source}: {phase}, {keys} keys or items, {lag} and {lag_bytes} behind; its process was \
+                 heard {heard} ago\n"
+            );
+            text.extend((import.differences > 0).then(|| {
+                format!(
+                    "import in trouble: {} keys or items differ\n",
+                    import.differences
+                )
+            }));
+            text.extend(
+                import
+                    .trouble
+                    .iter()
+                    .map(|why| format!("import in trouble: {why}\n")),
+            );
+            continue;
+        }
         let how = if restore.is_standby {
             "as a standby, at"
         } else {

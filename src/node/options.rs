@@ -7,6 +7,7 @@ use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;
 use rangekv_pd::state::StoreRole;
 use rangekv_router_redis::session::ClusterMode;
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -92,6 +93,8 @@ pub struct NodeOptions {
     pub trace: Option<TraceOptions>,
     /// The continuous backup; `None` = this node never runs it.
     pub backup: Option<BackupOptions>,
+    /// The buckets for imports and exports of tables: their targets as they were typed, by name.
+    pub buckets: BTreeMap<String, String>,
 }
 
 /// Where a continuous backup goes.
@@ -157,6 +160,7 @@ impl Default for NodeOptions {
             snapshot_bytes_per_second: 256 << 20,
             trace: None,
             backup: None,
+            buckets: BTreeMap::new(),
         }
     }
 }

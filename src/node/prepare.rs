@@ -206,7 +206,7 @@ pub async fn prepare(
     let credentials = Credentials::open(membership.path())?;
     let (hub, pubsub) = publish(&stores, &shared, &credentials)?;
     let running = Running {
-        backups: Backups::new(opened.closed, &credentials, mailbox.clone()),
+        backups: Backups::new(options, opened.closed, &credentials, mailbox.clone()),
         hub,
         credentials,
         has_own_keys: options.dynamo_credentials_file.is_some(),

@@ -1,7 +1,7 @@
 //! Backups and restores, as operators see them, and the orders of a restore.
 
 use super::failure::Failure;
-use super::wire::{BackupInfo, Promotion, RestoreInfo};
+use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
 use super::{Cluster, CALL_TIME_MAX};
 use crate::clock;
 use crate::node::backups;
@@ -67,6 +67,13 @@ impl Cluster<'_> {
                 };
                 outcome.restores = self.change_credentials(change).await?;
             }
+            order::Kind::CutOver(request) => {
+                let change = |records: &mut _| {
+                    closed::cut_over(records, &request);
+                    Ok(closed::restores(records))
+                };
+                outcome.restores = self.change_credentials(change).await?;
+            }
             order::Kind::AddUsers(mut added) => {
                 added.users.retain(|name, _| closed::is_user(name));
                 let add = |records: &mut closed::Records| {
@@ -96,7 +103,10 @@ impl Cluster<'_> {
 
     async fn load(self, load: Load) -> Result<Loaded, Failure> {
         let to = Destination::At(load.span.clone().unwrap_or_default().start);
-        let read_only = matches!(load.kind, Some(load::Kind::Count(_)));
+        let read_only = matches!(
+            load.kind,
+            Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_))
+        );
         let (calls, command) = (&self.node.calls, load.encode_to_vec().into());
         let reply = calls.evaluate(to, EvaluatorId::LOAD, read_only, command, LOAD_TIME_MAX);
         Loaded::decode(reply.await?).map_err(|error| Failure::Unknown(error.to_string()))
@@ -127,10 +137,18 @@ pub fn backup_info(node: &Running) -> Option<BackupInfo> {
     })
 }
 
-/// The restores that this node heeds.
+/// The restores and imports that this node heeds.
 pub fn restore_infos(node: &Running) -> Vec<RestoreInfo> {
     let info = |(into, restore): (String, Restore)| RestoreInfo {
         into,
+        import: restore.import.map(|import| ImportInfo {
+            phase: import.phase().as_str_name().to_lowercase(),
+            keys: import.keys,
+            lag_bytes: import.lag_bytes,
+            lag_ms: import.lag_ms,
+            differences: import.differences,
+            trouble: Some(import.trouble).filter(|why| !why.is_empty()),
+        }),
         what: restore.what,
         point_ms: restore.point_ms,
         is_standby: restore.follows,

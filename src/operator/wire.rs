@@ -302,8 +302,8 @@ pub struct BackupInfo {
     pub trouble: Option<String>,
 }
 
-/// A restore that is under way.
-#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+/// A restore or an import that is under way.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreInfo {
     /// What is closed to clients: `cluster`, `database N`, or `table ID`.
     pub into: String,
@@ -315,6 +315,26 @@ pub struct RestoreInfo {
     pub is_standby: bool,
     /// Since its process last noted its progress.
     pub heard_ms_ago: u64,
+    /// Present for an import. `what` is its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<ImportInfo>,
+}
+
+/// How far an import is.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct ImportInfo {
+    /// `copying`, `comparing`, or `following`: it is ready for its cut-over.
+    pub phase: String,
+    /// Keys or items that are copied.
+    pub keys: u64,
+    /// The size of the source's changes that have arrived and are not applied.
+    pub lag_bytes: u64,
+    /// The age of the oldest of them.
+    pub lag_ms: u64,
+    /// Keys or items that differed in the comparison.
+    pub differences: u64,
+    /// Why it does not get on.
+    pub trouble: Option<String>,
 }
 
 /// How far the promotion of a standby is.

@@ -171,6 +171,7 @@ fn start_background_work(
     background.spawn(forever(Credentials::run(node.clone())));
     background.spawn(forever(sweep::run(node.clone())));
     background.spawn(forever(backups::run(node.clone())));
+    crate::backup::transfer::jobs::start(node, backup.clone())?;
     match backup {
         Some(backup) => backup.start(node)?,
         None => drop(background.spawn(forever(continuous::resign(node.clone())))),

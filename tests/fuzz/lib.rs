@@ -1,4 +1,4 @@
-//! Gives any bytes to the parsers of what untrusted clients send. `run.py` does so under `cargo fuzz`, and
+//! Gives any bytes to the parsers of what untrusted clients send, and of RDB files. `run.py` does so under `cargo fuzz`, and
 //! `./x test -p fuzz` replays the inputs in `corpus/`.
 //!
 //! Each `check` panics if it finds a fault, and returns whether the input was well-formed.
@@ -11,6 +11,7 @@ pub mod grpc;
 pub mod http;
 pub mod json;
 pub mod lua;
+pub mod rdb;
 pub mod resp;
 
 // The binary has no library, and it needs RocksDB. So its parsers are included, under the names that they have there.
@@ -66,5 +67,6 @@ fn the_corpora_are_replayed() {
     replay("http", http::check);
     replay("json", json::check);
     replay("lua", lua::check);
+    replay("rdb", rdb::check);
     replay("resp", resp::check);
 }

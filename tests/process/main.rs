@@ -35,6 +35,8 @@ mod recovering;
 
 mod backups;
 
+mod transfers;
+
 mod acceptance;
 
 mod release;

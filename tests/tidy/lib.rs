@@ -41,6 +41,18 @@ const EDGES: &[(&str, &[&str])] = &[
             "pd",
         ],
     ),
+    (
+        "backup/transfer",
+        &[
+            "proto",
+            "model",
+            "model/redis",
+            "model/dynamo",
+            "store",
+            "router/dynamo",
+            "backup",
+        ],
+    ),
     ("bench", &["proto", "model"]),
     ("tests/tidy", &[]),
     ("tests/protocol", &[]),

@@ -37,7 +37,7 @@ const SEARCH_READS_MAX: usize = 64;
 pub type Listing = BTreeMap<u64, u64>;
 
 /// The size of the objects with these numbers, bytes.
-pub(crate) fn bytes_of(listing: &Listing, numbers: impl std::ops::RangeBounds<u64>) -> u64 {
+pub fn bytes_of(listing: &Listing, numbers: impl std::ops::RangeBounds<u64>) -> u64 {
     listing.range(numbers).map(|(_, bytes)| bytes).sum()
 }
 

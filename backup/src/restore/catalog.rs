@@ -20,7 +20,7 @@ pub(super) fn command(kind: Kind) -> order::Kind {
 }
 
 /// All records in the destination's catalog.
-pub(super) async fn tables(site: Site<'_>) -> Result<Vec<TableRecord>, Error> {
+pub async fn tables(site: Site<'_>) -> Result<Vec<TableRecord>, Error> {
     Ok(site
         .order(command(Kind::ReadTables(ReadTables {})))
         .await?
@@ -59,6 +59,21 @@ pub(super) async fn published(site: Site<'_>, ids: &[u32]) -> Result<(), Error> 
     site.persist(look).await
 }
 
+/// A stream with the settings of `stream` that begins with the first plan of a loaded table.
+pub fn new_stream(stream: StreamRecord, now_ms: u64) -> StreamRecord {
+    StreamRecord {
+        created_ms: now_ms,
+        generations: vec![Generation {
+            number: 1,
+            shards: 1,
+            plan_version: 1,
+            opened_ms: now_ms,
+            ..Generation::default()
+        }],
+        ..stream
+    }
+}
+
 /// The record that a table has in the restored cluster.
 fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
     let mut table = table.clone();
@@ -69,18 +84,10 @@ fn revived(table: &TableRecord, now_ms: u64) -> TableRecord {
         .filter_map(|index| index.backfill.as_mut());
     filling.for_each(|backfill| *backfill = Backfill::default());
     let enabled = table.streams.pop().filter(|stream| !stream.disabled);
-    let anew = |stream: StreamRecord| StreamRecord {
-        created_ms: now_ms,
-        generations: vec![Generation {
-            number: 1,
-            shards: 1,
-            plan_version: 1,
-            opened_ms: now_ms,
-            ..Generation::default()
-        }],
-        ..stream
-    };
-    table.streams = enabled.map(anew).into_iter().collect();
+    table.streams = enabled
+        .map(|it| new_stream(it, now_ms))
+        .into_iter()
+        .collect();
     table.recovery_since_ms = 0;
     make_plan(&mut table);
     table

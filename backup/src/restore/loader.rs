@@ -22,6 +22,7 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 use futures::{stream, StreamExt, TryStreamExt};
 use prost::Message;
+use rangekv_model_redis::layout::keys;
 use rangekv_pd::keys::PLACEMENT_END;
 use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::StoreId;
@@ -44,7 +45,7 @@ const TRY_FOR_US: u64 = 60_000_000;
 const CONFIRM_FOR_US: u64 = 10_000_000;
 
 /// The keys of all data.
-pub(super) fn everything() -> Span {
+pub fn everything() -> Span {
     span(PLACEMENT_END, USER_END)
 }
 
@@ -63,7 +64,7 @@ pub struct Site<'a> {
 
 impl Site<'_> {
     /// Calls `attempt` again after errors that pass, for a minute.
-    pub(super) async fn persist<T, F: Future<Output = Result<T, Error>>>(
+    pub async fn persist<T, F: Future<Output = Result<T, Error>>>(
         self,
         attempt: impl Fn() -> F,
     ) -> Result<T, Error> {
@@ -91,12 +92,12 @@ impl Site<'_> {
     }
 
     /// Gives an order that may take effect twice.
-    pub(super) async fn order(self, order: order::Kind) -> Result<Outcome, Error> {
+    pub async fn order(self, order: order::Kind) -> Result<Outcome, Error> {
         self.persist(|| self.order_once(order.clone())).await
     }
 
     /// The record of the restore that is called `name`.
-    pub(super) async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
+    pub async fn record(self, name: &str) -> Result<Option<Restore>, Error> {
         let mut all = self.order(order::Kind::ReadRestores(true)).await?.restores;
         Ok(all.remove(name))
     }
@@ -140,6 +141,44 @@ impl Site<'_> {
         }
     }
 
+    /// Reads the first records of `span`, as `kind` says. Returns them, and the key up to which that is done.
+    pub async fn read(self, span: &Span, kind: &Kind) -> Result<(Vec<Write>, Bytes), Error> {
+        let (loaded, mut records) = (self.persist(|| self.load(0, span, kind)).await?, Vec::new());
+        let decoded = writes::decode(loaded.records, |write| records.push(write));
+        decoded.ok_or_else(|| Error::Cluster("a store's answer is cut short".into()))?;
+        Ok((records, loaded.end))
+    }
+
+    /// Reads the records with the keys of these writes, which are in key order and have no values.
+    pub async fn get(self, keys: &[Write]) -> Result<Vec<Write>, Error> {
+        let get = |(mut span, keys): (Span, Bytes)| async move {
+            let (kind, mut all) = (Kind::Get(keys), Vec::new());
+            while span.start < span.end {
+                let (records, end) = self.read(&span, &kind).await?;
+                all.extend(records);
+                span.start = end;
+            }
+            Ok(all)
+        };
+        stream::iter(pieces(keys))
+            .map(get)
+            .buffered(LOADS_MAX)
+            .try_concat()
+            .await
+    }
+
+    /// Some Redis data of `scope`, in words; `None` = it has none.
+    pub async fn some_data(self, scope: &Scope) -> Result<Option<String>, Error> {
+        let first = self.count(scope, false).await?.first;
+        Ok(match keys::decode(&first) {
+            Some((_, db, key)) => Some(format!(
+                "the key \"{:.100}\" in database {db}",
+                key.escape_ascii().to_string()
+            )),
+            None => (!first.is_empty()).then(|| "libraries of functions".to_owned()),
+        })
+    }
+
     /// Sends a load to all ranges of `span`.
     async fn load_all(self, owner: u64, mut span: Span, kind: Kind) -> Result<(), Error> {
         while span.start < span.end {
@@ -166,8 +205,8 @@ impl Site<'_> {
     }
 }
 
-/// The process that owns a restore.
-pub(super) struct Loader<'a> {
+/// The process that owns a restore or an import.
+pub struct Loader<'a> {
     site: Site<'a>,
     name: String,
     /// As it was last written, or is to be.
@@ -206,6 +245,11 @@ impl<'a> Loader<'a> {
         Ok(loader)
     }
 
+    /// The name of its record.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The time of the destination, ms since the Unix epoch.
     pub fn time_ms(&self) -> u64 {
         self.clock_ms.wrapping_add(self.site.world.now_us() / 1_000)
@@ -232,6 +276,7 @@ impl<'a> Loader<'a> {
         self.record.owner = self.next_owner;
         self.record.is_promoted |= stored.is_promoted;
         self.record.is_loaded |= stored.is_loaded;
+        self.record.cutover = stored.cutover;
         Ok(())
     }
 
@@ -256,7 +301,7 @@ impl<'a> Loader<'a> {
         match self.wait_for_stores(true).await? {
             None => Ok(()),
             Some(store) => Err(Error::Refused(format!(
-                "{0} at {1} has not confirmed that the {2} is closed, so it might serve half a restore. \
+                "{0} at {1} has not confirmed that the {2} is closed, so it might serve half of the data. \
                  Start it, or remove it with `rangekv ctl store remove {0}`",
                 store.name, store.grpc_address, self.name
             ))),
@@ -352,7 +397,8 @@ impl<'a> Loader<'a> {
         self.apply(&changes, scope).await
     }
 
-    async fn apply(&mut self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
+    /// Clears the records of `scope` in the spans of `changes`, and then writes. After an error it may be called again.
+    pub async fn apply(&mut self, changes: &Changes, scope: &Scope) -> Result<(), Error> {
         let mut until_us = None;
         self.reached_ms = None;
         loop {
@@ -378,22 +424,24 @@ impl<'a> Loader<'a> {
             .map(|span| (span, Kind::Clear(scope.clone())));
         let clears = stream::iter(clears).map(load).buffer_unordered(LOADS_MAX);
         clears.try_collect::<()>().await?;
-        let puts = stream::iter(pieces(&changes.writes)).map(load);
+        let puts = pieces(&changes.writes).map(|(span, writes)| (span, Kind::Put(writes)));
+        let puts = stream::iter(puts).map(load);
         puts.buffer_unordered(LOADS_MAX).try_collect().await
     }
 }
 
-/// Cuts writes that are in key order into loads.
-fn pieces(mut writes: &[Write]) -> impl Iterator<Item = (Span, Kind)> + '_ {
+/// Cuts writes that are in key order into loads. A load visits its ranges in turn, so even a few writes make several.
+fn pieces(mut writes: &[Write]) -> impl Iterator<Item = (Span, Bytes)> + '_ {
+    let records_max = (writes.len() / LOADS_MAX).clamp(64, RECORDS_MAX);
     std::iter::from_fn(move || {
         let (mut encoded, mut count) = (Vec::new(), 0);
-        while count < writes.len().min(RECORDS_MAX) && encoded.len() < BYTES_MAX {
+        while count < writes.len().min(records_max) && encoded.len() < BYTES_MAX {
             writes::put(&mut encoded, &writes[count].0, writes[count].1.as_deref());
             count += 1;
         }
         let (piece, rest) = writes.split_at(count);
         writes = rest;
         let span = span(piece.first()?.0.clone(), successor(&piece.last()?.0));
-        Some((span, Kind::Put(encoded.into())))
+        Some((span, encoded.into()))
     })
 }

@@ -13,9 +13,10 @@ mod loader;
 pub mod table;
 
 pub(crate) use catalog::is_whole;
-pub use loader::Site;
+pub use catalog::{new_stream, tables};
+pub use loader::{everything, Loader, Site};
 
-use self::loader::{everything, Loader, PAUSE_US};
+use self::loader::PAUSE_US;
 use crate::archive::points::RestorePoint;
 use crate::archive::{Archive, Listing};
 use crate::closed::CLUSTER;
@@ -23,7 +24,6 @@ use crate::outside::Progress;
 use crate::pb::{order, Catalog, Restore, Scope};
 use crate::replay::Mapping;
 use crate::{tailer, time_text, Error};
-use rangekv_model_redis::layout::keys;
 
 /// A standby looks for a new restore point this often, µs.
 const FOLLOW_EVERY_US: u64 = 4 * PAUSE_US;
@@ -283,14 +283,7 @@ async fn close<'a>(
 }
 
 async fn check_empty(site: Site<'_>, part: Part, scope: &Scope) -> Result<(), Error> {
-    let first = site.count(scope, false).await?.first;
-    let mut found = match keys::decode(&first) {
-        Some((_, db, key)) => Some(format!(
-            "the key \"{:.100}\" in database {db}",
-            key.escape_ascii().to_string()
-        )),
-        None => (!first.is_empty()).then(|| "libraries of functions".to_owned()),
-    };
+    let mut found = site.some_data(scope).await?;
     if found.is_none() && scope.is_cluster {
         let mut tables = catalog::tables(site).await?.into_iter();
         found = tables

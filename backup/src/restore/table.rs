@@ -25,7 +25,7 @@ const OBJECT_BYTES: usize = 4 << 20;
 const LEFT_OVER_MS: u64 = 120_000;
 
 /// The table that `is_meant`, as it was at `point`. `name` is for the error.
-fn source<'a>(
+pub fn source<'a>(
     point: &'a RestorePoint,
     name: &str,
     is_meant: impl Fn(&TableRecord) -> bool,
@@ -85,14 +85,7 @@ pub async fn restore(
                 .restore
                 .iter_mut()
                 .for_each(|it| it.time_ms = point.time_ms);
-            let create = command(Kind::CreateTable(CreateTable {
-                record: Some(table),
-            }));
-            site.order_once(create)
-                .await?
-                .tables
-                .pop()
-                .unwrap_or_default()
+            create(site, table).await?
         }
     };
     load(site, archive, (&point, &listing), &table, observer).await?;
@@ -121,7 +114,7 @@ fn has_entries_of(index: &IndexRecord, old: &IndexRecord) -> bool {
 }
 
 /// The name of the record of a table's restore.
-fn record_name(table: u32) -> String {
+pub fn record_name(table: u32) -> String {
     format!("table {table}")
 }
 
@@ -171,43 +164,63 @@ async fn load(
     };
     observer.chosen(point.time_ms, record.loaded.is_some());
     let mut loader = Loader::take_over(site, &name, record).await?;
-    let current = || async {
-        let mut tables = catalog::tables(site).await?.into_iter();
-        Ok::<_, Error>(tables.find(|it| it.id == table.id && !it.deleting))
-    };
-    let deleted = || {
-        Error::Refused(format!(
-            "the table {} was deleted during its restore",
-            table.name
-        ))
-    };
     // Another process may have finished the restore since `table` was read.
-    if !loader.record.is_loaded && current().await?.as_ref().is_some_and(is_loading) {
+    if !loader.record.is_loaded
+        && current(site, table.id)
+            .await?
+            .as_ref()
+            .is_some_and(is_loading)
+    {
         let progress = |done, all| observer.progress(done, all);
         loader
             .load(archive, (point, listing), &mapping, &progress)
             .await?;
     }
-    if current().await?.is_none() && !loader.record.is_loaded {
-        // Loads may have come after the table's records were removed.
-        loader.clear(&scope, [everything()]).await?;
-    }
-    // First, so that no load follows a client's write.
-    loader.record.is_loaded = true;
-    loader.note().await?;
-    let finish = || async {
-        let mut record = current().await?.ok_or_else(deleted)?;
+    let complete = |record: &mut TableRecord| {
+        let unloaded = record
+            .indexes
+            .iter_mut()
+            .filter(|it| !scope.tables.contains(&it.id));
+        unloaded.for_each(|index| index.backfill = Some(Backfill::default()));
+        record
+            .restore
+            .iter_mut()
+            .for_each(|it| (it.in_progress, it.time_ms) = (false, point.time_ms));
+    };
+    open(site, loader, table, complete).await
+}
+
+/// Adds a table to the catalog. Returns its record, with its ids.
+pub async fn create(site: Site<'_>, table: TableRecord) -> Result<TableRecord, Error> {
+    let create = command(Kind::CreateTable(CreateTable {
+        record: Some(table),
+    }));
+    Ok(site
+        .order_once(create)
+        .await?
+        .tables
+        .pop()
+        .unwrap_or_default())
+}
+
+/// The record of the table with this id; `None` if it was deleted.
+pub async fn current(site: Site<'_>, id: u32) -> Result<Option<TableRecord>, Error> {
+    let mut tables = catalog::tables(site).await?.into_iter();
+    Ok(tables.find(|it| it.id == id && !it.deleting))
+}
+
+/// Changes the record of a table that is being loaded. Returns false if the table was deleted.
+pub async fn amend(
+    site: Site<'_>,
+    id: u32,
+    edit: impl Fn(&mut TableRecord),
+) -> Result<bool, Error> {
+    let attempt = || async {
+        let Some(mut record) = current(site, id).await? else {
+            return Ok(false);
+        };
         if is_loading(&record) {
-            let unloaded = record
-                .indexes
-                .iter_mut()
-                .filter(|it| !scope.tables.contains(&it.id));
-            unloaded.for_each(|index| index.backfill = Some(Backfill::default()));
-            record
-                .restore
-                .iter_mut()
-                .for_each(|it| (it.in_progress, it.time_ms) = (false, point.time_ms));
-            catalog::make_plan(&mut record);
+            edit(&mut record);
             let update = command(Kind::UpdateTable(UpdateTable {
                 record: Some(record),
             }));
@@ -216,13 +229,38 @@ async fn load(
                 .await
                 .map_err(|error| Error::Cluster(error.to_string()))?;
         }
-        Ok(())
+        Ok(true)
     };
-    let finished = site.persist(finish).await;
-    if !finished.as_ref().is_err_and(Error::is_passing) {
-        loader.open().await?;
+    site.persist(attempt).await
+}
+
+/// Gives a loaded table to its clients. `complete` makes its record one of a table that is not loading.
+pub async fn open(
+    site: Site<'_>,
+    mut loader: Loader<'_>,
+    table: &TableRecord,
+    complete: impl Fn(&mut TableRecord),
+) -> Result<(), Error> {
+    if current(site, table.id).await?.is_none() && !loader.record.is_loaded {
+        // Loads may have come after the table's records were removed.
+        let scope = loader.record.scope.clone().unwrap_or_default();
+        loader.clear(&scope, [everything()]).await?;
     }
-    finished?;
+    // First, so that no load follows a client's write.
+    loader.record.is_loaded = true;
+    loader.note().await?;
+    let finish = |record: &mut TableRecord| {
+        complete(record);
+        catalog::make_plan(record);
+    };
+    let exists = amend(site, table.id, finish).await?;
+    loader.open().await?;
+    if !exists {
+        return Err(Error::Refused(format!(
+            "the table {} was deleted while it was loaded",
+            table.name
+        )));
+    }
     catalog::published(site, &[table.id]).await
 }
 

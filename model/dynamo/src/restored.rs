@@ -1,9 +1,9 @@
-//! The catalog record of a table into which a backup is restored.
+//! The catalog record of a table into which a backup is restored, or data is imported.
 
 use rangekv_proto::internal::{IndexRecord, TableRecord, TableRestore};
 use std::collections::BTreeSet;
 
-/// Whether a table's items are being loaded from a backup.
+/// Whether a table's items are being loaded, from a backup or by an import.
 pub fn is_loading(record: &TableRecord) -> bool {
     record.restore.as_ref().is_some_and(|it| it.in_progress)
 }
@@ -41,6 +41,24 @@ pub fn copy_of(source: &TableRecord, name: &str, uuid: String, now_ms: u64) -> T
             ..TableRestore::default()
         }),
         ..TableRecord::default()
+    }
+}
+
+/// The record of a new table that is defined as `wanted` is, and waits for its items from `source`. It has no stream, time to live or
+/// deletion protection yet.
+pub fn awaiting_import(wanted: &TableRecord, source: &str) -> TableRecord {
+    TableRecord {
+        creating: true,
+        plan_version: 0,
+        streams: Vec::new(),
+        ttl_attribute: String::new(),
+        deletion_protection: false,
+        restore: Some(TableRestore {
+            in_progress: true,
+            import: source.to_owned(),
+            ..TableRestore::default()
+        }),
+        ..wanted.clone()
     }
 }
 

@@ -70,13 +70,29 @@ impl Call<'_, '_> {
         keys::record_key(self.db, &self.args[index])
     }
 
+    /// Whether an [import](crate::import) runs the command. Nobody else does in a closed database.
+    #[inline]
+    pub fn is_imported(&self) -> bool {
+        self.txn.closed() >> self.db & 1 != 0
+    }
+
+    /// Deadlines up to this time have passed, ms since the Unix epoch. In an import none has: its source decides what expires.
+    #[inline]
+    pub fn expired_until_ms(&self) -> u64 {
+        if self.is_imported() {
+            0
+        } else {
+            self.context.now_ms
+        }
+    }
+
     /// The value at a record key, if it exists now. Removes it if it has expired.
     pub fn read(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
         if !self.contains(key) {
             return None;
         }
         let mut value = self.txn.get(key).map(Value::parse);
-        let now_ms = self.context.now_ms;
+        let now_ms = self.expired_until_ms();
         let expired = value.take_if(|value| value.is_expired(now_ms)).is_some();
         if expired {
             self.txn.delete(key.clone());

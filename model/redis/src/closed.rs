@@ -1,4 +1,4 @@
-//! Commands while some databases are closed, because a restore loads them.
+//! Commands while some databases are closed, because a restore or an import loads them.
 //!
 //! Invariant (closed-while-loading): no command reads or writes a record of a closed database, and the sweep passes it by.
 //! A command that runs there, or names a key there, gets `LOADING`, as from a Redis that reads its file.
@@ -36,7 +36,7 @@ pub fn evaluate(closed: u32, context: &Context<'_>, command: &Bytes, txn: &mut T
 
 /// The reply to a command on a closed database.
 pub(crate) fn refusal() -> Bytes {
-    reply::error("LOADING RangeKV is restoring the dataset from a backup")
+    reply::error("LOADING RangeKV is loading the dataset: a restore or an import is under way")
 }
 
 /// The first key behind the closed database's part of a slot, if `key` lies in one.

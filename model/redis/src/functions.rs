@@ -17,6 +17,7 @@ use super::call::{Call, Outcome};
 use super::codec::Protocol;
 use super::error::CommandError;
 use super::glob;
+use super::rdb::kind::LIBRARY;
 use super::rdb::{self, Reader, Writer};
 use super::reply::{self, Reply};
 use super::script::{Registered, Source, FLAGS};
@@ -24,8 +25,6 @@ use crate::layout::keys;
 use bytes::Bytes;
 use rangekv_model::eval::View;
 
-/// Type byte of a library in Redis's format.
-const LIBRARY: u8 = 0xF5;
 /// Type byte of a library before Redis 7.0 was released.
 const OLD_LIBRARY: u8 = 0xF6;
 

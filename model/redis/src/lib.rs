@@ -36,13 +36,14 @@ pub mod functions;
 pub mod glob;
 #[cfg(test)]
 mod harness;
+pub mod import;
 pub mod internal;
 pub mod layout;
 #[cfg(test)]
 mod memory_tests;
 pub mod number;
 mod random;
-mod rdb;
+pub mod rdb;
 pub mod reply;
 pub mod script;
 pub mod short_get;

@@ -6,7 +6,7 @@
 //! - A batch of items or a transaction is denied as a whole. Only the statements of a PartiQL batch are denied one by one.
 //! - A restore needs its action on both tables: whoever may read the new one can read the old one.
 
-use super::api::backups;
+use super::api::{backups, transfers};
 use super::error::{DynamoError, Exception};
 use super::request::{table_of_arn, Parameters};
 use super::streams::api::{parse_arn, table_of_iterator};
@@ -25,8 +25,8 @@ const GROUPS: [(&str, &str); 4] = [
          PutItem UpdateItem"),
     ("manage", "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \
          ListTagsOfResource TagResource UntagResource UpdateContinuousBackups UpdateTable UpdateTimeToLive"),
-    ("backup", "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeTable ListBackups \
-         RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups"),
+    ("backup", "CreateBackup DeleteBackup DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeTable \
+         ExportTableToPointInTime ImportTable ListBackups ListExports ListImports RestoreTableFromBackup RestoreTableToPointInTime UpdateContinuousBackups"),
 ];
 
 /// The members of an entry of `TransactItems`, and their actions.
@@ -262,6 +262,16 @@ pub fn table_of(operation: &str, request: &Parameters<'_>) -> Result<Option<Stri
             return Ok(table_of_backup(request)?.map(str::to_owned))
         }
         "TagResource" | "UntagResource" | "ListTagsOfResource" => "ResourceArn",
+        "ExportTableToPointInTime" | "ListExports" | "ListImports" => "TableArn",
+        "DescribeExport" => return Ok(Some(transfers::EXPORT.named(request)?.0.to_owned())),
+        "DescribeImport" => return Ok(Some(transfers::IMPORT.named(request)?.0.to_owned())),
+        "ImportTable" => {
+            let table = request
+                .get(transfers::CREATION)
+                .map(Parameters::of)
+                .transpose()?;
+            return table.map_or(Ok(None), |table| table_of("CreateTable", &table));
+        }
         "DescribeStream" | "GetShardIterator" => {
             let arn = request.text("StreamArn")?.map(parse_arn).transpose()?;
             return Ok(arn.map(|(table, _)| table.to_owned()));

@@ -4,7 +4,7 @@
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{Command, Reply};
-use rangekv_proto::backup::{StoredPoints, TableBackup};
+use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, RangeId};
@@ -111,6 +111,26 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         _old: Option<&TableBackup>,
         _new: &TableBackup,
+    ) -> impl Future<Output = Result<bool, DynamoError>> + Send {
+        async { Ok(false) }
+    }
+
+    /// Whether the operator has listed this bucket for imports and exports.
+    fn has_bucket(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// The imports and exports of all tables, by id.
+    fn transfers(&self) -> impl Future<Output = Result<Vec<TableTransfer>, DynamoError>> + Send {
+        async { Ok(Vec::new()) }
+    }
+
+    /// Writes the record of an import or export, if it is still `old`; `None` stands for no record. Returns whether it is `new`
+    /// afterwards.
+    fn replace_transfer(
+        &self,
+        _old: Option<&TableTransfer>,
+        _new: Option<&TableTransfer>,
     ) -> impl Future<Output = Result<bool, DynamoError>> + Send {
         async { Ok(false) }
     }

@@ -42,6 +42,16 @@ pub enum Exception {
     PointInTimeRecoveryUnavailable,
     /// The table can't be restored to that time.
     InvalidRestoreTime,
+    /// The time of an export is outside those that can be recovered.
+    InvalidExportTime,
+    /// No such export.
+    ExportNotFound,
+    /// Another export has the client's token.
+    ExportConflict,
+    /// No such import.
+    ImportNotFound,
+    /// Another import has the client's token.
+    ImportConflict,
     /// The table exists, or is being made or deleted.
     ResourceInUse,
     /// The table has too many indexes, or too many that change.
@@ -107,6 +117,13 @@ impl Exception {
             Exception::InvalidRestoreTime => {
                 "com.amazonaws.dynamodb.v20120810#InvalidRestoreTimeException"
             }
+            Exception::InvalidExportTime => {
+                "com.amazonaws.dynamodb.v20120810#InvalidExportTimeException"
+            }
+            Exception::ExportNotFound => "com.amazonaws.dynamodb.v20120810#ExportNotFoundException",
+            Exception::ExportConflict => "com.amazonaws.dynamodb.v20120810#ExportConflictException",
+            Exception::ImportNotFound => "com.amazonaws.dynamodb.v20120810#ImportNotFoundException",
+            Exception::ImportConflict => "com.amazonaws.dynamodb.v20120810#ImportConflictException",
             Exception::ResourceInUse => "com.amazonaws.dynamodb.v20120810#ResourceInUseException",
             Exception::LimitExceeded => "com.amazonaws.dynamodb.v20120810#LimitExceededException",
             Exception::ExpiredIterator => {
@@ -161,6 +178,11 @@ impl Exception {
         "ContinuousBackupsUnavailableException",
         "PointInTimeRecoveryUnavailableException",
         "InvalidRestoreTimeException",
+        "InvalidExportTimeException",
+        "ExportNotFoundException",
+        "ExportConflictException",
+        "ImportNotFoundException",
+        "ImportConflictException",
         "ResourceInUseException",
         "LimitExceededException",
         "ExpiredIteratorException",
@@ -291,6 +313,11 @@ mod tests {
             Exception::ContinuousBackupsUnavailable,
             Exception::PointInTimeRecoveryUnavailable,
             Exception::InvalidRestoreTime,
+            Exception::InvalidExportTime,
+            Exception::ExportNotFound,
+            Exception::ExportConflict,
+            Exception::ImportNotFound,
+            Exception::ImportConflict,
             Exception::ResourceInUse,
             Exception::LimitExceeded,
             Exception::ExpiredIterator,

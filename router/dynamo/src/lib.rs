@@ -2,7 +2,7 @@
 //!
 //! In reading order: [`backend`] is how the door reaches the cluster, [`json`] and [`request`] read
 //! parameters, `expressions` and `legacy` turn both dialects into one, `items`, `pages`, `batch`,
-//! `transact`, `tables`, `tags` and `backups` are the operations, and `partiql` translates statements into them. [`access`]
+//! `transact`, `tables`, `tags`, `backups` and [`transfers`] are the operations, and `partiql` translates statements into them. [`access`]
 //! checks permissions, and `refused` names what is missing. The binary handles HTTP and signatures.
 //! `plain` is a fast path for the most common requests.
 //! [`indexes`] has secondary indexes, [`streams`] DynamoDB Streams, and [`upkeep`] the work that no client waits for.
@@ -46,7 +46,9 @@ use request::Parameters;
 use serde_json::Value as Json;
 
 pub use api::backups::needs as needs_backup;
+pub use api::tables::define_table;
 pub use api::transact::{Memory, BESIDE_FOR_MS};
+pub use api::transfers;
 pub use cross_range::Items;
 
 /// Prefix of the `X-Amz-Target` header.
@@ -67,7 +69,7 @@ pub struct Caller {
 }
 
 /// The operations, by name.
-pub const OPERATIONS: [&str; 37] = [
+pub const OPERATIONS: [&str; 43] = [
     "BatchExecuteStatement",
     "BatchGetItem",
     "BatchWriteItem",
@@ -79,16 +81,22 @@ pub const OPERATIONS: [&str; 37] = [
     "DescribeBackup",
     "DescribeContinuousBackups",
     "DescribeEndpoints",
+    "DescribeExport",
+    "DescribeImport",
     "DescribeLimits",
     "DescribeStream",
     "DescribeTable",
     "DescribeTimeToLive",
     "ExecuteStatement",
     "ExecuteTransaction",
+    "ExportTableToPointInTime",
     "GetItem",
     "GetRecords",
     "GetShardIterator",
+    "ImportTable",
     "ListBackups",
+    "ListExports",
+    "ListImports",
     "ListStreams",
     "ListTables",
     "ListTagsOfResource",
@@ -196,6 +204,12 @@ async fn answer_other<B: Backend>(
         "DescribeContinuousBackups" => backups::describe_recovery(backend, request).await,
         "UpdateContinuousBackups" => backups::update_recovery(backend, request).await,
         "RestoreTableToPointInTime" => backups::restore_time(backend, caller, request).await,
+        "ExportTableToPointInTime" => transfers::export(backend, caller, request).await,
+        "DescribeExport" => transfers::describe(backend, caller, &transfers::EXPORT, request).await,
+        "ListExports" => transfers::list(backend, caller, &transfers::EXPORT, request).await,
+        "ImportTable" => transfers::import(backend, caller, request).await,
+        "DescribeImport" => transfers::describe(backend, caller, &transfers::IMPORT, request).await,
+        "ListImports" => transfers::list(backend, caller, &transfers::IMPORT, request).await,
         "ListStreams" => streams::api::list(backend, caller, request).await,
         "DescribeStream" => streams::api::describe(backend, caller, request).await,
         "GetShardIterator" => streams::api::iterator(backend, request).await,

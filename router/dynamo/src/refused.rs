@@ -9,8 +9,7 @@ const OPERATIONS: [(&str, &str); 6] = [
     ("Contributor Insights", "DescribeContributorInsights ListContributorInsights UpdateContributorInsights"),
     ("global tables", "CreateGlobalTable DescribeGlobalTable DescribeGlobalTableSettings DescribeTableReplicaAutoScaling \
          ListGlobalTables UpdateGlobalTable UpdateGlobalTableSettings UpdateTableReplicaAutoScaling"),
-    ("connection to S3", "CancelBulkOperation DescribeBulkOperation DescribeExport DescribeImport ExportTableToPointInTime \
-         ImportTable ListBulkOperations ListExports ListImports StartBulkPutItems"),
+    ("bulk operations", "CancelBulkOperation DescribeBulkOperation ListBulkOperations StartBulkPutItems"),
     ("connection to Kinesis", "DescribeKinesisStreamingDestination DisableKinesisStreamingDestination \
          EnableKinesisStreamingDestination UpdateKinesisStreamingDestination"),
     ("vector indexes", "SearchVectors"),

@@ -134,7 +134,7 @@ pub fn describe(record: &TableRecord, region: &str, size: impl Fn(u32) -> (u64, 
     if !record.table_class.is_empty() {
         description["TableClassSummary"] = json!({ "TableClass": record.table_class });
     }
-    if let Some(restore) = &record.restore {
+    if let Some(restore) = record.restore.as_ref().filter(|it| it.import.is_empty()) {
         description["RestoreSummary"] = backups::summary(restore, region);
     }
     let provisioned = (!record.on_demand).then_some((record.read_units, record.write_units));

@@ -12,7 +12,7 @@ use crate::node::transactions;
 use bytes::Bytes;
 use rand::Rng;
 use rangekv_model_dynamo::command::{Ended, Reply};
-use rangekv_proto::backup::{StoredPoints, TableBackup};
+use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
@@ -133,6 +133,22 @@ impl Backend for Ranges {
         new: &TableBackup,
     ) -> Result<bool, DynamoError> {
         Ok(backups::replace_table_backup(&self.node.calls, old, Some(new)).await?)
+    }
+
+    fn has_bucket(&self, name: &str) -> bool {
+        self.node.backups.buckets.contains_key(name)
+    }
+
+    async fn transfers(&self) -> Result<Vec<TableTransfer>, DynamoError> {
+        Ok(backups::transfers(&self.node).await?)
+    }
+
+    async fn replace_transfer(
+        &self,
+        old: Option<&TableTransfer>,
+        new: Option<&TableTransfer>,
+    ) -> Result<bool, DynamoError> {
+        Ok(backups::replace_transfer(&self.node.calls, old, new).await?)
     }
 
     async fn pause(&self) {

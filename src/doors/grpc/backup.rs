@@ -115,6 +115,7 @@ fn audited(order: &order::Kind) -> Option<String> {
                 (it.owner != set.expected).then(|| format!("close {} for {}", set.name, it.what))
             }
         },
+        order::Kind::CutOver(request) => Some(format!("cut over {}", request.name)),
         order::Kind::AddUsers(added) => Some(format!("add {} users and keys", added.users.len())),
         order::Kind::Catalog(command) => {
             let record = match command.kind.as_ref()? {

@@ -71,7 +71,11 @@ impl Node for NodeInfo {
     }
 
     fn is_loading(&self) -> bool {
-        self.node.backups.closed.has_cluster()
+        self.node.backups.closed.has_all_databases()
+    }
+
+    fn snapshot(&self, is_only_functions: bool) -> Option<std::sync::mpsc::Receiver<Bytes>> {
+        Some(super::snapshot::begin(self.node.clone(), is_only_functions))
     }
 
     fn has_memory_for(&self, bytes: usize) -> bool {

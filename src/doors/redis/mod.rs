@@ -5,4 +5,5 @@
 
 pub mod info;
 pub mod node_requests;
+mod snapshot;
 pub mod waiting;

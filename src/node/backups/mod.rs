@@ -8,14 +8,18 @@
 //! status/single       StoredPoints: the last `rangekv backup create`
 //! status/requested    UInt64Value: counts the requests for a restore point
 //! table/ID            TableBackup: a backup of one table
+//! transfer/ID         TableTransfer: an import or export of a table
 //! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
 //! ```
 
+pub mod export;
 pub mod holds;
 
+use self::export::Exports;
 use self::holds::Holds;
 use super::calls::Calls;
 use super::credentials::Credentials;
+use super::options::NodeOptions;
 use super::rate_limiter::{least_rate, RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
 use super::worker::mailbox::Mailbox;
@@ -23,7 +27,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_backup::closed::Closed;
-use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup};
+use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::ClusterVersion;
@@ -38,6 +42,7 @@ pub const CONTINUOUS: &str = "status/continuous";
 const SINGLE: &str = "status/single";
 const REQUESTED: &str = "status/requested";
 const TABLES: &str = "table/";
+const TRANSFERS: &str = "transfer/";
 const CATALOG: &str = "restore/catalog";
 
 /// A restore point is at most so far ahead of this node's time, ms.
@@ -60,6 +65,9 @@ const POINT_LOOK: Duration = Duration::from_millis(50);
 pub struct Backups {
     pub closed: Arc<Closed>,
     pub holds: Arc<Holds>,
+    pub exports: Exports,
+    /// As in [`NodeOptions`].
+    pub buckets: BTreeMap<String, String>,
     pages: Arc<RateLimiter>,
     /// As last read.
     status: Mutex<BackupStatus>,
@@ -95,12 +103,19 @@ impl BackupStatus {
 
 impl Backups {
     /// Has `closed` follow the credentials. Pages slow down while the clients of `mailbox` wait.
-    pub fn new(closed: Arc<Closed>, credentials: &Credentials, mailbox: Arc<Mailbox>) -> Backups {
+    pub fn new(
+        options: &NodeOptions,
+        closed: Arc<Closed>,
+        credentials: &Credentials,
+        mailbox: Arc<Mailbox>,
+    ) -> Backups {
         let follower = closed.clone();
         credentials.follow(Box::new(move |set, _| follower.follow(&set.records)));
         Backups {
             closed,
             holds: Arc::default(),
+            exports: Exports::new(options),
+            buckets: options.buckets.clone(),
             pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox),
             status: Mutex::default(),
         }
@@ -250,6 +265,25 @@ pub async fn replace_table_backup(
 ) -> Result<bool, DoorError> {
     let id = old.or(new).map_or("", |backup| &backup.id);
     replace(calls, &format!("{TABLES}{id}"), old, new).await
+}
+
+/// The imports and exports of all tables, oldest first.
+pub async fn transfers(node: &Running) -> Result<Vec<TableTransfer>, DoorError> {
+    read(node, TRANSFERS)
+        .await?
+        .into_values()
+        .map(decode)
+        .collect()
+}
+
+/// As [`replace`], for an import or export.
+pub async fn replace_transfer(
+    calls: &Calls,
+    old: Option<&TableTransfer>,
+    new: Option<&TableTransfer>,
+) -> Result<bool, DoorError> {
+    let id = old.or(new).map_or("", |transfer| &transfer.id);
+    replace(calls, &format!("{TRANSFERS}{id}"), old, new).await
 }
 
 /// The catalog that a restore keeps here; `None` = there is none.

@@ -1,5 +1,6 @@
 //! Checks stored records without a command, for `rangekv backup verify --deep`.
 
+use super::collection::Collection;
 use super::keys;
 use super::meta::Meta;
 use super::value::{Kind, Value};
@@ -45,8 +46,10 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
             [&prefix[..], &[sub_key]].concat().into()
         };
         let mut found = 0;
-        view.scan(&bound(*sub_key), &bound(sub_key + 1), &mut |_, _| {
-            found += 1;
+        let collection = Collection::new(Bytes::copy_from_slice(key), meta.clone());
+        view.scan(&bound(*sub_key), &bound(sub_key + 1), &mut |element, _| {
+            // A trim leaves garbage in a list.
+            found += u64::from(collection.is_live(element));
             ControlFlow::Continue(())
         });
         if found != meta.size {
@@ -54,4 +57,18 @@ fn check(view: &dyn View, key: &[u8], record: &[u8]) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::harness::Keyspace;
+
+    #[test]
+    fn what_a_trim_has_left_is_no_element() {
+        let mut keyspace = Keyspace::new();
+        keyspace.run(&format!("RPUSH l{}", " x".repeat(5_000)));
+        keyspace.run("LTRIM l 4000 4001");
+        assert!(keyspace.records.len() > 3);
+        assert_eq!(super::check_all(&keyspace.records), Ok(1));
+    }
 }

@@ -22,8 +22,13 @@ const fn table() -> [u64; 256] {
 }
 
 pub(super) fn of(bytes: &[u8]) -> u64 {
+    extend(0, bytes)
+}
+
+/// The checksum of some bytes whose checksum is `sum`, followed by `bytes`.
+pub(super) fn extend(sum: u64, bytes: &[u8]) -> u64 {
     let add = |sum: u64, byte: &u8| TABLE[usize::from(sum as u8 ^ byte)] ^ (sum >> 8);
-    bytes.iter().fold(0, add)
+    bytes.iter().fold(sum, add)
 }
 
 #[cfg(test)]

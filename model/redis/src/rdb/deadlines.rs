@@ -10,7 +10,7 @@
 //!
 //! Deadlines are milliseconds since the Unix epoch.
 
-use super::{Field, Reader, Writer, BAD};
+use super::{Content, Dialect, Emit, Field, Reader, Writer, BAD};
 use crate::error::CommandError;
 use crate::number::parse_int;
 use bytes::Bytes;
@@ -24,53 +24,50 @@ pub(crate) const KIND_VALKEY: u8 = 22;
 /// Valkey's deadline of a field that has none.
 const NEVER: u64 = u64::MAX;
 
-/// Writes a hash for Redis. No field expires before `earliest_ms`.
-pub(crate) fn write(fields: &[Field], earliest_ms: u64) -> Writer {
-    let mut payload = Writer::new(KIND);
-    payload.raw(&earliest_ms.to_le_bytes()).length(fields.len());
-    for field in fields {
-        payload.number(field.deadline_ms.map_or(0, |at| at - earliest_ms + 1));
-        payload.text(&field.name).text(&field.value);
-    }
-    payload
+/// Begins a hash of so many fields, none of which expires before `earliest_ms`.
+pub(crate) fn begin(out: &mut Writer, fields: usize, earliest_ms: u64) {
+    match out.dialect {
+        Dialect::Valkey9 => out.begin(KIND_VALKEY).length(fields),
+        _ => out
+            .begin(KIND)
+            .raw(&earliest_ms.to_le_bytes())
+            .length(fields),
+    };
 }
 
-/// Writes a hash for Valkey.
-pub(crate) fn write_valkey(fields: &[Field]) -> Writer {
-    let mut payload = Writer::new(KIND_VALKEY);
-    payload.length(fields.len());
-    for field in fields {
-        payload.text(&field.name).text(&field.value);
-        payload.raw(&field.deadline_ms.unwrap_or(NEVER).to_le_bytes());
+/// Writes a field of that hash.
+pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
+    if out.dialect == Dialect::Valkey9 {
+        out.text(&field.name).text(&field.value);
+        out.raw(&field.deadline_ms.unwrap_or(NEVER).to_le_bytes());
+    } else {
+        out.number(field.deadline_ms.map_or(0, |at| at - earliest_ms + 1));
+        out.text(&field.name).text(&field.value);
     }
-    payload
 }
 
 /// Reads the fields after Redis's type byte `kind`, 22 to 25.
-pub(super) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Vec<Field>> {
+pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
     let earliest_ms = if kind >= KIND { reader.time()? } else { 1 };
     if matches!(kind, 23 | 25) {
-        return of_listpack(&reader.listpack()?);
+        return Content::Hash(of_listpack(&reader.listpack()?)?).emit_unless_empty(emit);
     }
-    let mut fields = Vec::new();
-    for _ in 0..reader.length()? {
+    reader.parts((Content::Hash, emit), |reader, fields| {
         let later_ms = reader.number()?.checked_sub(1);
         let deadline_ms = later_ms.map(|later_ms| earliest_ms.saturating_add(later_ms));
-        let (name, value) = pair(reader)?;
-        fields.push(field(name, value, deadline_ms)?);
-    }
-    Ok(fields)
+        fields.push(field(reader.element()?, reader.element()?, deadline_ms)?);
+        Ok(())
+    })
 }
 
 /// Reads the fields after [`KIND_VALKEY`].
-pub(super) fn read_valkey(reader: &mut Reader<'_>) -> Read<Vec<Field>> {
-    let mut fields = Vec::new();
-    for _ in 0..reader.length()? {
-        let (name, value) = pair(reader)?;
+pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
+    reader.parts((Content::Hash, emit), |reader, fields| {
+        let (name, value) = (reader.element()?, reader.element()?);
         let deadline_ms = Some(reader.time()?).filter(|at| *at != NEVER);
         fields.push(field(name, value, deadline_ms)?);
-    }
-    Ok(fields)
+        Ok(())
+    })
 }
 
 fn of_listpack(elements: &[Bytes]) -> Read<Vec<Field>> {
@@ -82,12 +79,6 @@ fn of_listpack(elements: &[Bytes]) -> Read<Vec<Field>> {
         field(name, value, Some(at).filter(|at| *at != 0))
     });
     fields.collect()
-}
-
-fn pair(reader: &mut Reader<'_>) -> Read<(Bytes, Bytes)> {
-    reader.note_element()?;
-    reader.note_element()?;
-    Ok((reader.text()?, reader.text()?))
 }
 
 /// Refuses a deadline that is negative as a signed number.

@@ -15,30 +15,41 @@ pub(super) fn decompress(mut input: &[u8], length: usize) -> Option<Vec<u8>> {
     }
     rangekv_model::memory::make(length);
     let mut output = Vec::with_capacity(length);
-    while let [control, rest @ ..] = input {
-        let (count, high) = (usize::from(control >> 5), usize::from(control & 31));
-        input = rest;
-        if count == 0 {
-            let (bytes, rest) = input.split_at_checked(high + 1)?;
-            output.extend_from_slice(bytes);
-            input = rest;
-        } else {
-            let mut count = count + 2;
-            if count == 9 {
-                count += usize::from(*input.split_off_first()?);
-            }
-            let ago = (high << 8 | usize::from(*input.split_off_first()?)) + 1;
-            let from = output.len().checked_sub(ago)?;
-            // The copy may reach into itself.
-            for at in from..from + count {
-                output.push(output[at]);
-            }
-        }
+    while !input.is_empty() {
+        step(&mut input, &mut output)?;
         if output.len() > length {
             return None;
         }
     }
     (output.len() == length).then_some(output)
+}
+
+/// The longest instruction, with its bytes.
+pub(super) const INSTRUCTION_BYTES_MAX: usize = 33;
+
+/// No copy reaches back further.
+pub(super) const WINDOW_BYTES: usize = 8 << 10;
+
+/// Carries out the first instruction of `input`. `None` if it is damaged or cut short.
+#[inline]
+pub(super) fn step(input: &mut &[u8], output: &mut Vec<u8>) -> Option<()> {
+    let control = *input.split_off_first()?;
+    let (count, high) = (usize::from(control >> 5), usize::from(control & 31));
+    if count == 0 {
+        output.extend_from_slice(input.split_off(..=high)?);
+        return Some(());
+    }
+    let mut count = count + 2;
+    if count == 9 {
+        count += usize::from(*input.split_off_first()?);
+    }
+    let ago = (high << 8 | usize::from(*input.split_off_first()?)) + 1;
+    let from = output.len().checked_sub(ago)?;
+    // The copy may reach into itself.
+    for at in from..from + count {
+        output.push(output[at]);
+    }
+    Some(())
 }
 
 #[cfg(test)]

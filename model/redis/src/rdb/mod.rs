@@ -7,6 +7,8 @@
 //! Redis writes small collections as `listpack` and the like. This module reads all of these forms, those of older
 //! versions included ([`read`]), and writes the plain ones. It compresses nothing.
 //!
+//! A whole snapshot is a [`file`], whose values are read and written in pieces. [`digest`] compares them.
+//!
 //! The version rises with many releases of Redis, while most types stay as they are. So a payload is read whatever its
 //! version. Redis refuses versions above its own, so a payload is written with the first version that had its type.
 //!
@@ -19,16 +21,19 @@
 mod checksum;
 mod compact;
 pub(crate) mod deadlines;
+pub mod digest;
+pub mod file;
+mod input;
 mod lzf;
 mod read;
+mod write;
 
 use super::error::CommandError;
-use super::float;
-use super::number::parse_int;
-use crate::types::stream::dump as stream;
 use bytes::Bytes;
 pub(crate) use compact::Listpack;
-pub(crate) use read::{Content, Reader, BAD};
+pub(crate) use read::{Content, Emit, Reader, BAD};
+pub use write::Dialect;
+pub(crate) use write::Writer;
 
 /// Valkey counts its versions from here on, since Valkey 9. Above 21, its types are not those of Redis.
 const VALKEY_VERSION: u16 = 80;
@@ -42,6 +47,8 @@ pub(crate) mod kind {
     /// With scores as texts.
     pub const SORTED_SET: u8 = 3;
     pub const HASH: u8 = 4;
+    /// A library of functions.
+    pub const LIBRARY: u8 = 0xF5;
 }
 
 /// A field of a hash.
@@ -54,113 +61,18 @@ pub(crate) struct Field {
 }
 
 impl Field {
+    /// A field without a deadline.
+    fn lasting([name, value]: [Bytes; 2]) -> Field {
+        Field {
+            name,
+            value,
+            deadline_ms: None,
+        }
+    }
+
     /// Whether it has not expired at `now_ms`.
     pub fn is_live(&self, now_ms: u64) -> bool {
         self.deadline_ms.is_none_or(|at| at > now_ms)
-    }
-}
-
-/// A payload that is being written.
-#[derive(Default, Debug)]
-pub(crate) struct Writer(Vec<u8>);
-
-impl Writer {
-    /// Begins with a type byte.
-    pub fn new(kind: u8) -> Self {
-        Writer(vec![kind])
-    }
-
-    /// Anything of one byte.
-    pub fn byte(&mut self, byte: u8) -> &mut Self {
-        self.0.push(byte);
-        self
-    }
-
-    /// The payload without a footer.
-    pub fn into_bytes(self) -> Vec<u8> {
-        self.0
-    }
-
-    /// Bytes so far.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// A number of elements or bytes.
-    pub fn length(&mut self, length: usize) -> &mut Self {
-        match length {
-            0..0x40 => self.0.push(length as u8),
-            0x40..0x4000 => self.0.extend((length as u16 | 0x4000).to_be_bytes()),
-            _ => {
-                self.0.push(0x80);
-                self.0.extend((length as u32).to_be_bytes());
-            }
-        }
-        self
-    }
-
-    /// A string. Integers of up to 32 bits get a short form.
-    pub fn text(&mut self, text: &[u8]) -> &mut Self {
-        let number = parse_int(text).and_then(|number| i32::try_from(number).ok());
-        let Some(number) = number else {
-            self.length(text.len()).0.extend_from_slice(text);
-            return self;
-        };
-        match (i8::try_from(number), i16::try_from(number)) {
-            (Ok(number), _) => self.0.extend([0xC0, number as u8]),
-            (_, Ok(number)) => {
-                self.0.push(0xC1);
-                self.0.extend(number.to_le_bytes());
-            }
-            _ => {
-                self.0.push(0xC2);
-                self.0.extend(number.to_le_bytes());
-            }
-        }
-        self
-    }
-
-    /// Bytes as they are.
-    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
-        self.0.extend_from_slice(bytes);
-        self
-    }
-
-    /// A number that may have 64 bits.
-    pub fn number(&mut self, number: u64) -> &mut Self {
-        match u32::try_from(number) {
-            Ok(number) => self.length(number as usize),
-            Err(_) => self.byte(0x81).raw(&number.to_be_bytes()),
-        }
-    }
-
-    /// The score of the member before it.
-    pub fn score(&mut self, score: f64) -> &mut Self {
-        if score.is_infinite() {
-            return self.byte(if score > 0.0 { 0xFE } else { 0xFF });
-        }
-        let text = float::text(score);
-        self.byte(text.len() as u8).raw(text.as_bytes())
-    }
-
-    /// The payload with its footer.
-    pub fn finish(mut self) -> Vec<u8> {
-        let version: u16 = match self.0.first().copied() {
-            // Redis 2.6, the first with `RESTORE`.
-            Some(kind::STRING..=kind::HASH) => 6,
-            Some(stream::KIND_5_0) => 9,
-            Some(stream::KIND_7_2) => 11,
-            Some(deadlines::KIND) => 12,
-            Some(stream::KIND_8_6) => 13,
-            Some(stream::KIND_8_8) => 14,
-            Some(deadlines::KIND_VALKEY) => VALKEY_VERSION,
-            // Redis 7.0: its streams, and libraries of functions.
-            _ => 10,
-        };
-        self.0.extend(version.to_le_bytes());
-        let sum = checksum::of(&self.0);
-        self.0.extend(sum.to_le_bytes());
-        self.0
     }
 }
 
@@ -180,10 +92,11 @@ pub(crate) fn check(payload: &Bytes) -> Result<(Bytes, u16), CommandError> {
 pub(crate) fn value(payload: &Bytes, spend: read::Spend<'_>) -> Result<Content, CommandError> {
     let (payload, version) = check(payload)?;
     let mut reader = Reader::new(payload, spend);
-    let content = reader.content(version >= VALKEY_VERSION)?;
-    // A later version may have added something.
-    if !reader.is_empty() {
-        return Err(BAD);
-    }
-    Ok(content)
+    let (kind, mut whole) = (reader.byte()?, None);
+    reader.value(kind, version >= VALKEY_VERSION, &mut |content| {
+        whole = Some(content);
+        Ok(())
+    })?;
+    // An empty collection does not exist. And a later version may have added something.
+    whole.filter(|_| reader.is_empty()).ok_or(BAD)
 }

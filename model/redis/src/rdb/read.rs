@@ -1,5 +1,8 @@
 //! Reads values in all forms that Redis has written since its first version.
+//!
+//! A value comes in *pieces*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one piece.
 
+use super::input::Input;
 use super::{compact, deadlines, lzf, Field};
 use crate::error::CommandError;
 use crate::float;
@@ -7,7 +10,7 @@ use crate::layout::value::Kind;
 use crate::types::stream::dump as stream;
 use bytes::Bytes;
 
-/// A value that was read.
+/// A value that was read, or a piece of one.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Content {
     String(Bytes),
@@ -31,6 +34,15 @@ impl Content {
         }
     }
 
+    pub(super) fn emit_unless_empty(self, emit: Emit<'_>) -> Read<()> {
+        match &self {
+            Content::List(elements) | Content::Set(elements) if elements.is_empty() => Ok(()),
+            Content::Hash(fields) if fields.is_empty() => Ok(()),
+            Content::SortedSet(members) if members.is_empty() => Ok(()),
+            _ => emit(self),
+        }
+    }
+
     /// Sorts what has no order, and drops what has expired at `now_ms`. Equal values then have equal contents.
     pub fn normalize(&mut self, now_ms: u64) {
         match self {
@@ -49,7 +61,11 @@ type Read<T> = Result<T, CommandError>;
 
 pub(crate) const BAD: CommandError = CommandError::Of("ERR Bad data format");
 
-const MODULE: CommandError = CommandError::Of(
+const CUT_SHORT: CommandError = CommandError::Of("ERR it is cut short");
+const TOO_LONG: CommandError = CommandError::Of(
+    "ERR Bad data format: RangeKV can't hold an element or a name of more than 64 MiB",
+);
+pub(super) const MODULE: CommandError = CommandError::Of(
     "ERR Bad data format: RangeKV can't hold values of modules, such as JSON and vector sets",
 );
 const ARRAY: CommandError = CommandError::Of("ERR Bad data format: RangeKV can't hold arrays");
@@ -63,6 +79,12 @@ pub(crate) const BUDGET_BYTES: usize = 72 << 20;
 /// What an element takes beside its own bytes.
 const ELEMENT_BYTES: usize = 40;
 
+/// The most bytes of one element in a file.
+const TEXT_BYTES_MAX: usize = 64 << 20;
+
+/// Takes the next piece of a value. An error ends the reading.
+pub(crate) type Emit<'a> = &'a mut dyn FnMut(Content) -> Read<()>;
+
 /// Called with a number of bytes before they are worked on.
 pub(crate) type Spend<'a> = &'a dyn Fn(usize);
 
@@ -70,6 +92,8 @@ pub(crate) type Spend<'a> = &'a dyn Fn(usize);
 pub(super) struct Elements<'a> {
     found: Vec<Bytes>,
     budget_bytes: usize,
+    /// The piece is full after so many more bytes.
+    piece_bytes: usize,
     spend: Spend<'a>,
 }
 
@@ -83,6 +107,7 @@ impl Elements<'_> {
     fn count_memory(&mut self, bytes: usize) -> Read<()> {
         (self.spend)(bytes);
         rangekv_model::memory::make(bytes);
+        self.piece_bytes = self.piece_bytes.saturating_sub(bytes);
         self.budget_bytes = self
             .budget_bytes
             .checked_sub(bytes)
@@ -91,11 +116,18 @@ impl Elements<'_> {
     }
 }
 
-/// What is left of a payload.
+/// What is left of a payload or a file.
 pub(crate) struct Reader<'a> {
-    rest: Bytes,
+    pub(super) rest: Bytes,
+    /// The bytes behind `rest`.
+    pub(super) input: Option<Input<'a>>,
+    /// A piece ends with the element that exceeds so many bytes.
+    piece_bytes: usize,
     elements: Elements<'a>,
 }
+
+/// The kind of a string in [LZF](lzf).
+const COMPRESSED: u8 = 3;
 
 /// A length, or the kind of a string that does not begin with its length.
 enum Prefix {
@@ -109,24 +141,61 @@ impl<'a> Reader<'a> {
         let elements = Elements {
             found: Vec::new(),
             budget_bytes: BUDGET_BYTES,
+            piece_bytes: usize::MAX,
             spend,
         };
         Reader {
             rest: payload,
+            input: None,
+            piece_bytes: usize::MAX,
             elements,
         }
     }
 
-    /// Whether everything has been read.
+    /// Reads a file.
+    pub(super) fn of_file(source: &'a mut dyn std::io::Read) -> Self {
+        Reader {
+            input: Some(Input::new(source)),
+            ..Reader::new(Bytes::new(), &|_| {})
+        }
+    }
+
+    /// Begins a piece. It and the following ones have about so many bytes, and each has a budget of its own.
+    pub(super) fn begin_piece(&mut self, bytes: usize) {
+        (self.piece_bytes, self.elements.piece_bytes) = (bytes, bytes);
+        self.elements.budget_bytes = BUDGET_BYTES;
+    }
+
+    /// Whether the piece is full. If so, the next one begins.
+    pub fn ends_piece(&mut self) -> bool {
+        let is_full = self.elements.piece_bytes == 0;
+        if is_full {
+            self.begin_piece(self.piece_bytes);
+        }
+        is_full
+    }
+
+    /// Whether everything of a payload has been read.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
+    #[inline]
     pub fn take(&mut self, count: usize) -> Read<Bytes> {
         if count > self.rest.len() {
-            return Err(BAD);
+            self.refill(count)?;
         }
+        self.elements.piece_bytes = self.elements.piece_bytes.saturating_sub(count);
         Ok(self.rest.split_to(count))
+    }
+
+    fn refill(&mut self, count: usize) -> Read<()> {
+        let input = self.input.as_mut().ok_or(BAD)?;
+        if count > TEXT_BYTES_MAX {
+            return Err(TOO_LONG);
+        }
+        input.refill(&mut self.rest, count);
+        (count <= self.rest.len()).then_some(()).ok_or(CUT_SHORT)
     }
 
     pub fn byte(&mut self) -> Read<u8> {
@@ -182,20 +251,22 @@ impl<'a> Reader<'a> {
 
     /// The elements of a `listpack`.
     pub fn listpack(&mut self) -> Read<Vec<Bytes>> {
-        self.compact(compact::listpack)?;
-        Ok(self.found())
+        self.all_of(compact::listpack)
     }
 
     pub fn text(&mut self) -> Read<Bytes> {
-        let bytes = match self.prefix()? {
+        let prefix = self.prefix()?;
+        self.text_after(prefix)
+    }
+
+    fn text_after(&mut self, prefix: Prefix) -> Read<Bytes> {
+        let bytes = match prefix {
             Prefix::Length(length) => {
                 return self.take(usize::try_from(length).map_err(|_| BAD)?);
             }
-            Prefix::Special(3) => {
+            Prefix::Special(COMPRESSED) => {
                 let (from, to) = (self.length()?, self.length()?);
-                let compressed = self.take(from)?;
-                self.elements.count_memory(to)?;
-                return Ok(lzf::decompress(&compressed, to).ok_or(BAD)?.into());
+                return self.decompress(from, to);
             }
             Prefix::Special(width @ 0..3) => self.take(1 << width)?,
             Prefix::Special(_) => return Err(BAD),
@@ -208,145 +279,165 @@ impl<'a> Reader<'a> {
         Ok(number.to_string().into())
     }
 
-    /// So many strings.
-    fn texts(&mut self, count: usize) -> Read<Vec<Bytes>> {
-        for _ in 0..count {
-            let text = self.text()?;
-            self.elements.push(text)?;
+    fn decompress(&mut self, from: usize, to: usize) -> Read<Bytes> {
+        let compressed = self.take(from)?;
+        self.elements.count_memory(to)?;
+        Ok(lzf::decompress(&compressed, to).ok_or(BAD)?.into())
+    }
+
+    /// A string of any length.
+    fn string(&mut self, emit: Emit<'_>) -> Read<()> {
+        match self.prefix()? {
+            Prefix::Length(mut left) if left > self.piece_bytes as u64 => {
+                while left > 0 {
+                    let piece = self.take(left.min(self.piece_bytes as u64) as usize)?;
+                    left -= piece.len() as u64;
+                    emit(Content::String(piece))?;
+                }
+                Ok(())
+            }
+            Prefix::Special(COMPRESSED) => match (self.length()?, self.length()?) {
+                (from, to) if to > self.piece_bytes => self.decompress_in_pieces(from, to, emit),
+                (from, to) => emit(Content::String(self.decompress(from, to)?)),
+            },
+            prefix => emit(Content::String(self.text_after(prefix)?)),
         }
-        Ok(self.found())
+    }
+
+    /// Makes `to` bytes of `from` bytes.
+    fn decompress_in_pieces(&mut self, mut from: usize, mut to: usize, emit: Emit<'_>) -> Read<()> {
+        let (mut compressed, mut output) = (Vec::new(), Vec::new());
+        while from > 0 {
+            let more = self.take(from.min(lzf::WINDOW_BYTES))?;
+            from -= more.len();
+            compressed.extend_from_slice(&more);
+            let mut input = &compressed[..];
+            // An instruction may go on in the bytes that are yet to come.
+            while input.len() > from.min(1) * lzf::INSTRUCTION_BYTES_MAX {
+                lzf::step(&mut input, &mut output).ok_or(BAD)?;
+            }
+            compressed = input.to_vec();
+            while output.len() >= self.piece_bytes + lzf::WINDOW_BYTES {
+                let later = output.split_off(self.piece_bytes);
+                let piece = std::mem::replace(&mut output, later);
+                to = to.checked_sub(piece.len()).ok_or(BAD)?;
+                emit(Content::String(piece.into()))?;
+            }
+        }
+        if output.len() != to {
+            return Err(BAD);
+        }
+        emit(Content::String(output.into()))
+    }
+
+    /// A number, and so many parts of a collection. `part` reads one of them, and adds its elements.
+    pub(super) fn parts<T>(
+        &mut self,
+        (content, emit): (fn(Vec<T>) -> Content, Emit<'_>),
+        mut part: impl FnMut(&mut Self, &mut Vec<T>) -> Read<()>,
+    ) -> Read<()> {
+        let mut elements = Vec::new();
+        for left in (0..self.number()?).rev() {
+            part(self, &mut elements)?;
+            if (self.ends_piece() || left == 0) && !elements.is_empty() {
+                emit(content(std::mem::take(&mut elements)))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A string that the caller keeps.
+    pub(super) fn element(&mut self) -> Read<Bytes> {
+        self.note_element()?;
+        self.text()
     }
 
     /// The elements of a string that holds a whole collection.
-    fn compact(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<()> {
-        let whole = self.text()?;
-        read(whole, &mut self.elements)
+    fn all_of(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<Vec<Bytes>> {
+        read(self.text()?, &mut self.elements)?;
+        Ok(std::mem::take(&mut self.elements.found))
     }
 
-    fn found(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.elements.found)
-    }
-
-    /// A type byte, and the value after it.
-    pub(super) fn content(&mut self, is_of_valkey: bool) -> Read<Content> {
-        let kind = self.byte()?;
-        let content = match kind {
-            deadlines::KIND_VALKEY if is_of_valkey => Content::Hash(deadlines::read_valkey(self)?),
+    /// The value after the type byte `kind`. A collection without elements has no piece.
+    pub(super) fn value(&mut self, kind: u8, is_of_valkey: bool, emit: Emit<'_>) -> Read<()> {
+        let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
+        let whole = match kind {
+            deadlines::KIND_VALKEY if is_of_valkey => return deadlines::read_valkey(self, emit),
             22.. if is_of_valkey => return Err(UNKNOWN),
-            0 => Content::String(self.text()?),
-            1 | 2 => {
-                let count = self.length()?;
-                let elements = self.texts(count)?;
-                match kind {
-                    1 => Content::List(elements),
-                    _ => Content::Set(elements),
-                }
+            0 => return self.string(emit),
+            1 => return self.parts((Content::List, emit), element),
+            2 => return self.parts((Content::Set, emit), element),
+            3 | 5 => {
+                let member = |this: &mut Self, all: &mut Vec<_>| {
+                    all.push((this.element()?, this.score(kind == 5)?));
+                    Ok(())
+                };
+                return self.parts((Content::SortedSet, emit), member);
             }
-            3 | 5 => self.scored(kind == 5)?,
             4 => {
-                let fields = self.length()?;
-                hash_of(&self.texts(fields.checked_mul(2).ok_or(BAD)?)?)?
+                let field = |this: &mut Self, all: &mut Vec<_>| {
+                    all.push(Field::lasting([this.element()?, this.element()?]));
+                    Ok(())
+                };
+                return self.parts((Content::Hash, emit), field);
             }
             6 | 7 => return Err(MODULE),
-            9 => self.hash(compact::zipmap)?,
-            10 => {
-                self.compact(compact::ziplist)?;
-                Content::List(self.found())
-            }
-            11 => {
-                self.compact(compact::intset)?;
-                Content::Set(self.found())
-            }
-            12 => self.sorted_set(compact::ziplist)?,
-            13 => self.hash(compact::ziplist)?,
+            9 => hash_of(&self.all_of(compact::zipmap)?)?,
+            10 => Content::List(self.all_of(compact::ziplist)?),
+            11 => Content::Set(self.all_of(compact::intset)?),
+            12 => sorted_set_of(&self.all_of(compact::ziplist)?)?,
+            13 => hash_of(&self.all_of(compact::ziplist)?)?,
             14 => {
-                for _ in 0..self.length()? {
-                    self.compact(compact::ziplist)?;
-                }
-                Content::List(self.found())
+                let node = |this: &mut Self, all: &mut Vec<_>| {
+                    this.all_of(compact::ziplist).map(|it| all.extend(it))
+                };
+                return self.parts((Content::List, emit), node);
             }
-            16 => self.hash(compact::listpack)?,
-            17 => self.sorted_set(compact::listpack)?,
-            18 => self.quicklist()?,
-            20 => {
-                self.compact(compact::listpack)?;
-                Content::Set(self.found())
+            16 => hash_of(&self.listpack()?)?,
+            17 => sorted_set_of(&self.listpack()?)?,
+            18 => {
+                // A node is one long element, or a `listpack` of many.
+                let node = |this: &mut Self, all: &mut Vec<_>| match this.length()? {
+                    1 => element(this, all),
+                    2 => this.listpack().map(|it| all.extend(it)),
+                    _ => Err(BAD),
+                };
+                return self.parts((Content::List, emit), node);
             }
-            15 | 19 | 21 | 26 | 27 => Content::Stream(stream::read(kind, self)?),
-            22..=25 => Content::Hash(deadlines::read(kind, self)?),
+            20 => Content::Set(self.listpack()?),
+            15 | 19 | 21 | 26 | 27 => return stream::read(kind, self, emit),
+            22..=25 => return deadlines::read(kind, self, emit),
             28 => return Err(ARRAY),
             _ => return Err(UNKNOWN),
         };
-        let is_empty = match &content {
-            Content::String(_) | Content::Stream(_) => false,
-            Content::List(elements) | Content::Set(elements) => elements.is_empty(),
-            Content::Hash(fields) => fields.is_empty(),
-            Content::SortedSet(members) => members.is_empty(),
+        whole.emit_unless_empty(emit)
+    }
+
+    /// A score of eight bytes, or one as a text.
+    fn score(&mut self, binary: bool) -> Read<f64> {
+        let score = if binary {
+            f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
+        } else {
+            match self.byte()? {
+                0xFD => f64::NAN,
+                0xFE => f64::INFINITY,
+                0xFF => f64::NEG_INFINITY,
+                length => float::parse(&self.take(usize::from(length))?).ok_or(BAD)?,
+            }
         };
-        // An empty collection does not exist.
-        if is_empty {
-            return Err(BAD);
-        }
-        Ok(content)
+        Some(score).filter(|score| !score.is_nan()).ok_or(BAD)
     }
+}
 
-    /// Nodes that are one long element, or a `listpack` of many.
-    fn quicklist(&mut self) -> Read<Content> {
-        for _ in 0..self.length()? {
-            match self.length()? {
-                1 => {
-                    let element = self.text()?;
-                    self.elements.push(element)?;
-                }
-                2 => self.compact(compact::listpack)?,
-                _ => return Err(BAD),
-            }
-        }
-        Ok(Content::List(self.found()))
-    }
-
-    fn hash(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<Content> {
-        self.compact(read)?;
-        hash_of(&self.found())
-    }
-
-    /// Members, each followed by the text of its score.
-    fn sorted_set(&mut self, read: fn(Bytes, &mut Elements<'_>) -> Read<()>) -> Read<Content> {
-        self.compact(read)?;
-        let found = self.found();
-        if !found.len().is_multiple_of(2) {
-            return Err(BAD);
-        }
-        let scored = found.chunks_exact(2).map(|pair| {
-            let score = float::parse(&pair[1]).ok_or(BAD)?;
-            Ok((pair[0].clone(), score))
-        });
-        Ok(Content::SortedSet(scored.collect::<Read<_>>()?))
-    }
-
-    /// Members with scores of eight bytes, or with scores as texts.
-    fn scored(&mut self, binary: bool) -> Read<Content> {
-        let mut members = Vec::new();
-        for _ in 0..self.length()? {
-            let member = self.text()?;
-            self.elements.count_memory(ELEMENT_BYTES)?;
-            let score = if binary {
-                f64::from_le_bytes(*self.take(8)?.first_chunk().ok_or(BAD)?)
-            } else {
-                match self.byte()? {
-                    0xFD => f64::NAN,
-                    0xFE => f64::INFINITY,
-                    0xFF => f64::NEG_INFINITY,
-                    length => float::parse(&self.take(usize::from(length))?).ok_or(BAD)?,
-                }
-            };
-            if score.is_nan() {
-                return Err(BAD);
-            }
-            members.push((member, score));
-        }
-        Ok(Content::SortedSet(members))
-    }
+/// The sorted set of members that are each followed by the text of their score.
+fn sorted_set_of(texts: &[Bytes]) -> Read<Content> {
+    let (pairs, []) = texts.as_chunks() else {
+        return Err(BAD);
+    };
+    let scored = pairs
+        .iter()
+        .map(|[member, score]| Ok((member.clone(), float::parse(score).ok_or(BAD)?)));
+    Ok(Content::SortedSet(scored.collect::<Read<_>>()?))
 }
 
 /// The hash of fields that are each followed by their value.
@@ -354,10 +445,7 @@ fn hash_of(texts: &[Bytes]) -> Read<Content> {
     let (pairs, []) = texts.as_chunks() else {
         return Err(BAD);
     };
-    let fields = pairs.iter().cloned().map(|[name, value]| Field {
-        name,
-        value,
-        deadline_ms: None,
-    });
-    Ok(Content::Hash(fields.collect()))
+    Ok(Content::Hash(
+        pairs.iter().cloned().map(Field::lasting).collect(),
+    ))
 }

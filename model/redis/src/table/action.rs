@@ -63,9 +63,9 @@ pub enum Upkeep {
     LastSave,
     Lolwut,
     Module,
+    Psync,
+    ReplConf,
     ReplicaOf,
-    /// `SYNC`, `PSYNC` and `REPLCONF`.
-    Replicate,
     Role,
     SwapDb,
 }
@@ -137,6 +137,7 @@ pub enum NodeCommand {
     Migrate,
     Save,
     Shutdown,
+    Sync,
     /// `WAIT` and `WAITAOF`.
     Wait,
 }

@@ -21,9 +21,9 @@ pub(super) trait CollectionType {
     fn encoding(meta: &Meta) -> &'static str;
 
     /// As [`DataType::dump`].
-    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer>;
+    fn dump(view: &dyn View, from: &Collection, out: &mut Writer);
 
-    /// Adds the content of a `RESTORE` to an empty collection. The caller saves it.
+    /// Adds the content of a `RESTORE` to a collection that has none of its elements. The caller saves it.
     fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked;
 }
 
@@ -39,9 +39,16 @@ impl<T: CollectionType> DataType for T {
         })
     }
 
-    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
+    fn dump(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        out: &mut Writer,
+    ) -> Checked {
         let from = Collection::parse(key, value).ok_or(WrongType)?;
-        <T as CollectionType>::dump(&*call.txn, &from)
+        <T as CollectionType>::dump(view, &from, out);
+        Ok(())
     }
 
     fn restore(
@@ -54,6 +61,13 @@ impl<T: CollectionType> DataType for T {
         let mut to = call.create(key, content.kind());
         to.meta.expires_at_ms = expires_at_ms;
         T::fill(call, &mut to, content)?;
+        call.save(&to);
+        Ok(())
+    }
+
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
+        let mut to = call.open(key, piece.kind())?.ok_or(WrongType)?;
+        T::fill(call, &mut to, piece)?;
         call.save(&to);
         Ok(())
     }

@@ -34,8 +34,9 @@ pub(crate) trait DataType {
     /// The bytes of the sub-records, for `MEMORY USAGE`. It reads at most `samples` of them, and estimates the others.
     fn size(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, samples: u64) -> u64;
 
-    /// The payload of `DUMP`. It may stop once it has more than [`DUMP_BYTES_MAX`]: the caller then refuses it.
-    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer>;
+    /// Writes the value as `DUMP` and snapshot files have it. It stops when `out` does not [go on](Writer::goes_on).
+    fn dump(&self, view: &dyn View, key: &Bytes, value: &Value<Bytes>, out: &mut Writer)
+        -> Checked;
 
     /// Replaces whatever is at `key` by the content of a `RESTORE`. After an error, the caller clears all writes.
     fn restore(
@@ -45,6 +46,9 @@ pub(crate) trait DataType {
         expires_at_ms: Option<u64>,
         content: Content,
     ) -> Checked;
+
+    /// Adds a later piece of a value whose first piece was [restored](Self::restore).
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked;
 
     /// The version of the sub-records; `None` if the value is one record, or can't be read.
     fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64>;

@@ -5,7 +5,7 @@
 //! removed from or inserted into the middle.
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
+use super::data_type::{Checked, BAD_CONTENT};
 use super::zset::zset_pop::parse_mpop;
 use crate::call::{Call, Outcome};
 use crate::continue_if;
@@ -418,14 +418,12 @@ impl CollectionType for Lists {
         }
     }
 
-    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
-        let mut payload = Writer::new(kind::LIST);
-        payload.length(from.len());
+    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+        out.begin(kind::LIST).length(from.len());
         position::visit(from, view, false, &mut |_, element| {
-            payload.text(element);
-            continue_if(payload.len() <= DUMP_BYTES_MAX)
+            out.text(element);
+            continue_if(out.goes_on())
         });
-        Ok(payload)
     }
 
     fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {

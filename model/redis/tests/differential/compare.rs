@@ -6,11 +6,23 @@ use bytes::Bytes;
 /// How far times that count from now may differ: a busy machine may pause the test.
 const CLOCK_SKEW_MS_MAX: i64 = 10_000;
 
+/// Fields of `XINFO STREAM` that are new in Redis 8. The model has them only for a stream that uses `XNACK`, or idempotent ids.
+const NEW_FIELDS: &[&str] = &[
+    "nacked-count",
+    "idmp-duration",
+    "idmp-maxsize",
+    "pids-tracked",
+    "iids-tracked",
+    "iids-added",
+    "iids-duplicates",
+];
+
 /// How Redis 7 ends the error for an unknown command without arguments. Redis 8.8 leaves it out.
 pub const NO_ARGUMENTS: &str = ", with args beginning with: \r\n";
 
 /// Whether the two replies to a command are the same, except for the known differences.
 pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
+    let has_producers = ours.windows(13).any(|it| it == b"idmp-duration");
     if ours == theirs {
         return true;
     }
@@ -50,7 +62,17 @@ pub fn same_reply(command: &[Bytes], ours: &[u8], theirs: &[u8]) -> bool {
         b"hscan" | b"zscan" => (ours.page_sorted(2), theirs.page_sorted(2)),
         // With `BY`, elements may be unsorted or equal. Their order then depends on how sets are stored.
         b"sort" | b"sort_ro" if has_word(command, "by") => (ours.shape(), theirs.shape()),
-        b"xpending" | b"xinfo" => (ours.without_times(), theirs.without_times()),
+        b"xpending" | b"xinfo" => {
+            let unused: &[&str] = if has_producers {
+                &NEW_FIELDS[..1]
+            } else {
+                NEW_FIELDS
+            };
+            (
+                ours.without_fields(unused).without_times(),
+                theirs.without_fields(unused).without_times(),
+            )
+        }
         b"xreadgroup" if has_word(command, "claim") => {
             (ours.without_times(), theirs.without_times())
         }

@@ -51,7 +51,7 @@ fn table_not_found(name: &str) -> DynamoError {
 }
 
 /// The table of this name, if clients can use it.
-async fn usable<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
+pub(super) async fn usable<B: Backend>(backend: &B, name: &str) -> Result<TableRecord> {
     let mut tables = backend.tables().await?.into_iter();
     let doing = match tables.find(|table| table.name == name) {
         None => return Err(table_not_found(name)),
@@ -76,7 +76,7 @@ async fn stored<B: Backend>(backend: &B, name: &str) -> Result<(TableRecord, u64
 }
 
 /// A time, in milliseconds since the Unix epoch.
-fn read_time(request: &Parameters<'_>, name: &str) -> Result<Option<u64>> {
+pub(super) fn read_time(request: &Parameters<'_>, name: &str) -> Result<Option<u64>> {
     let ms = |time: &Json| match time.as_f64() {
         Some(seconds) => Ok((seconds * 1e3).round() as u64),
         None => Err(DynamoError::serialization(format!(
@@ -136,7 +136,7 @@ fn details(backup: &TableBackup, region: &str) -> Json {
 }
 
 /// These members of an object, as far as it has them.
-fn members(object: &Json, names: &[&str]) -> Json {
+pub(super) fn members(object: &Json, names: &[&str]) -> Json {
     let member = |name: &&str| Some(((*name).to_owned(), object.get(name)?.clone()));
     Json::Object(names.iter().filter_map(member).collect())
 }
@@ -485,10 +485,28 @@ pub async fn restore_time<B: Backend>(
     }
     let source = usable(backend, name).await?;
     let record = target(backend, &request, &source)?;
+    let wanted = ("RestoreDateTime", wanted_ms, Exception::InvalidRestoreTime);
+    let time_ms = recoverable_time(backend, &source, wanted).await?;
+    Ok(restoring(
+        &begin(backend, record, "", time_ms).await?,
+        caller,
+    ))
+}
+
+/// Waits until the archive has `source` as it was at the time in `parameter`, or else as it is now. Returns that time, ms since the Unix
+/// epoch. A time that can't be recovered gets the exception `invalid`.
+pub(super) async fn recoverable_time<B: Backend>(
+    backend: &B,
+    source: &TableRecord,
+    (parameter, wanted_ms, invalid): (&str, Option<u64>, Exception),
+) -> Result<u64> {
     let unavailable = || no_continuous_backup(Exception::PointInTimeRecoveryUnavailable);
     let stored = backend.stored_points().await?.ok_or_else(unavailable)?;
     if source.recovery_since_ms == 0 {
-        let why = format!("Point in time recovery is not enabled for table '{name}'");
+        let why = format!(
+            "Point in time recovery is not enabled for table '{}'",
+            source.name
+        );
         return Err(DynamoError::new(
             Exception::PointInTimeRecoveryUnavailable,
             why,
@@ -502,22 +520,18 @@ pub async fn restore_time<B: Backend>(
         ));
     }
     let now_ms = backend.now_ms();
-    let allowed = earliest_ms(&source, stored.oldest_ms, now_ms)..=now_ms + 1_000;
+    let allowed = earliest_ms(source, stored.oldest_ms, now_ms)..=now_ms + 1_000;
     if let Some(ms) = wanted_ms.filter(|ms| !allowed.contains(ms)) {
         let [wanted, earliest, now] = [ms, *allowed.start(), now_ms].map(seconds);
-        let why = format!("RestoreDateTime {wanted} is not between {earliest} and now, {now}");
-        return Err(DynamoError::new(Exception::InvalidRestoreTime, why));
+        let why = format!("{parameter} {wanted} is not between {earliest} and now, {now}");
+        return Err(DynamoError::new(invalid, why));
     }
     // Once a later point is stored, the last one up to that time is known.
     let mut newest_ms = wanted_ms.map(|_| stored.newest_ms);
     while newest_ms.is_none() || newest_ms < wanted_ms {
         newest_ms = Some(backend.restore_point().await?.ok_or_else(unavailable)?);
     }
-    let time_ms = wanted_ms.or(newest_ms).unwrap_or_default();
-    Ok(restoring(
-        &begin(backend, record, "", time_ms).await?,
-        caller,
-    ))
+    Ok(wanted_ms.or(newest_ms).unwrap_or_default())
 }
 
 /// `RestoreSummary`.

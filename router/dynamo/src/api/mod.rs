@@ -10,3 +10,4 @@ pub(crate) mod tables;
 pub(crate) mod tags;
 pub(crate) mod throughput;
 pub(crate) mod transact;
+pub mod transfers;

@@ -28,35 +28,41 @@ const NOT_AFTER_DELETION: [&str; 5] = [
     "LocalSecondaryIndexes",
 ];
 
+/// The record of the table that a CreateTable asks for at the time `now`, ms since the Unix epoch. The catalog gives it ids.
+pub fn define_table(request: &Parameters<'_>, uuid: String, now: u64) -> Result<TableRecord> {
+    let name = request.table_name()?;
+    crate::refused::check_table(request)?;
+    let mut record = TableRecord {
+        name: name.to_owned(),
+        created_ms: now,
+        billing_changed_ms: now,
+        uuid,
+        deletion_protection: request.flag("DeletionProtectionEnabled")?,
+        ..TableRecord::default()
+    };
+    define::create(request, &mut record)?;
+    read_billing(request, &mut record, true)?;
+    throughput::read(request, &mut record.throughput)?;
+    define::check_throughput(&record, true)?;
+    if request.has("TableClass") {
+        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
+        record.table_class = class.to_owned();
+    }
+    record.tags = tags::read(request)?.into_iter().collect();
+    record.plan_version = u32::from(!record.indexes.is_empty());
+    streams::specify(request, &mut record, now, true)?;
+    record.creating = record.plan_version > 0;
+    Ok(record)
+}
+
 /// CreateTable.
 pub async fn create<B: Backend>(
     backend: &B,
     caller: &Caller,
     request: Parameters<'_>,
 ) -> Result<Json> {
+    let record = define_table(&request, backend.uuid(), backend.now_ms())?;
     let name = request.table_name()?;
-    crate::refused::check_table(&request)?;
-    let now = backend.now_ms();
-    let mut record = TableRecord {
-        name: name.to_owned(),
-        created_ms: now,
-        billing_changed_ms: now,
-        uuid: backend.uuid(),
-        deletion_protection: request.flag("DeletionProtectionEnabled")?,
-        ..TableRecord::default()
-    };
-    define::create(&request, &mut record)?;
-    read_billing(&request, &mut record, true)?;
-    throughput::read(&request, &mut record.throughput)?;
-    define::check_throughput(&record, true)?;
-    if request.has("TableClass") {
-        let class = request.choice("TableClass", &["STANDARD", "STANDARD_INFREQUENT_ACCESS"])?;
-        record.table_class = class.to_owned();
-    }
-    record.tags = tags::read(&request)?.into_iter().collect();
-    record.plan_version = u32::from(!record.indexes.is_empty());
-    streams::specify(&request, &mut record, now, true)?;
-    record.creating = record.plan_version > 0;
     let create = CreateTable {
         record: Some(record),
     };
@@ -258,7 +264,7 @@ fn check_not_loading(record: &TableRecord) -> Result<()> {
         return Ok(());
     }
     Err(in_use(format!(
-        "Attempt to change a resource which is still in use: Table is being restored: {}",
+        "Attempt to change a resource which is still in use: Table is being restored or imported: {}",
         record.name
     )))
 }

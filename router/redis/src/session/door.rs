@@ -26,6 +26,7 @@ use rangekv_router::retry::Policy;
 use rangekv_router::trace::Tracer;
 use rangekv_router::txn::Transactions;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::mpsc::Receiver;
 use std::sync::Arc;
 
 /// Limits and timeouts of a Redis door.
@@ -155,7 +156,13 @@ pub trait Node: Send + Sync {
         false
     }
 
-    /// Whether a restore has closed the whole cluster.
+    /// Begins to make an RDB file of this moment. The receiver gets the bytes of the reply to a `SYNC`, and dropping it ends the work.
+    /// `None` = this process can't.
+    fn snapshot(&self, _is_only_functions: bool) -> Option<Receiver<Bytes>> {
+        None
+    }
+
+    /// Whether a restore or an import has closed all databases.
     fn is_loading(&self) -> bool {
         false
     }

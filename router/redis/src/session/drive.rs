@@ -131,6 +131,7 @@ impl Session {
             sink: &self.sink,
             calls: &mut self.calls,
             ending: &mut self.ending,
+            replies: &mut self.output.buffer,
             now_ms,
             stores,
         };

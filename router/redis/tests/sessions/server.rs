@@ -67,7 +67,7 @@ fn what_cannot_be_is_refused_with_the_reason() {
         ("SWAPDB 0 1", "can't change places in one step"),
         ("PSYNC ? -1", "no single stream of writes"),
         ("SYNC", "no single stream of writes"),
-        ("REPLCONF capa eof", "no single stream of writes"),
+        ("REPLCONF listening-port 1", "no single stream of writes"),
         ("REPLICAOF h 1", "every node takes writes"),
         ("FAILOVER", "CLUSTER FAILOVER"),
         ("ACL SAVE", "Users are replicated"),

@@ -7,6 +7,7 @@
 
 mod backups;
 mod doors;
+mod imports;
 mod json;
 mod placement;
 mod process;
@@ -22,7 +23,7 @@ pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
 use super::site::Site;
-use crate::operator::backups::backup_info;
+use crate::operator::backups::{backup_info, restore_infos};
 use rangekv_store::metrics::{Family, Kind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -43,6 +44,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(store::families(node));
             let holds = &node.backups.holds.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), holds));
+            families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.figures()));
             families.extend(transactions::of(&node.transactions.metrics));
             families.extend(transactions::of_doubts(&node.transactions.names.metrics));

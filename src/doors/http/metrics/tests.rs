@@ -31,6 +31,10 @@ fn all() -> Vec<Family> {
         Some(&Default::default()),
         &Histogram::new(&[1]),
     ));
+    families.extend(imports::of(&[crate::operator::wire::RestoreInfo {
+        import: Some(Default::default()),
+        ..Default::default()
+    }]));
     families.extend(pubsub::of(&Default::default()));
     families.extend(transactions::of(&Default::default()));
     families.extend(transactions::of_doubts(&Default::default()));

@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::events::Classes;
 use crate::layout::value::Value;
 use crate::number::integer;
-use crate::rdb::{self, deadlines, Content, Writer};
+use crate::rdb::{self, deadlines, Content, Dialect, Writer};
 use crate::types::data_type::{BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use crate::{reply, types};
 use bytes::Bytes;
@@ -39,7 +39,9 @@ pub(crate) fn serialized_length(
 /// A value with its type, in the format of snapshots.
 fn payload(call: &Call<'_, '_>, key: &Bytes, value: Value<Bytes>) -> Result<Writer, CommandError> {
     let data_type = types::of(value.kind).ok_or(CommandError::WrongType)?;
-    let payload = data_type.dump(call, key, &value)?;
+    let mut payload = Writer::default();
+    payload.now_ms = call.context.now_ms;
+    data_type.dump(&*call.txn, key, &value, &mut payload)?;
     if payload.len() > DUMP_BYTES_MAX {
         return Err(DUMP_TOO_LARGE);
     }
@@ -65,7 +67,7 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
     call.txn.spend((payload.len() / BYTES_PER_STEP) as u64);
     let spend = |bytes: usize| call.txn.spend((bytes / BYTES_PER_STEP) as u64);
     let mut content = rdb::value(payload, &spend)?;
-    let now_ms = call.context.now_ms;
+    let now_ms = call.expired_until_ms();
     let mut has_expired = expires_at_ms.is_some_and(|at| at <= now_ms);
     if let Content::Hash(fields) = &mut content {
         fields.retain(|field| field.is_live(now_ms));
@@ -146,10 +148,16 @@ pub fn for_valkey(payload: Bytes) -> Bytes {
     if payload.first() != Some(&deadlines::KIND) {
         return payload;
     }
-    match rdb::value(&payload, &|_| {}) {
-        Ok(Content::Hash(fields)) => deadlines::write_valkey(&fields).finish().into(),
-        _ => payload,
-    }
+    let Ok(Content::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
+        return payload;
+    };
+    let mut out = Writer::default();
+    out.dialect = Dialect::Valkey9;
+    deadlines::begin(&mut out, fields.len(), 0);
+    fields
+        .iter()
+        .for_each(|field| deadlines::write(&mut out, field, 0));
+    out.finish().into()
 }
 
 #[cfg(test)]
@@ -347,7 +355,8 @@ mod tests {
                         _ => damaged[at] = random.below(256) as u8,
                     }
                 }
-                let mut writer = Writer::new(damaged[0]);
+                let mut writer = Writer::default();
+                writer.begin(damaged[0]);
                 writer.raw(&damaged[1..]);
                 let mut keyspace = Keyspace::new();
                 let reply = run(&mut keyspace, &[b"RESTORE", b"k", b"0", &writer.finish()]);

@@ -59,7 +59,7 @@ pub(crate) fn moment_ms(
 
 /// Gives an existing key another expiry, or deletes the key if that expiry has passed.
 pub(crate) fn set_expiry(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>, at_ms: u64) {
-    if at_ms <= call.context.now_ms {
+    if at_ms <= call.expired_until_ms() {
         call.delete_and_notify(key);
     } else {
         call.put(key.clone(), value.with_expiry(Some(at_ms)));

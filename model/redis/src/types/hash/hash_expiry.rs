@@ -241,7 +241,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
         let holds = conditions.hold(before.map(|before| before as i64), at as i64);
         done.push(if !holds {
             0
-        } else if at <= call.context.now_ms {
+        } else if at <= call.expired_until_ms() {
             hash.remove_member(call, field);
             2
         } else {
@@ -251,7 +251,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
     }
     if done.iter().any(|done| *done > 0) {
         // All fields get the same time, so they all stay or all go.
-        let event = if at <= call.context.now_ms {
+        let event = if at <= call.expired_until_ms() {
             "hdel"
         } else {
             "hexpire"
@@ -369,7 +369,7 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
     for field in &fields {
         let value = hash.member(&*call.txn, field);
         match change.filter(|_| value.is_some()) {
-            Some(Some(at)) if at <= call.context.now_ms => {
+            Some(Some(at)) if at <= call.expired_until_ms() => {
                 hash.remove_member(call, field);
                 event = Some("hdel");
             }
@@ -486,7 +486,9 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
     if wanted.is_some_and(|wanted| !fields.all(|field| exists(field) == wanted)) {
         return Ok(reply::int(0));
     }
-    let is_over = options.expiry.is_some_and(|at| at <= call.context.now_ms);
+    let is_over = options
+        .expiry
+        .is_some_and(|at| at <= call.expired_until_ms());
     if is_over && hash.len() == 0 {
         // Redis creates the hash, sets the fields, and removes them again.
         call.notify(Classes::NEW, "new", 1);

@@ -6,7 +6,7 @@
 pub(crate) mod hash_expiry;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
+use super::data_type::{Checked, BAD_CONTENT};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -276,21 +276,19 @@ impl CollectionType for Hashes {
         }
     }
 
-    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
+    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
         // The metadata may name a time even if no deadline is left.
         let has_deadlines = from.meta.next_deadline_ms;
         if let Some(earliest_ms) =
             has_deadlines.and_then(|_| hash_expiry::next_deadline(from, view))
         {
-            return Ok(deadlines::write(&fields(view, from)?, earliest_ms));
+            return dump_with_deadlines(view, from, earliest_ms, out);
         }
-        let mut payload = Writer::new(kind::HASH);
-        payload.length(from.len());
+        out.begin(kind::HASH).length(from.len());
         from.members(view, 0, &mut |_, field, value| {
-            payload.text(field).text(value);
-            continue_if(payload.len() <= DUMP_BYTES_MAX)
+            out.text(field).text(value);
+            continue_if(out.goes_on())
         });
-        Ok(payload)
     }
 
     fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {
@@ -309,23 +307,32 @@ impl CollectionType for Hashes {
     }
 }
 
-/// The fields of a hash, with their deadlines.
-fn fields(view: &dyn View, hash: &Collection) -> Result<Vec<Field>, CommandError> {
-    let (mut fields, mut bytes) = (Vec::new(), 0);
-    hash.members(view, 0, &mut |_, name, value| {
-        bytes += name.len() + value.len();
-        fields.push(Field {
-            name: Bytes::copy_from_slice(name),
-            value: Bytes::copy_from_slice(value),
-            deadline_ms: None,
+/// Writes a hash that has a record per field. It reads the deadlines between two scans: an engine may hold a lock during a scan.
+fn dump_with_deadlines(view: &dyn View, hash: &Collection, earliest_ms: u64, out: &mut Writer) {
+    const PAGE_BYTES: usize = 64 << 10;
+    deadlines::begin(out, hash.len(), earliest_ms);
+    let mut next = Some(0);
+    while let Some(from) = next.take().filter(|_| out.goes_on()) {
+        let (mut fields, mut bytes, mut last) = (Vec::new(), 0, from);
+        hash.members(view, from, &mut |place, name, value| {
+            next = Some(place).filter(|place| bytes >= PAGE_BYTES && *place != last);
+            if next.is_none() {
+                (bytes, last) = (bytes + name.len() + value.len() + 32, place);
+                fields.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+            }
+            continue_if(next.is_none())
         });
-        continue_if(bytes <= DUMP_BYTES_MAX)
-    });
-    if bytes > DUMP_BYTES_MAX {
-        return Err(DUMP_TOO_LARGE);
+        for (name, value) in fields {
+            let deadline_ms = hash_expiry::deadline(hash, view, &name);
+            deadlines::write(
+                out,
+                &Field {
+                    name,
+                    value,
+                    deadline_ms,
+                },
+                earliest_ms,
+            );
+        }
     }
-    for field in &mut fields {
-        field.deadline_ms = hash_expiry::deadline(hash, view, &field.name);
-    }
-    Ok(fields)
 }

@@ -6,7 +6,7 @@
 pub(crate) mod set_algebra;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
+use super::data_type::{Checked, BAD_CONTENT};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -228,14 +228,12 @@ impl CollectionType for Sets {
         }
     }
 
-    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
-        let mut payload = Writer::new(kind::SET);
-        payload.length(from.len());
+    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+        out.begin(kind::SET).length(from.len());
         from.members(view, 0, &mut |_, member, _| {
-            payload.text(member);
-            continue_if(payload.len() <= DUMP_BYTES_MAX)
+            out.text(member);
+            continue_if(out.goes_on())
         });
-        Ok(payload)
     }
 
     fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {

@@ -36,7 +36,8 @@ use crate::call::Call;
 use crate::continue_if;
 use crate::error::CommandError;
 use crate::number::parse_int;
-use crate::rdb::{Listpack, Reader, Writer, BAD};
+use crate::rdb::digest::Digest;
+use crate::rdb::{Content, Dialect, Emit, Listpack, Reader, Writer, BAD};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,41 +58,45 @@ type Read<T> = Result<T, CommandError>;
 
 // ---- Writing
 
-/// Writes a stream. The payload may end early if it has more than `bytes_max`.
-pub(crate) fn dump(stream: &Stream, view: &dyn View, now_ms: u64, bytes_max: usize) -> Writer {
+/// Writes a stream.
+pub(crate) fn dump(stream: &Stream, view: &dyn View, payload: &mut Writer) {
     let groups = stream.all_groups(view);
-    let kind = oldest_kind(stream, view, &groups);
-    let mut payload = Writer::new(kind);
+    let kind = match (oldest_kind(stream, view, &groups), payload.dialect) {
+        // Only statistics are lost.
+        (..=KIND_7_2, Dialect::Redis6_2) => KIND_5_0,
+        (KIND_7_2, Dialect::Redis7_0) => KIND_7_0,
+        (kind, _) => kind,
+    };
+    payload.begin(kind);
     payload.length(stream.length.div_ceil(NODE_ENTRIES) as usize);
     let mut node = Node::default();
     stream.entries(view, Id::ZERO, Id::MAX, false, &mut |id, record| {
         node.add(id, &fields(record));
         if node.entries == NODE_ENTRIES {
-            std::mem::take(&mut node).finish(&mut payload);
+            std::mem::take(&mut node).finish(payload);
         }
-        continue_if(payload.len() <= bytes_max)
+        continue_if(payload.goes_on())
     });
     if node.entries > 0 {
-        node.finish(&mut payload);
+        node.finish(payload);
     }
     payload.number(stream.length);
-    write_id(&mut payload, stream.last);
+    write_id(payload, stream.last);
     if kind >= KIND_7_0 {
-        write_id(&mut payload, stream.first);
-        write_id(&mut payload, stream.max_deleted);
+        write_id(payload, stream.first);
+        write_id(payload, stream.max_deleted);
         payload.number(stream.added);
     }
     payload.number(stream.groups);
     for group in groups {
-        if payload.len() > bytes_max {
+        if !payload.goes_on() {
             break;
         }
-        dump_group(&mut payload, kind, stream, view, &group);
+        dump_group(payload, kind, stream, view, &group);
     }
     if kind >= KIND_8_6 {
-        SavedProducers::of(stream, view, now_ms).write(&mut payload);
+        SavedProducers::of(stream, view, payload.now_ms).write(payload);
     }
-    payload
 }
 
 /// The oldest type that loses nothing of a stream.
@@ -117,13 +122,13 @@ fn write_id(payload: &mut Writer, id: Id) {
     payload.number(id.ms).number(id.seq);
 }
 
-/// `kind` is that of Redis 7.0 or later.
 fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, group: &Group) {
     payload.text(&group.name);
     write_id(payload, group.last);
-    payload
-        .number(group.read.unwrap_or(UNKNOWN))
-        .number(group.pending);
+    if kind >= KIND_7_0 {
+        payload.number(group.read.unwrap_or(UNKNOWN));
+    }
+    payload.number(group.pending);
     let mut owned: BTreeMap<Bytes, Vec<Id>> = BTreeMap::new();
     group.pending_from(
         view,
@@ -139,7 +144,7 @@ fn dump_group(payload: &mut Writer, kind: u8, stream: &Stream, view: &dyn View, 
             if let Owner::Consumer(name) = pending.owner {
                 owned.entry(name).or_default().push(id);
             }
-            continue_if(true)
+            continue_if(payload.goes_on())
         },
     );
     let consumers = group.all_consumers(view, stream);
@@ -217,7 +222,8 @@ impl Node {
 
 // ---- Reading
 
-/// A stream that was read. The ids of its entries ascend.
+/// A stream that was read, or a piece of one. The ids of its entries ascend. Groups follow the entries, and
+/// one with many pending entries is in several pieces.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct Saved {
     /// Each with its fields and values.
@@ -227,6 +233,8 @@ pub(crate) struct Saved {
     added: u64,
     groups: Vec<SavedGroup>,
     producers: SavedProducers,
+    /// More pieces follow.
+    is_partial: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -237,6 +245,8 @@ struct SavedGroup {
     consumers: Vec<SavedConsumer>,
     /// In the order of their release, each with its number of deliveries.
     released: Vec<(Id, u64)>,
+    /// An earlier piece has begun the group.
+    is_continued: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -249,19 +259,24 @@ struct SavedConsumer {
 }
 
 /// Reads the stream after the type byte `kind`.
-pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
-    let mut saved = Saved::default();
+pub(crate) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
+    let (mut saved, mut length) = (Saved::default(), 0);
     for _ in 0..reader.length()? {
         let first = id_of(&reader.text()?)?;
         let elements = reader.listpack()?;
         saved.add_node(first, &elements)?;
+        if reader.ends_piece() {
+            length += saved.entries.len() as u64;
+            emit(saved.take_piece())?;
+        }
     }
-    if saved.entries.len() as u64 != reader.number()? {
+    length += saved.entries.len() as u64;
+    if length != reader.number()? {
         return Err(BAD);
     }
     let top = saved.last;
     saved.last = read_id(reader)?;
-    saved.added = saved.entries.len() as u64;
+    saved.added = length;
     if kind != KIND_5_0 {
         // The first id follows from the entries.
         read_id(reader)?;
@@ -271,10 +286,15 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
     if saved.last < top {
         return Err(BAD);
     }
+    let mut names = BTreeSet::new();
     for _ in 0..reader.length()? {
         reader.note_element()?;
-        let group = read_group(kind, reader)?;
-        if saved.groups.iter().any(|other| other.name == group.name) {
+        let mut emit_with = |group| {
+            saved.groups.push(group);
+            emit(saved.take_piece())
+        };
+        let group = read_group(kind, reader, &mut emit_with)?;
+        if !names.insert(group.name.clone()) {
             return Err(BAD);
         }
         saved.groups.push(group);
@@ -282,7 +302,7 @@ pub(crate) fn read(kind: u8, reader: &mut Reader<'_>) -> Read<Saved> {
     if kind >= KIND_8_6 {
         saved.producers = SavedProducers::read(reader)?;
     }
-    Ok(saved)
+    emit(Content::Stream(saved))
 }
 
 fn id_of(bytes: &[u8]) -> Read<Id> {
@@ -316,6 +336,17 @@ impl Items<'_> {
 }
 
 impl Saved {
+    /// Takes the entries and groups so far, as a piece that others follow.
+    fn take_piece(&mut self) -> Content {
+        Content::Stream(Saved {
+            entries: std::mem::take(&mut self.entries),
+            groups: std::mem::take(&mut self.groups),
+            producers: SavedProducers::default(),
+            is_partial: true,
+            ..*self
+        })
+    }
+
     /// Adds the entries of a node.
     fn add_node(&mut self, first: Id, elements: &[Bytes]) -> Read<()> {
         let mut items = Items(elements.iter());
@@ -350,47 +381,97 @@ impl Saved {
         Ok(())
     }
 
-    /// Stores the stream at a key, in the place of anything there.
-    pub fn store(
-        self,
-        call: &mut Call<'_, '_>,
-        key: &Bytes,
-        expires_at_ms: Option<u64>,
-    ) -> Read<()> {
+    /// Adds it to the digest of its stream.
+    pub fn add_to(&self, digest: &mut Digest) {
+        for (id, pairs) in &self.entries {
+            let head = [&id.to_bytes()[..], &(pairs.len() as u32).to_le_bytes()].concat();
+            digest.add_ordered(
+                [&head[..]]
+                    .into_iter()
+                    .chain(pairs.iter().map(|it| &it[..])),
+            );
+        }
+        if !self.is_partial {
+            digest.add_unordered(&[&self.last.to_bytes()]);
+        }
+        for group in &self.groups {
+            if !group.is_continued {
+                digest.add_unordered(&[&group.name, &group.last.to_bytes()]);
+            }
+            for (id, _) in &group.released {
+                digest.add_unordered(&[&group.name, &id.to_bytes()]);
+            }
+            for consumer in &group.consumers {
+                for (id, ..) in &consumer.pending {
+                    digest.add_unordered(&[&group.name, &consumer.name, &id.to_bytes()]);
+                }
+            }
+        }
+    }
+
+    /// Adds it to a stream that has only the entries of earlier pieces, and saves that stream.
+    pub fn store(self, call: &mut Call<'_, '_>, mut stream: Stream) -> Read<()> {
         if self.groups.iter().any(|group| !group.released.is_empty()) {
             call.check_stream_formats()?;
         }
-        let mut stream = call.new_stream(key);
         self.producers.store(call, &mut stream)?;
-        stream.expires_at_ms = expires_at_ms;
-        stream.length = self.entries.len() as u64;
-        stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
-        stream.groups = self.groups.len() as u64;
+        if stream.length == 0 {
+            stream.first = self.entries.first().map_or(Id::ZERO, |(id, _)| *id);
+        }
+        stream.length += self.entries.len() as u64;
         (stream.last, stream.max_deleted, stream.added) = (self.last, self.max_deleted, self.added);
         for (id, pairs) in &self.entries {
             call.txn.put(stream.entry_key(*id), entry_record(pairs));
         }
-        for (number, group) in (1..).zip(self.groups) {
-            group.store(call, &stream, number);
+        for group in self.groups {
+            stream.groups += u64::from(!group.is_continued);
+            group.store(call, &stream)?;
         }
         call.save_stream(&stream);
         Ok(())
     }
 }
 
-fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
+/// Returns the last part of a group. `emit` takes the earlier ones, if pieces end within it. The list of pending entries comes before their
+/// consumers, so it is held whole: 40 bytes for each.
+fn read_group(
+    kind: u8,
+    reader: &mut Reader<'_>,
+    emit: &mut dyn FnMut(SavedGroup) -> Read<()>,
+) -> Read<SavedGroup> {
     let (name, last) = (reader.text()?, read_id(reader)?);
     let read = match kind {
         KIND_5_0 => None,
         _ => Some(reader.number()?).filter(|read| *read != UNKNOWN),
     };
-    let mut pending = BTreeMap::new();
+    let mut pending = Vec::new();
     for _ in 0..reader.length()? {
         reader.note_element()?;
+        reader.ends_piece();
         let id = id_of(&reader.take(ID_BYTES)?)?;
-        pending.insert(id, (reader.time()?, reader.number()?));
+        pending.push((id, Some((reader.time()?, reader.number()?))));
     }
-    let mut consumers: Vec<SavedConsumer> = Vec::new();
+    pending.sort_unstable_by_key(|(id, _)| *id);
+    let mut take_pending = |reader: &mut Reader<'_>| {
+        let id = id_of(&reader.take(ID_BYTES)?)?;
+        let at = pending
+            .binary_search_by_key(&id, |(id, _)| *id)
+            .map_err(|_| BAD)?;
+        pending[at]
+            .1
+            .take()
+            .map(|(delivered_ms, deliveries)| (id, delivered_ms, deliveries))
+            .ok_or(BAD)
+    };
+    let part = |is_continued| SavedGroup {
+        name: name.clone(),
+        last,
+        read,
+        consumers: Vec::new(),
+        released: Vec::new(),
+        is_continued,
+    };
+    let (mut group, mut names) = (part(false), BTreeSet::new());
     for _ in 0..reader.length()? {
         reader.note_element()?;
         let (name, seen_ms) = (reader.text()?, reader.time()?);
@@ -398,43 +479,46 @@ fn read_group(kind: u8, reader: &mut Reader<'_>) -> Read<SavedGroup> {
             KIND_7_2.. => Some(reader.time()?).filter(|active| *active != UNKNOWN),
             _ => Some(seen_ms),
         };
-        let mut own = Vec::new();
-        for _ in 0..reader.length()? {
-            let id = id_of(&reader.take(ID_BYTES)?)?;
-            let (delivered_ms, deliveries) = pending.remove(&id).ok_or(BAD)?;
-            own.push((id, delivered_ms, deliveries));
+        if !names.insert(name.clone()) {
+            return Err(BAD);
         }
-        consumers.push(SavedConsumer {
-            name,
+        let consumer = |pending| SavedConsumer {
+            name: name.clone(),
             seen_ms,
             active_ms,
-            pending: own,
-        });
+            pending,
+        };
+        let mut own = Vec::new();
+        for _ in 0..reader.length()? {
+            own.push(take_pending(reader)?);
+            if reader.ends_piece() {
+                group.consumers.push(consumer(std::mem::take(&mut own)));
+                emit(std::mem::replace(&mut group, part(true)))?;
+            }
+        }
+        group.consumers.push(consumer(own));
     }
-    let mut released = Vec::new();
     if kind >= KIND_8_8 {
         for _ in 0..reader.length()? {
-            let id = id_of(&reader.take(ID_BYTES)?)?;
-            released.push((id, pending.remove(&id).ok_or(BAD)?.1));
+            let (id, _, deliveries) = take_pending(reader)?;
+            group.released.push((id, deliveries));
         }
     }
-    let names: BTreeSet<&Bytes> = consumers.iter().map(|consumer| &consumer.name).collect();
     // Each pending entry has a consumer, or is released.
-    if !pending.is_empty() || names.len() < consumers.len() {
+    if pending.iter().any(|(_, state)| state.is_some()) {
         return Err(BAD);
     }
-    Ok(SavedGroup {
-        name,
-        last,
-        read,
-        consumers,
-        released,
-    })
+    Ok(group)
 }
 
 impl SavedGroup {
-    fn store(self, call: &mut Call<'_, '_>, stream: &Stream, number: u64) {
-        let mut group = Group::begin(call, stream, self.name, number, self.last, self.read);
+    /// A new group gets the number of the stream's groups.
+    fn store(self, call: &mut Call<'_, '_>, stream: &Stream) -> Read<()> {
+        let mut group = if self.is_continued {
+            stream.group(&*call.txn, &self.name).ok_or(BAD)?
+        } else {
+            Group::begin(call, stream, self.name, stream.groups, self.last, self.read)
+        };
         for consumer in self.consumers {
             let name = consumer.name;
             group.add_consumer(&*call.txn, stream, &name, consumer.seen_ms);
@@ -454,5 +538,6 @@ impl SavedGroup {
             group.release(call, stream, id, None, deliveries);
         }
         group.save(call, stream);
+        Ok(())
     }
 }

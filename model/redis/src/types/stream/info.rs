@@ -78,7 +78,10 @@ fn full(call: &Call<'_, '_>) -> Result<Option<u64>, CommandError> {
 }
 
 /// The fields that both forms of `XINFO STREAM` begin with.
-fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream) {
+fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream, fields: usize) {
+    // Clients that were written for Redis 7 may refuse a field that they don't know.
+    let has_producers = stream.idempotence.is_used();
+    reply.map(fields + 6 * usize::from(has_producers));
     let nodes = stream.length.div_ceil(NODE_ENTRIES) as i64;
     reply.bulk(b"length").int(stream.length as i64);
     reply.bulk(b"radix-tree-keys").int(nodes);
@@ -87,7 +90,9 @@ fn begin(reply: &mut Reply, call: &Call<'_, '_>, stream: &Stream) {
     push_id(reply, b"max-deleted-entry-id", stream.max_deleted);
     reply.bulk(b"entries-added").int(stream.added as i64);
     push_id(reply, b"recorded-first-entry-id", stream.first);
-    stream.describe_producers(reply, &*call.txn, call.context.now_ms);
+    if has_producers {
+        stream.describe_producers(reply, &*call.txn, call.context.now_ms);
+    }
 }
 
 fn push_id(reply: &mut Reply, name: &[u8], id: Id) {
@@ -104,8 +109,7 @@ fn push_known(reply: &mut Reply, name: &[u8], number: Option<i64>) {
 
 fn summary(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
     let mut reply = Reply::new(call.protocol);
-    reply.map(16);
-    begin(&mut reply, call, stream);
+    begin(&mut reply, call, stream, 10);
     reply.bulk(b"groups").int(stream.groups as i64);
     for (name, reverse) in [(&b"first-entry"[..], false), (b"last-entry", true)] {
         reply.bulk(name);
@@ -161,15 +165,17 @@ fn consumers(call: &Call<'_, '_>, stream: &Stream) -> Outcome {
 fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
     let view = &*call.txn;
     let mut reply = Reply::new(call.protocol);
-    reply.map(15);
-    begin(&mut reply, call, stream);
+    begin(&mut reply, call, stream, 9);
     let mut entries = Found::new(call);
     entries.take(stream, view, Id::ZERO, Id::MAX, false, limit);
     reply.bulk(b"entries").raw(&entries.finish());
     let groups = stream.all_groups(view);
     reply.bulk(b"groups").array(groups.len());
     for mut group in groups {
-        reply.map(8).bulk(b"name").bulk(&group.name);
+        reply
+            .map(7 + usize::from(group.released > 0))
+            .bulk(b"name")
+            .bulk(&group.name);
         push_id(&mut reply, b"last-delivered-id", group.last);
         push_known(
             &mut reply,
@@ -178,7 +184,9 @@ fn everything(call: &Call<'_, '_>, stream: &Stream, limit: u64) -> Outcome {
         );
         push_known(&mut reply, b"lag", stream.lag(&group));
         reply.bulk(b"pel-count").int(group.pending as i64);
-        reply.bulk(b"nacked-count").int(group.released as i64);
+        if group.released > 0 {
+            reply.bulk(b"nacked-count").int(group.released as i64);
+        }
         let mut pending = Vec::new();
         group.pending_from(view, stream, Id::ZERO, Id::MAX, false, &mut |id, entry| {
             pending.push((id, entry));

@@ -141,7 +141,12 @@ struct Claim<'a> {
     just_ids: bool,
     /// Also entries that are not pending.
     force: bool,
+    /// Also pending entries that were deleted from the stream, as in Redis 6.2.
+    keeps_deleted: bool,
 }
+
+/// An option of `XCLAIM` that only an import may give.
+pub(super) const KEEP_DELETED: &[u8] = b"keepdeleted";
 
 /// What has become of an entry that was to be claimed.
 enum Claimed {
@@ -166,7 +171,8 @@ impl Claim<'_> {
         if before.is_none() && !self.force {
             return Claimed::No;
         }
-        let Some(record) = stream.entry(&*call.txn, id) else {
+        let kept = || (self.keeps_deleted && self.just_ids && before.is_some()).then(Bytes::new);
+        let Some(record) = stream.entry(&*call.txn, id).or_else(kept) else {
             let Some(before) = before else {
                 return Claimed::No;
             };
@@ -219,6 +225,7 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
         deliveries: None,
         just_ids: false,
         force: false,
+        keeps_deleted: false,
     };
     let ids = call.args[5..]
         .iter()
@@ -240,6 +247,10 @@ pub(crate) fn xclaim(call: &mut Call<'_, '_>) -> Outcome {
             }
             (b"justid", _) => {
                 claim.just_ids = true;
+                continue;
+            }
+            (KEEP_DELETED, _) if call.is_imported() => {
+                claim.keeps_deleted = true;
                 continue;
             }
             (b"idle", Some(_)) => {
@@ -309,6 +320,7 @@ pub(crate) fn xautoclaim(call: &mut Call<'_, '_>) -> Outcome {
         deliveries: None,
         just_ids,
         force: false,
+        keeps_deleted: false,
     };
     let mut is_changed = see(call, &stream, &mut group, claim.consumer);
     let (mut found, mut deleted) = (Found::new(call), Vec::new());

@@ -10,6 +10,14 @@ use super::producers::Idempotent;
 use super::refs::Refs;
 use bytes::Bytes;
 
+/// Lets a command of Redis 6.2 have the effect that it had there. Its `XCLAIM` of a deleted entry keeps that entry pending. From 7.0 on, the
+/// same words remove it.
+pub fn as_of_6_2(args: &mut Vec<Bytes>) {
+    if args[0].eq_ignore_ascii_case(b"xclaim") {
+        args.push(Bytes::from_static(super::pending::KEEP_DELETED));
+    }
+}
+
 /// The commands that have the effect of a replicated one. `None` if it can be evaluated as it is.
 pub fn for_clients(args: &[Bytes]) -> Option<Vec<Vec<Bytes>>> {
     let [name, key, options @ ..] = args else {

@@ -5,9 +5,7 @@ use crate::call::Call;
 use crate::error::CommandError::WrongType;
 use crate::layout::value::Value;
 use crate::rdb::{Content, Writer};
-use crate::types::data_type::{
-    sampled_size, Checked, DataType, Owner, BAD_CONTENT, DUMP_BYTES_MAX,
-};
+use crate::types::data_type::{sampled_size, Checked, DataType, Owner, BAD_CONTENT};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 
@@ -30,14 +28,15 @@ impl DataType for Streams {
         })
     }
 
-    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
-        let stream = Stream::parse(key, value).ok_or(WrongType)?;
-        Ok(dump::dump(
-            &stream,
-            &*call.txn,
-            call.context.now_ms,
-            DUMP_BYTES_MAX,
-        ))
+    fn dump(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        out: &mut Writer,
+    ) -> Checked {
+        dump::dump(&Stream::parse(key, value).ok_or(WrongType)?, view, out);
+        Ok(())
     }
 
     fn restore(
@@ -50,7 +49,18 @@ impl DataType for Streams {
         let Content::Stream(saved) = content else {
             return Err(BAD_CONTENT);
         };
-        saved.store(call, key, expires_at_ms)
+        let stream = Stream {
+            expires_at_ms,
+            ..call.new_stream(key)
+        };
+        saved.store(call, stream)
+    }
+
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
+        let (Some(stream), Content::Stream(saved)) = (call.stream(key)?, piece) else {
+            return Err(BAD_CONTENT);
+        };
+        saved.store(call, stream)
     }
 
     fn version(&self, key: &Bytes, value: &Value<Bytes>) -> Option<u64> {

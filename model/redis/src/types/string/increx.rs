@@ -142,7 +142,7 @@ fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outc
     };
     let answer = answer(call, after, after.minus(before)?);
     let deadline = deadline.filter(|_| !options.keeps_expiry || old_deadline.is_none());
-    if deadline.is_some_and(|at| at <= call.context.now_ms) {
+    if deadline.is_some_and(|at| at <= call.expired_until_ms()) {
         call.delete_and_notify(key);
         return Ok(answer);
     }

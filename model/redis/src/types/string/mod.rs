@@ -142,7 +142,7 @@ fn put_string(
     (key_at, index): (usize, usize),
     expires_at_ms: Option<u64>,
 ) -> Result<(), CommandError> {
-    if expires_at_ms.is_some_and(|at| at <= call.context.now_ms) {
+    if expires_at_ms.is_some_and(|at| at <= call.expired_until_ms()) {
         call.delete_and_notify(key);
         return Ok(());
     }

@@ -6,9 +6,10 @@ use super::{check_answer, STRING_BYTES_MAX};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::events::Classes;
-use crate::layout::text::Edit;
+use crate::layout::text::{Edit, Text};
 use crate::number::parse_int;
 use crate::reply;
+use bytes::Bytes;
 
 /// `APPEND key value`: the new length.
 pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
@@ -19,13 +20,23 @@ pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
         call.notify(Classes::STRING, "append", 1);
         return Ok(reply::int(addition.len() as i64));
     };
-    let before = text.len();
-    let length = checked_length(before, addition.len() as u64)?;
-    let mut edit = Edit::new(&key, Some(text), length);
-    edit.write(&*call.txn, before, addition);
-    edit.save(call)?;
+    let length = add(call, &key, text, addition)?;
     call.notify(Classes::STRING, "append", 1);
     Ok(reply::int(length as i64))
+}
+
+/// Adds to the end of the string `text` at `key`. Returns the new length.
+pub(super) fn add(
+    call: &mut Call<'_, '_>,
+    key: &Bytes,
+    text: Text<'_>,
+    addition: &[u8],
+) -> Result<u64, CommandError> {
+    let before = text.len();
+    let length = checked_length(before, addition.len() as u64)?;
+    let mut edit = Edit::new(key, Some(text), length);
+    edit.write(&*call.txn, before, addition);
+    edit.save(call).map(|()| length)
 }
 
 /// `STRLEN key`: 0 if there is no such key.

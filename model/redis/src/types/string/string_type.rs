@@ -1,16 +1,16 @@
 //! Strings as a [`DataType`]. The sub-records of a large string are its [pieces](crate::layout::text).
 
+use super::string_edit;
 use crate::call::Call;
+use crate::continue_if;
 use crate::error::CommandError::WrongType;
 use crate::layout::keys;
-use crate::layout::text::{self, Large, Text, SUB_KEY_BYTES};
+use crate::layout::text::{self, Large, Text, PIECE_BYTES, SUB_KEY_BYTES};
 use crate::layout::value::{Kind, Value, RAW, TEXT};
 use crate::number::parse_int;
 use crate::rdb::kind;
 use crate::rdb::{Content, Writer};
-use crate::types::data_type::{
-    Checked, DataType, Judged, Owner, BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE,
-};
+use crate::types::data_type::{Checked, DataType, Judged, Owner, BAD_CONTENT};
 use bytes::Bytes;
 use rangekv_model::eval::{View, Visitor};
 use std::ops::ControlFlow;
@@ -40,14 +40,33 @@ impl DataType for Strings {
         Text::new(key, value.clone()).map_or(0, |text| pieces(view, key, &text, samples))
     }
 
-    fn dump(&self, call: &Call<'_, '_>, key: &Bytes, value: &Value<Bytes>) -> Checked<Writer> {
+    fn dump(
+        &self,
+        view: &dyn View,
+        key: &Bytes,
+        value: &Value<Bytes>,
+        out: &mut Writer,
+    ) -> Checked {
         let text = Text::new(key, value.clone()).ok_or(WrongType)?;
-        if text.len() > DUMP_BYTES_MAX as u64 {
-            return Err(DUMP_TOO_LARGE);
+        out.begin(kind::STRING);
+        if let Some(whole) = text.whole() {
+            out.text(whole);
+            return Ok(());
         }
-        let mut payload = Writer::new(kind::STRING);
-        payload.text(&text.all(&*call.txn));
-        Ok(payload)
+        out.number(text.len());
+        let mut written = 0;
+        let mut write = |at: u64, piece: &[u8]| {
+            while written < at && out.goes_on() {
+                let zeros = (at - written).min(PIECE_BYTES as u64);
+                out.raw(&[0; PIECE_BYTES][..zeros as usize]);
+                written += zeros;
+            }
+            written += piece.len() as u64;
+            continue_if(out.raw(piece).goes_on())
+        };
+        text.visit(view, 0, text.len(), &mut write);
+        let _ = write(text.len(), &[]);
+        Ok(())
     }
 
     fn restore(
@@ -61,6 +80,13 @@ impl DataType for Strings {
             return Err(BAD_CONTENT);
         };
         call.put_string(key.clone(), expires_at_ms, &text)
+    }
+
+    fn extend(&self, call: &mut Call<'_, '_>, key: &Bytes, piece: Content) -> Checked {
+        let (Some(text), Content::String(addition)) = (call.read_string(key)?, piece) else {
+            return Err(BAD_CONTENT);
+        };
+        string_edit::add(call, key, text, &addition).map(drop)
     }
 
     fn version(&self, _: &Bytes, value: &Value<Bytes>) -> Option<u64> {

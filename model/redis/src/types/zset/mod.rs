@@ -15,7 +15,7 @@ pub(crate) mod zset_pop;
 pub(crate) mod zset_range;
 
 use super::collection_type::CollectionType;
-use super::data_type::{Checked, BAD_CONTENT, DUMP_BYTES_MAX};
+use super::data_type::{Checked, BAD_CONTENT};
 use crate::call::{Call, Outcome};
 use crate::continue_if;
 use crate::error::CommandError;
@@ -388,20 +388,18 @@ impl CollectionType for SortedSets {
         }
     }
 
-    fn dump(view: &dyn View, from: &Collection) -> Checked<Writer> {
-        let mut payload = Writer::new(kind::SORTED_SET);
-        payload.length(from.len());
+    fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
+        out.begin(kind::SORTED_SET).length(from.len());
         visit(
             from,
             view,
             (&[], EVERYTHING),
             false,
             &mut |member, score| {
-                payload.text(member).score(score);
-                continue_if(payload.len() <= DUMP_BYTES_MAX)
+                out.text(member).score(score);
+                continue_if(out.goes_on())
             },
         );
-        Ok(payload)
     }
 
     fn fill(call: &mut Call<'_, '_>, to: &mut Collection, content: Content) -> Checked {

@@ -58,6 +58,8 @@ pub(crate) struct ClientState {
     pub last_command: &'static str,
     /// Subcommand of `last_command`, in lower case; empty if it has none.
     pub last_subcommand: String,
+    /// What `SYNC` is to send.
+    pub snapshot: crate::session::jobs::snapshot::Wanted,
 }
 
 impl ClientState {

@@ -13,6 +13,7 @@ use super::slots::SlotMap;
 use super::{debug, functions};
 use crate::session::jobs::keyspace_scan::{integer, KeyspaceScan, Scanning};
 use crate::session::jobs::node_request::NodeRequestJob;
+use crate::session::jobs::snapshot::SnapshotJob;
 use crate::session::pipeline::{Context, Pending, Stage, WaitsFor};
 use crate::session::{ClusterMode, Session};
 use crate::users::Change;
@@ -181,6 +182,7 @@ impl Session {
                 .map(|job| Start::Request(NodeRequest::Migrate(job))),
             NodeCommand::Save => Ok(Start::Request(NodeRequest::Save)),
             NodeCommand::Shutdown => migrate::shutdown(args).map(Start::Request),
+            NodeCommand::Sync => return SnapshotJob::start(self, command),
             // Earlier writes must have been answered.
             NodeCommand::Wait if !self.may_start(command, WaitsFor::AllCalls) => {
                 return Stage::Waiting

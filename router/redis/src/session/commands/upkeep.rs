@@ -6,6 +6,7 @@
 use super::connection::help;
 use super::info::REDIS_VERSION;
 use crate::session::jobs::keyspace_scan::integer;
+use crate::session::jobs::snapshot::NO_STREAM;
 use crate::session::Session;
 use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
@@ -25,19 +26,16 @@ const MODULE_HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-const NO_STREAM: &str = "is not supported: a cluster has many ranges, and no single stream of writes that a replica of \
-                         Redis could follow. MIGRATE and DUMP copy keys";
-
 const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk. For restore points, start the nodes with \
                          --backup-to, or run `rangekv backup create`";
 
 impl Session {
-    pub(crate) fn upkeep_command(&self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {
+    pub(crate) fn upkeep_command(&mut self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Bytes {
         self.upkeep(action, spec, args)
             .unwrap_or_else(|error| error)
     }
 
-    fn upkeep(&self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
+    fn upkeep(&mut self, action: Upkeep, spec: &Spec, args: &[Bytes]) -> Result<Bytes, Bytes> {
         let refused = |why: &str| {
             let name = spec.name.to_ascii_uppercase();
             Err(reply::error(&format!("ERR {name} {why}")))
@@ -68,7 +66,8 @@ impl Session {
                      asked their leader",
                 ),
             },
-            Upkeep::Replicate => refused(NO_STREAM),
+            Upkeep::Psync => refused(NO_STREAM),
+            Upkeep::ReplConf => self.state.snapshot.configure(args),
             Upkeep::SwapDb => swap(&args[1], &args[2]),
             Upkeep::Module => match &args[1].to_ascii_lowercase()[..] {
                 b"list" => Ok(reply::empty_array()),

@@ -13,6 +13,7 @@
 //! | [`blocking`] | a `BLPOP` that has found nothing | its try | later commands |
 //! | [`node_request`] | `WAIT`, `CONFIG SET`, … | all calls | all commands |
 //! | | `PUBLISH` and other questions to all nodes | all calls | nothing; `MONITOR` and `CLIENT TRACKING` all |
+//! | [`snapshot`] | `SYNC` | all calls | all commands |
 //!
 //! If pipelines are not ordered, a command on keys waits only for the calls that may have the same keys, and a script holds back all
 //! commands.
@@ -36,13 +37,14 @@ pub(crate) mod keyspace_scan;
 pub(crate) mod node_request;
 pub(crate) mod one_range;
 pub(crate) mod scan;
+pub(crate) mod snapshot;
 pub(crate) mod upload;
 pub(crate) mod wait_queue;
 
 use super::ending::Ending;
 use super::pipeline::{Holds, KeysUsed, Pending};
 use super::{Client, Door};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use download::Streamed;
 use rangekv_model_redis::answer::Answer;
 use rangekv_proto::{ReplySink, Response};
@@ -124,6 +126,8 @@ pub(crate) struct JobContext<'a> {
     pub sink: &'a Arc<dyn ReplySink>,
     pub calls: &'a mut Dispatcher,
     pub ending: &'a mut Ending,
+    /// The replies that are ready. Only the job of the first command may add to them.
+    pub replies: &'a mut BytesMut,
     pub now_ms: u64,
     pub stores: &'a dyn Stores,
 }

@@ -1,0 +1,294 @@
+//! Closes the Redis databases or the table of an import, and gives an import up.
+//!
+//! An import has the same record in the destination as a restore, and its process writes that record every second. If the process has
+//! ended, the same command takes the record over, and begins anew.
+
+use crate::{Cluster, Error, Result};
+use rangekv_backup::replay::Mapping;
+use rangekv_backup::restore::{self, everything, table, Loader};
+use rangekv_backup::tailer;
+use rangekv_model_dynamo::restored::is_loading;
+use rangekv_proto::backup::import::Phase;
+use rangekv_proto::backup::{order, Import, Restore, Scope};
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::ClusterVersion;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A process that has not written its record for so long has ended, ms.
+pub(crate) const SILENT_MS: u64 = 5_000;
+
+/// Some imports of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Chosen {
+    /// All of them.
+    All,
+    /// That which loads this Redis database.
+    Database(u8),
+    /// That which loads the table of this name.
+    Table(String),
+}
+
+/// The time of the cluster, ms since the Unix epoch. Fails if it can't take imports yet.
+pub(crate) fn time_ms(cluster: Cluster<'_>) -> Result<u64> {
+    let description = cluster
+        .process
+        .wait(tailer::describe(cluster.site.destination))?;
+    let (version, least) = (
+        ClusterVersion(description.cluster_version),
+        ClusterVersion::IMPORTS,
+    );
+    if version < least {
+        return Err(Error::Unavailable(format!(
+            "the cluster has version {version}, and imports need version {least}: upgrade all nodes first"
+        )));
+    }
+    Ok(description.time_ms)
+}
+
+/// The records of the chosen imports, by name. Fails if there is none.
+pub(crate) fn find(cluster: Cluster<'_>, chosen: &Chosen) -> Result<BTreeMap<String, Restore>> {
+    let Cluster { site, process } = cluster;
+    let mut all = process
+        .wait(site.order(order::Kind::ReadRestores(true)))?
+        .restores;
+    let tables = process.wait(restore::tables(site))?;
+    all.retain(|_, record| {
+        let scope = record.scope.clone().unwrap_or_default();
+        let is_chosen = match chosen {
+            Chosen::All => true,
+            Chosen::Database(db) => scope.databases & 1 << db != 0,
+            Chosen::Table(name) => tables
+                .iter()
+                .any(|it| it.name == *name && scope.tables.contains(&it.id)),
+        };
+        // `ImportTable` ends by itself, or when its table is deleted.
+        is_chosen
+            && record.import.is_some()
+            && !tables
+                .iter()
+                .any(|it| is_job(it) && scope.tables.contains(&it.id))
+    });
+    if all.is_empty() {
+        let which = match chosen {
+            Chosen::All => String::new(),
+            Chosen::Database(db) => format!(" into database {db}"),
+            Chosen::Table(name) => format!(" into the table {name}"),
+        };
+        return Err(Error::Refused(format!("no import{which} is under way")));
+    }
+    Ok(all)
+}
+
+pub(crate) fn is_redis(record: &Restore) -> bool {
+    record.scope.as_ref().is_some_and(|it| it.tables.is_empty())
+}
+
+/// Whether this is a complete copy of a Redis, whose process has ended between two batches.
+pub(crate) fn may_open_alone(record: &Restore) -> bool {
+    let is_complete = record
+        .import
+        .as_ref()
+        .is_some_and(|it| it.phase() == Phase::Following);
+    is_redis(record) && is_complete && record.point_ms > 0
+}
+
+fn is_job(table: &TableRecord) -> bool {
+    table.restore.as_ref().is_some_and(|it| it.is_job)
+}
+
+/// Fails if the process of the record `name` still writes it. That takes some seconds to find out.
+fn check_ended(cluster: Cluster<'_>, name: &str, record: &Restore) -> Result<()> {
+    while time_ms(cluster)? < record.noted_ms + SILENT_MS {
+        std::thread::sleep(Duration::from_millis(250));
+        let now = cluster.process.wait(cluster.site.record(name))?;
+        if now.is_none_or(|now| now.noted_ms != record.noted_ms) {
+            return Err(Error::Refused(format!(
+                "another process is importing from {}",
+                record.what
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the record `name` of an import from `source`, or takes the record over from an earlier process.
+fn take_over<'a>(
+    cluster: Cluster<'a>,
+    name: &str,
+    scope: Scope,
+    source: &str,
+) -> Result<Loader<'a>> {
+    let earlier = cluster.process.wait(cluster.site.record(name))?;
+    if let Some(earlier) = &earlier {
+        if earlier.what != source {
+            return Err(Error::Refused(format!(
+                "the destination is closed for an import from {}. Give that up with `rangekv import abort`",
+                earlier.what
+            )));
+        }
+        check_ended(cluster, name, earlier)?;
+    }
+    let record = Restore {
+        scope: Some(scope),
+        what: source.to_owned(),
+        import: Some(Import::default()),
+        point_ms: 0,
+        ..earlier.unwrap_or_default()
+    };
+    cluster
+        .process
+        .wait(Loader::take_over(cluster.site, name, record))
+}
+
+/// Fails if the Redis databases of `scope` have data.
+pub(crate) fn check_empty(cluster: Cluster<'_>, scope: &Scope) -> Result<()> {
+    match cluster.process.wait(cluster.site.some_data(scope))? {
+        None => Ok(()),
+        Some(found) => Err(Error::Refused(format!(
+            "the destination is not empty: it has {found}. Empty it, or import one database into an empty one, with --database N --as M"
+        ))),
+    }
+}
+
+/// Closes the Redis databases of `mapping`, which must be empty.
+pub(crate) fn close_databases<'a>(
+    cluster: Cluster<'a>,
+    mapping: &Mapping,
+    source: &str,
+) -> Result<Loader<'a>> {
+    let (process, scope) = (cluster.process, mapping.scope());
+    let name = match mapping {
+        Mapping::Database { to, .. } => format!("Redis database {to}"),
+        _ => "Redis keyspace".to_owned(),
+    };
+    time_ms(cluster)?;
+    let all = process
+        .wait(cluster.site.order(order::Kind::ReadRestores(true)))?
+        .restores;
+    let overlaps = |it: &Restore| {
+        it.scope
+            .as_ref()
+            .is_some_and(|it| it.databases & scope.databases != 0)
+    };
+    if !all.values().any(overlaps) {
+        // First, so that a mistake does not close what clients use.
+        check_empty(cluster, &scope)?;
+    }
+    let mut loader = take_over(cluster, &name, scope.clone(), source)?;
+    if !loader.record.is_checked {
+        let checked = process
+            .wait(loader.confirm())
+            .and_then(|()| check_empty(cluster, &scope));
+        if let Err(error) = checked {
+            process.wait(loader.open())?;
+            return Err(error);
+        }
+        loader.record.is_checked = true;
+        process.wait(loader.note())?;
+    }
+    Ok(loader)
+}
+
+/// Fails if a table of this name exists, unless it waits for an import from `source`. Returns that table.
+pub(crate) fn check_free(
+    cluster: Cluster<'_>,
+    name: &str,
+    source: &str,
+) -> Result<Option<TableRecord>> {
+    let mut tables = cluster
+        .process
+        .wait(restore::tables(cluster.site))?
+        .into_iter();
+    let waits = |it: &TableRecord| {
+        !it.deleting && it.restore.as_ref().is_some_and(|it| it.import == source)
+    };
+    match tables.find(|it| it.name == name) {
+        Some(table) if !waits(&table) => Err(Error::Refused(format!(
+            "the table {name} exists. Name a new one with --as"
+        ))),
+        found => Ok(found),
+    }
+}
+
+/// Becomes the one who loads a table that waits for its items.
+pub(crate) fn close_table<'a>(
+    cluster: Cluster<'a>,
+    table: &TableRecord,
+    source: &str,
+) -> Result<Loader<'a>> {
+    let ids = table.indexes.iter().map(|index| index.id).chain([table.id]);
+    let scope = Mapping::Tables(ids.map(|id| (id, id)).collect()).scope();
+    let mut loader = take_over(cluster, &table::record_name(table.id), scope, source)?;
+    // Another process may have finished it since `table` was read.
+    let current = cluster
+        .process
+        .wait(table::current(cluster.site, table.id))?;
+    loader.record.is_loaded |= current.is_some_and(|it| !is_loading(&it));
+    loader.record.is_checked = true;
+    Ok(loader)
+}
+
+/// Removes what an import has loaded, and its table. Then opens the destination.
+pub(crate) fn discard(cluster: Cluster<'_>, mut loader: Loader<'_>) -> Result<()> {
+    let (Cluster { site, process }, scope) =
+        (cluster, loader.record.scope.clone().unwrap_or_default());
+    // A cut-over takes the end of a record for its success. So it must see first that this import can't be opened.
+    loader
+        .record
+        .import
+        .get_or_insert_default()
+        .set_phase(Phase::Copying);
+    // It fails if another process has taken over.
+    process.wait(loader.note())?;
+    while loader
+        .record
+        .cutover
+        .as_ref()
+        .is_some_and(|it| it.until_ms > loader.time_ms())
+    {
+        std::thread::sleep(Duration::from_millis(250));
+        process.wait(loader.note())?;
+    }
+    for id in &scope.tables {
+        process.wait(table::amend(site, *id, |table| table.deleting = true))?;
+    }
+    // Otherwise what is there belongs to clients.
+    if loader.record.is_checked && !loader.record.is_loaded {
+        process.wait(loader.clear(&scope, [everything()]))?;
+    }
+    process.wait(loader.open())
+}
+
+/// Gives up the chosen imports, whether their processes run or not. Returns their sources.
+pub fn abort(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<String>> {
+    let is_asked = |record: &Restore, now_ms| {
+        record
+            .cutover
+            .as_ref()
+            .is_some_and(|it| it.until_ms > now_ms)
+    };
+    let (now_ms, found) = (time_ms(cluster)?, find(cluster, chosen)?);
+    if found.values().any(|record| is_asked(record, now_ms)) {
+        // The request of a cut-over that has ended lapses.
+        std::thread::sleep(Duration::from_millis(crate::cutover::HOLDS_MS));
+    }
+    let now_ms = time_ms(cluster)?;
+    let discard = |(name, mut record): (String, Restore)| {
+        let source = record.what.clone();
+        if is_asked(&record, now_ms) {
+            return Err(Error::Refused(format!(
+                "the cut-over from {source} is under way"
+            )));
+        }
+        record
+            .import
+            .get_or_insert_default()
+            .set_phase(Phase::Copying);
+        let loader = cluster
+            .process
+            .wait(Loader::take_over(cluster.site, &name, record))?;
+        discard(cluster, loader).map(|()| source)
+    };
+    find(cluster, chosen)?.into_iter().map(discard).collect()
+}

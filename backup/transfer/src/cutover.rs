@@ -1,0 +1,204 @@
+//! `rangekv import cutover`: asks the processes of imports to catch up and to open their destinations, and waits for them.
+//!
+//! The request is a part of an import's record. It lapses unless it is renewed. So a command that was interrupted causes no cut-over later.
+
+use crate::closing::{self, Chosen, SILENT_MS};
+use crate::{Cluster, Error, Result};
+use rangekv_backup::restore::Loader;
+use rangekv_proto::backup::import::Phase;
+use rangekv_proto::backup::{order, Cutover, Restore};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// A request holds for so long, ms, and is renewed this often.
+pub(crate) const HOLDS_MS: u64 = 3_000;
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// An import that is done.
+pub struct Done {
+    /// Where it came from.
+    pub source: String,
+    /// The source is a Redis.
+    pub is_redis: bool,
+}
+
+impl Done {
+    fn of(record: &Restore) -> Done {
+        Done {
+            source: record.what.clone(),
+            is_redis: closing::is_redis(record),
+        }
+    }
+}
+
+/// Why an import can't cut over now, and whether that may pass; `None` = it can.
+fn obstacle(record: &Restore, now_ms: u64) -> Option<(String, bool)> {
+    let status = record.import.clone().unwrap_or_default();
+    let (why, may_pass) = match status.phase() {
+        _ if now_ms > record.noted_ms + SILENT_MS => {
+            let last = Some(status.trouble).filter(|it| !it.is_empty());
+            let why =
+                last.unwrap_or_else(|| "its process has ended, or can't reach the cluster".into());
+            let advice = match &record.cutover {
+                _ if closing::may_open_alone(record) => ", or add --source-lost",
+                Some(it) if !it.writes_stopped && closing::is_redis(record) => {
+                    ". If it has left the source paused, CLIENT UNPAUSE ends that"
+                }
+                _ => "",
+            };
+            (
+                format!("does not run: {why}. Start it again{advice}"),
+                false,
+            )
+        }
+        Phase::Copying => (
+            format!(
+                "is still copying, and has {} keys or items. See --wait",
+                status.keys
+            ),
+            true,
+        ),
+        Phase::Comparing => ("is still comparing. See --wait".into(), true),
+        Phase::Following => return None,
+    };
+    Some((format!("the import from {} {why}", record.what), may_pass))
+}
+
+/// Cuts the chosen imports over, at about the same time. With `waits`, imports that are not ready yet are waited for.
+pub fn cut_over(
+    cluster: Cluster<'_>,
+    chosen: &Chosen,
+    wanted: &Cutover,
+    waits: bool,
+) -> Result<Vec<Done>> {
+    let Cluster { site, process } = cluster;
+    let waiting = loop {
+        let (now_ms, all) = (closing::time_ms(cluster)?, closing::find(cluster, chosen)?);
+        match all
+            .values()
+            .filter_map(|it| obstacle(it, now_ms))
+            .min_by_key(|it| it.1)
+        {
+            None => break all,
+            Some((_, true)) if waits => std::thread::sleep(5 * LOOK_EVERY),
+            Some((why, _)) => return Err(Error::Refused(why)),
+        }
+        process.stop.check()?;
+    };
+    let request = Cutover {
+        id: (site.world.random() as u64).max(1),
+        ..wanted.clone()
+    };
+    let names = Vec::from_iter(waiting.keys().cloned());
+    await_all(cluster, waiting, &request).inspect_err(|_| {
+        // If this fails, too, the requests lapse.
+        for name in names {
+            let withdrawn = Cutover {
+                name,
+                ..request.clone()
+            };
+            drop(
+                process
+                    .runtime
+                    .block_on(site.destination.order(order::Kind::CutOver(withdrawn))),
+            );
+        }
+    })
+}
+
+/// Renews `request` for the imports that are `waiting`, until each has opened its destination or has refused.
+///
+/// The end of a record means that its destination is open, if the request still holds: [`closing::discard`] waits until it does not.
+fn await_all(
+    cluster: Cluster<'_>,
+    mut waiting: BTreeMap<String, Restore>,
+    request: &Cutover,
+) -> Result<Vec<Done>> {
+    const UNKNOWN: &str =
+        "The cut-over may have taken place: `rangekv ctl status` and the import's output show that";
+    let Cluster { site, process } = cluster;
+    let unknown = |error: Error| error.reworded(|why| format!("{why}. {UNKNOWN}"));
+    let (mut renewed, mut done, mut refusals) = (None::<Instant>, Vec::<Done>::new(), Vec::new());
+    while !waiting.is_empty() {
+        process.stop.check().map_err(unknown)?;
+        if renewed.is_none_or(|at| at.elapsed() >= RENEW_EVERY) {
+            renewed = Some(Instant::now());
+            let until_ms = closing::time_ms(cluster).map_err(unknown)? + HOLDS_MS;
+            for (name, record) in &mut waiting {
+                let request = Cutover {
+                    name: name.clone(),
+                    until_ms,
+                    ..request.clone()
+                };
+                let mut all = process
+                    .wait(site.order(order::Kind::CutOver(request)))
+                    .map_err(unknown)?
+                    .restores;
+                record.cutover = all
+                    .remove(name)
+                    .map_or(record.cutover.take(), |it| it.cutover);
+            }
+        }
+        std::thread::sleep(LOOK_EVERY);
+        let all = process
+            .wait(site.order(order::Kind::ReadRestores(true)))
+            .map_err(unknown)?
+            .restores;
+        let now_ms = closing::time_ms(cluster).map_err(unknown)?;
+        waiting.retain(|name, earlier| {
+            let holds = earlier
+                .cutover
+                .as_ref()
+                .is_some_and(|it| it.id == request.id && it.until_ms > now_ms);
+            let refusal = match all.get(name) {
+                None if holds => {
+                    done.push(Done::of(earlier));
+                    return false;
+                }
+                None => Some(format!(
+                    "the import from {} has ended, or was given up. {UNKNOWN}",
+                    earlier.what
+                )),
+                Some(record) => {
+                    match record.import.as_ref().filter(|it| it.refused == request.id) {
+                        Some(it) => {
+                            Some(format!("no cut-over from {}: {}", record.what, it.refusal))
+                        }
+                        None => obstacle(record, now_ms).map(|it| it.0),
+                    }
+                }
+            };
+            refusal.map(|it| refusals.push(it)).is_none()
+        });
+    }
+    if refusals.is_empty() {
+        return Ok(done);
+    }
+    refusals.extend(
+        done.iter()
+            .map(|it| format!("The cut-over from {} is done", it.source)),
+    );
+    Err(Error::Refused(refusals.join(". ")))
+}
+
+/// Opens the chosen copies of Redis as they are. Their processes must have ended by themselves, after the copy was complete.
+pub fn open_without_source(cluster: Cluster<'_>, chosen: &Chosen) -> Result<Vec<Done>> {
+    let all = closing::find(cluster, chosen)?;
+    if let Some(record) = all.values().find(|it| !closing::may_open_alone(it)) {
+        return Err(Error::Refused(format!(
+            "the import from {} has no copy that can be opened. --source-lost is for a complete copy of a Redis, whose importer has \
+             stopped by itself. It does so a minute after the source has gone",
+            record.what
+        )));
+    }
+    let open = |(name, record): (String, Restore)| {
+        let done = Done::of(&record);
+        let loader = cluster
+            .process
+            .wait(Loader::take_over(cluster.site, &name, record))?;
+        cluster.process.wait(loader.open()).map(|()| done)
+    };
+    all.into_iter().map(open).collect()
+}

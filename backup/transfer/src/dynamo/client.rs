@@ -1,0 +1,228 @@
+//! Calls DynamoDB's API, or another server of it. `object_store` finds the credentials and signs, so no SDK is needed.
+
+use crate::{Error, Process, Result};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
+use object_store::client::{HttpClient, HttpConnector, HttpRequest, ReqwestConnector};
+use object_store::ClientOptions;
+use rangekv_router_dynamo::{target_of, TARGET};
+use reqwest::header::{HeaderValue, CONTENT_TYPE};
+use reqwest::Method;
+use serde_json::Value as Json;
+use std::time::{Duration, Instant};
+
+/// A call that may succeed later is tried again for so long.
+const RETRY_FOR: Duration = Duration::from_secs(600);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Exceptions after which another try may succeed.
+const PASSING: [&str; 4] = [
+    "LimitExceededException",
+    "ProvisionedThroughputExceededException",
+    "RequestLimitExceeded",
+    "ThrottlingException",
+];
+
+/// See the module's documentation.
+pub struct Client {
+    /// The URLs for tables, and for streams.
+    endpoints: [String; 2],
+    region: String,
+    credentials: AwsCredentialProvider,
+    http: HttpClient,
+}
+
+/// The body of an answer. The error is the name of an exception that no other try avoids, and a sentence about it.
+pub type Answer = std::result::Result<Json, (String, String)>;
+
+/// An error with its causes.
+fn explained(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |it| it.source()).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+impl Client {
+    /// Without an `endpoint`, it calls Amazon. Credentials and the usual region come from the environment, or from the machine's role.
+    pub fn new(endpoint: Option<&str>, region: Option<&str>) -> Result<Client> {
+        // The second call finds it installed.
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; docs/SECURITY.md says so"
+        )]
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let mut settings = AmazonS3Builder::from_env().with_bucket_name("none");
+        let region = region
+            .map(str::to_owned)
+            .or(settings.get_config_value(&AmazonS3ConfigKey::Region));
+        let (endpoints, region) = match (endpoint, region) {
+            (Some(url), region) => (
+                [url, url].map(str::to_owned),
+                region.unwrap_or("us-east-1".into()),
+            ),
+            (None, Some(region)) => {
+                let domain = if region.starts_with("cn-") {
+                    "amazonaws.com.cn"
+                } else {
+                    "amazonaws.com"
+                };
+                (
+                    ["", "streams."]
+                        .map(|service| format!("https://{service}dynamodb.{region}.{domain}")),
+                    region,
+                )
+            }
+            (None, None) => {
+                return Err(Error::Refused(
+                    "name the table's region with AWS_REGION or --source-region".into(),
+                ))
+            }
+        };
+        if endpoints[0].contains('@') {
+            let why = "--source-endpoint takes no user or password: see AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+            return Err(Error::Refused(why.into()));
+        }
+        if !reqwest::Url::parse(&endpoints[0])
+            .is_ok_and(|url| url.has_host() && url.scheme().starts_with("http"))
+        {
+            return Err(Error::Refused(format!(
+                "'{}' is no URL, such as http://localhost:8000",
+                endpoints[0]
+            )));
+        }
+        if !endpoints[0].contains("amazonaws.com")
+            && settings
+                .get_config_value(&AmazonS3ConfigKey::AccessKeyId)
+                .is_none()
+        {
+            // A server without access keys takes any signature.
+            settings = settings
+                .with_access_key_id("anonymous")
+                .with_secret_access_key("anonymous");
+        }
+        let refused = |error: object_store::Error| Error::Refused(explained(&error));
+        let options = ClientOptions::new()
+            .with_allow_http(true)
+            .with_timeout(Duration::from_secs(60));
+        Ok(Client {
+            endpoints,
+            region,
+            credentials: settings.build().map_err(refused)?.credentials().clone(),
+            http: ReqwestConnector::default()
+                .connect(&options)
+                .map_err(refused)?,
+        })
+    }
+
+    /// The URL for tables.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoints[0]
+    }
+
+    /// One try. The outer error may pass.
+    pub fn try_once(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Answer> {
+        let (target, refused) = (target_of(operation), |why: String| Error::Refused(why));
+        let url = &self.endpoints[usize::from(target != TARGET)];
+        let unavailable = |error: &dyn std::error::Error| {
+            Error::Unavailable(format!("{url}: {}", explained(error)))
+        };
+        let mut request = HttpRequest::new(body.to_string().into());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = url
+            .parse()
+            .map_err(|error| refused(format!("'{url}': {error}")))?;
+        let name = HeaderValue::from_str(&format!("{target}{operation}")).expect("our own text");
+        request.headers_mut().insert("x-amz-target", name);
+        request.headers_mut().insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/x-amz-json-1.0"),
+        );
+        let (status, bytes) = process.runtime.block_on(async {
+            let credential = self.credentials.get_credential().await.map_err(|error| {
+                let advice =
+                    "`aws configure export-credentials --format env` prints those of a profile";
+                Error::Unavailable(format!(
+                    "there are no credentials for AWS; {advice}: {}",
+                    explained(&error)
+                ))
+            })?;
+            let signed = AwsAuthorizer::new(&credential, "dynamodb", &self.region)
+                .try_authorize(&mut request, None);
+            signed.map_err(|error| refused(explained(&error)))?;
+            let response = self
+                .http
+                .execute(request)
+                .await
+                .map_err(|error| unavailable(&error))?;
+            let status = response.status();
+            Ok::<_, Error>((
+                status,
+                response
+                    .into_body()
+                    .bytes()
+                    .await
+                    .map_err(|error| unavailable(&error))?,
+            ))
+        })?;
+        let json = serde_json::from_slice::<Json>(&bytes)
+            .ok()
+            .filter(Json::is_object);
+        let Some(json) = json.filter(|it| status.is_success() || it["__type"].is_string()) else {
+            let why = format!(
+                "{url} does not answer {operation} as DynamoDB does: {status} {:.100}",
+                bytes.escape_ascii().to_string()
+            );
+            return Err(if status.is_server_error() {
+                Error::Unavailable(why)
+            } else {
+                refused(why)
+            });
+        };
+        if status.is_success() {
+            return Ok(Ok(json));
+        }
+        let exception = json["__type"]
+            .as_str()
+            .and_then(|it| it.rsplit('#').next())
+            .unwrap_or_default();
+        let message = json["message"]
+            .as_str()
+            .or(json["Message"].as_str())
+            .unwrap_or_default();
+        let why = format!(
+            "{url} answers {operation} with {exception}: {}",
+            message.trim_end_matches('.')
+        );
+        if status.is_server_error() || PASSING.contains(&exception) {
+            return Err(Error::Unavailable(why));
+        }
+        Ok(Err((exception.to_owned(), why)))
+    }
+
+    /// Tries until the server answers.
+    pub fn ask(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Answer> {
+        let (began, mut pause) = (Instant::now(), Duration::from_millis(50));
+        loop {
+            process.stop.check()?;
+            match self.try_once(process, operation, body) {
+                Err(Error::Unavailable(why)) if began.elapsed() < RETRY_FOR => {
+                    if pause < PAUSE_MAX && 2 * pause >= PAUSE_MAX {
+                        process.observer.warn(&format!("{why}. Trying again"));
+                    }
+                    std::thread::sleep(pause);
+                    pause = PAUSE_MAX.min(2 * pause);
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// The body of an answer that must succeed.
+    pub fn call(&self, process: &Process<'_>, operation: &str, body: &Json) -> Result<Json> {
+        self.ask(process, operation, body)?
+            .map_err(|(_, why)| Error::Refused(why))
+    }
+}

@@ -1,0 +1,346 @@
+//! Carries out DynamoDB's `ImportTable`: reads the files under a prefix of a bucket into a new table.
+//!
+//! As in DynamoDB, a bad item is counted and left out. The import then ends as failed, and the table has all other items. After any other
+//! failure there is no table.
+
+use super::items::{Items, Layout};
+use crate::destination::{self, Destination};
+use crate::export::{Bucket, MANIFESTS};
+use crate::{closing, Cluster, Error, Process, Result};
+use bytes::{Buf, Bytes};
+use futures::TryStreamExt;
+use object_store::{ObjectMeta, ObjectStoreExt};
+use rangekv_backup::restore::table;
+use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::value::Item;
+use rangekv_proto::backup::TableTransfer;
+use rangekv_router_dynamo::json;
+use rangekv_router_dynamo::transfers::{Compression, Format, Input};
+use serde_json::{json, Value as Json};
+use std::io::{self, BufRead, BufReader, Read};
+
+/// So many bytes of a file are fetched at once.
+const RANGE_BYTES: u64 = 8 << 20;
+
+/// No line of an item is longer: it has 400 KB, and JSON may take six bytes for one.
+const LINE_BYTES_MAX: u64 = 4 << 20;
+
+/// So many bad items are logged. The others are counted.
+const LOGGED_MAX: u64 = 100;
+
+/// Takes the next step of the import `job`: loads its table, unless another process does, or finds that done. Returns the job as it has
+/// ended; `None` = it has not.
+///
+/// `note` replaces the job's record, and says whether that has worked. It gets the result before the table opens or goes. So any process can
+/// end the job afterwards.
+pub fn import(
+    cluster: Cluster<'_>,
+    job: &TableTransfer,
+    (bucket, input): (&Bucket, &Input),
+    note: impl FnOnce(&TableTransfer) -> Result<bool>,
+) -> Result<Option<TableTransfer>> {
+    let (Cluster { site, process }, now_ms) = (cluster, closing::time_ms(cluster)?);
+    let table = match process.wait(table::current(site, job.table_id))? {
+        Some(table) if is_loading(&table) => table,
+        // Its plan is being published.
+        Some(table) if table.creating => return Ok(None),
+        None if job.failure_code.is_empty() && job.items == 0 => {
+            return Ok(Some(failed(
+                job,
+                "TableDeleted",
+                "The table was deleted".into(),
+            )))
+        }
+        _ => return Ok(Some(job.clone())),
+    };
+    let earlier = process.wait(site.record(&table::record_name(table.id)))?;
+    if earlier.is_some_and(|it| now_ms < it.noted_ms + 3 * closing::SILENT_MS) {
+        return Ok(None);
+    }
+    let mut loader = match closing::close_table(
+        cluster,
+        &table,
+        &format!("s3://{}/{}", input.bucket, input.prefix),
+    ) {
+        // Another node was quicker.
+        Err(Error::Refused(_)) => return Ok(None),
+        closed => closed?,
+    };
+    if !loader.record.is_loaded {
+        let (scope, layout) = (
+            loader.record.scope.clone().unwrap_or_default(),
+            Layout::of(&table)?,
+        );
+        let loaded = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
+            destination.clear()?;
+            let job = TableTransfer {
+                items: 0,
+                bad_items: 0,
+                bytes: 0,
+                failure_code: String::new(),
+                failure: String::new(),
+                ..job.clone()
+            };
+            let mut files = Files {
+                destination,
+                items: Items::new(destination, &layout),
+                input,
+                job,
+            };
+            // If the cluster has failed, that error comes first.
+            Ok(files
+                .read_all(bucket)
+                .and_then(|()| files.items.flush())
+                .map(|()| files.job))
+        });
+        let (mut result, has_table) = match loaded {
+            Ok(Ok(job)) => (job, true),
+            Ok(Err(error)) => (failed(job, "S3ReadError", error.to_string()), false),
+            // The table was deleted, or another process has taken over.
+            Err(Error::Refused(_)) => return closing::discard(cluster, loader).map(|()| None),
+            Err(error) => return Err(error),
+        };
+        if result.bad_items > 0 {
+            let why = format!(
+                "{} items failed validation checks and were not imported. The first: {}",
+                result.bad_items, result.failure
+            );
+            result = failed(&result, "ItemValidationError", why);
+        }
+        if !note(&result)? {
+            return Ok(None);
+        }
+        if !has_table {
+            return closing::discard(cluster, loader).map(|()| None);
+        }
+    }
+    super::open(cluster, loader, &table, &table).map(|()| None)
+}
+
+fn failed(job: &TableTransfer, code: &str, failure: String) -> TableTransfer {
+    TableTransfer {
+        failure_code: code.into(),
+        failure,
+        ..job.clone()
+    }
+}
+
+struct Files<'a> {
+    destination: &'a Destination<'a>,
+    items: Items<'a>,
+    input: &'a Input,
+    /// `failure` is about the first bad item.
+    job: TableTransfer,
+}
+
+impl Files<'_> {
+    fn read_all(&mut self, bucket: &Bucket) -> Result<()> {
+        let (process, prefix) = (&self.destination.process, &self.input.prefix);
+        // A prefix may end inside a name.
+        let (folder, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+        let folder = bucket.path(folder)?;
+        let listed = process
+            .runtime
+            .block_on(bucket.store.list(Some(&folder)).try_collect::<Vec<_>>());
+        let mut files = listed.map_err(|error| Error::Refused(error.to_string()))?;
+        files.retain(|file| {
+            let is_meant = file
+                .location
+                .prefix_match(&folder)
+                .and_then(|mut parts| parts.next())
+                .is_some_and(|it| it.as_ref().starts_with(start));
+            is_meant
+                && !file
+                    .location
+                    .filename()
+                    .is_some_and(|name| MANIFESTS.contains(&name))
+        });
+        if files.is_empty() {
+            return Err(Error::Refused(format!(
+                "the bucket {} has no files under the prefix '{prefix}'",
+                self.input.bucket
+            )));
+        }
+        files.sort_by(|a, b| a.location.cmp(&b.location));
+        for file in files.iter().filter(|file| file.size > 0) {
+            let name = file.location.as_ref();
+            let read = self.read(
+                Download {
+                    bucket,
+                    file,
+                    process,
+                    at: 0,
+                    rest: Bytes::new(),
+                },
+                name,
+            );
+            read.map_err(|error| error.reworded(|why| format!("{name}: {why}")))?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, download: Download<'_>, name: &str) -> Result<()> {
+        let mut file: Box<dyn BufRead> = match self.input.compression {
+            Compression::None => Box::new(BufReader::new(download)),
+            Compression::Gzip => {
+                Box::new(BufReader::new(flate2::read::MultiGzDecoder::new(download)))
+            }
+            Compression::Zstd => Box::new(BufReader::new(zstd::Decoder::new(download)?)),
+        };
+        if let Format::Csv { delimiter, header } = &self.input.format {
+            return self.read_csv(file, name, *delimiter, header.clone());
+        }
+        let mut line = Vec::new();
+        for number in 1.. {
+            line.clear();
+            match (&mut file)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)? as u64
+            {
+                0 => break,
+                LINE_BYTES_MAX => drop(file.skip_until(b'\n')?),
+                _ if line.trim_ascii().is_empty() => continue,
+                _ => {}
+            }
+            let item = serde_json::from_slice::<Json>(&line)
+                .map_err(|error| format!("it is no JSON: {error}"));
+            let item = item.and_then(|line| {
+                line.get("Item")
+                    .ok_or("it has no member Item".into())
+                    .and_then(parse)
+            });
+            self.take(item, line.len(), (name, number))?;
+        }
+        Ok(())
+    }
+
+    /// All columns are strings, except the keys of the table and of its indexes. An empty one is left out.
+    fn read_csv(
+        &mut self,
+        file: impl Read,
+        name: &str,
+        delimiter: u8,
+        mut header: Option<Vec<String>>,
+    ) -> Result<()> {
+        let (layout, mut row) = (self.items.layout, csv::ByteRecord::new());
+        let keys = Vec::from_iter(
+            layout
+                .schema
+                .attributes()
+                .chain(layout.indexes.iter().flat_map(|it| it.attributes())),
+        );
+        // A quote that is never closed makes one row of the whole file.
+        let mut rows = csv::ReaderBuilder::new()
+            .delimiter(delimiter)
+            .has_headers(false)
+            .flexible(true)
+            .from_reader(file.take(0));
+        loop {
+            rows.get_mut().set_limit(LINE_BYTES_MAX);
+            let has_row = rows.read_byte_record(&mut row).map_err(io::Error::from)?;
+            let line = row.position().map_or(0, csv::Position::line);
+            if rows.get_ref().limit() == 0 {
+                return Err(Error::Refused(format!("the row in line {line} has no end")));
+            }
+            if !has_row {
+                return Ok(());
+            }
+            let Some(names) = &header else {
+                header = Some(
+                    row.iter()
+                        .map(|name| String::from_utf8_lossy(name).into_owned())
+                        .collect(),
+                );
+                continue;
+            };
+            let attribute = |(name, text): (&String, &[u8])| {
+                let text = std::str::from_utf8(text)
+                    .map_err(|_| format!("the column {name} is no UTF-8"))?;
+                let kind = keys
+                    .iter()
+                    .find(|key| key.name == *name)
+                    .map_or("S", |key| key.kind.name());
+                Ok((name.clone(), json!({ kind: text })))
+            };
+            let item = if row.len() == names.len() {
+                let attributes = names.iter().zip(&row).filter(|(_, text)| !text.is_empty());
+                attributes
+                    .map(attribute)
+                    .collect::<std::result::Result<Json, String>>()
+                    .and_then(|item| parse(&item))
+            } else {
+                Err(format!(
+                    "it has {} columns, and the header has {}",
+                    row.len(),
+                    names.len()
+                ))
+            };
+            self.take(item, row.as_slice().len(), (name, line))?;
+        }
+    }
+
+    /// Takes what a line of so many bytes holds.
+    fn take(
+        &mut self,
+        item: std::result::Result<Item, String>,
+        bytes: usize,
+        (file, line): (&str, u64),
+    ) -> Result<()> {
+        let (layout, job) = (self.items.layout, &mut self.job);
+        job.bytes += bytes as u64;
+        let checked = item.and_then(|item| {
+            layout
+                .indexes
+                .iter()
+                .try_for_each(|index| index.check(&item))?;
+            Ok((layout.key_of(&item)?, item))
+        });
+        let why = match checked {
+            Ok((key, item)) => {
+                job.items += 1;
+                self.destination.report(|status| status.keys = job.items);
+                return self.items.set(key, Some(item));
+            }
+            Err(why) => format!("{file}, line {line}: {why:.500}"),
+        };
+        job.bad_items += 1;
+        if job.bad_items <= LOGGED_MAX {
+            self.destination
+                .process
+                .observer
+                .warn(&format!("an item is not imported: {why}"));
+        }
+        if job.bad_items == 1 {
+            job.failure = why;
+        }
+        Ok(())
+    }
+}
+
+fn parse(item: &Json) -> std::result::Result<Item, String> {
+    json::item(item).map_err(|error| error.message)
+}
+
+/// A file of a bucket, fetched range by range.
+struct Download<'a> {
+    bucket: &'a Bucket,
+    file: &'a ObjectMeta,
+    process: &'a Process<'a>,
+    at: u64,
+    rest: Bytes,
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.rest.is_empty() && self.at < self.file.size {
+            self.process.stop.check().map_err(io::Error::other)?;
+            let range = self.at..self.file.size.min(self.at + RANGE_BYTES);
+            self.at = range.end;
+            self.rest = self
+                .process
+                .runtime
+                .block_on(self.bucket.store.get_range(&self.file.location, range))?;
+        }
+        (&mut self.rest).reader().read(out)
+    }
+}

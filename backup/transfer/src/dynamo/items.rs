@@ -1,0 +1,126 @@
+//! Writes items into a closed table, with the entries of its indexes.
+//!
+//! The import is the only writer there. So it can read the old items of a batch, and then write all changes blindly.
+
+use crate::destination::{Destination, BATCH_BYTES, RECORD_BYTES};
+use crate::{Error, Result};
+use bytes::Bytes;
+use rangekv_model_dynamo::codec::{decode_item, encode_item};
+use rangekv_model_dynamo::index::Index;
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::schema::KeySchema;
+use rangekv_model_dynamo::value::{item_size, item_values, Item, ITEM_BYTES_MAX};
+use rangekv_proto::internal::TableRecord;
+use rangekv_router_dynamo::json::item_json;
+use rangekv_router_dynamo::table::{check_key, layout};
+use std::collections::BTreeMap;
+
+/// How a table keeps its items.
+pub struct Layout {
+    pub id: u32,
+    pub schema: KeySchema,
+    pub indexes: Vec<Index>,
+}
+
+impl Layout {
+    pub fn of(table: &TableRecord) -> Result<Layout> {
+        let (schema, indexes) = layout(table).map_err(Error::Refused)?;
+        Ok(Layout {
+            id: table.id,
+            schema,
+            indexes,
+        })
+    }
+
+    /// The record key of an item, or of its key attributes. The error says why the table can't have it.
+    pub fn key_of(&self, item: &Item) -> std::result::Result<Bytes, String> {
+        check_key(&self.schema, item, false).map_err(|error| error.message)?;
+        if item_size(item) > ITEM_BYTES_MAX {
+            return Err("Item size has exceeded the maximum allowed size".into());
+        }
+        let sort = self.schema.sort.as_ref().map(|sort| &item[&sort.name]);
+        Ok(keys::item(
+            self.id,
+            &item[&self.schema.partition.name],
+            sort,
+        ))
+    }
+
+    /// The item at a record key, for people.
+    pub fn name_of(&self, key: &[u8]) -> String {
+        let attributes = keys::decode(self.schema.attributes(), key).unwrap_or_default();
+        format!("the item {}", item_json(&attributes))
+    }
+}
+
+/// See the module's documentation.
+pub struct Items<'a> {
+    destination: &'a Destination<'a>,
+    pub layout: &'a Layout,
+    pending: BTreeMap<Bytes, Option<Item>>,
+    bytes: usize,
+}
+
+impl<'a> Items<'a> {
+    pub fn new(destination: &'a Destination<'a>, layout: &'a Layout) -> Self {
+        Items {
+            destination,
+            layout,
+            pending: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Replaces the item at its record key; `None` removes it.
+    pub fn set(&mut self, key: Bytes, item: Option<Item>) -> Result<()> {
+        let bytes = item.as_ref().map_or(0, |item| {
+            item_size(item) + item_values(item) * RECORD_BYTES / 2
+        });
+        self.bytes += (key.len() + bytes + RECORD_BYTES) * (1 + self.layout.indexes.len());
+        self.pending.insert(key, item);
+        if self.bytes >= BATCH_BYTES {
+            self.send()?;
+        }
+        Ok(())
+    }
+
+    fn send(&mut self) -> Result<()> {
+        let (
+            Layout {
+                schema, indexes, ..
+            },
+            pending,
+        ) = (self.layout, std::mem::take(&mut self.pending));
+        let mut writes = BTreeMap::new();
+        self.bytes = 0;
+        // Old items may be large, and are not counted in the batch.
+        let keys = Vec::from_iter(pending.keys().filter(|_| !indexes.is_empty()).cloned());
+        for keys in keys.chunks(256) {
+            let records = self.destination.get(keys.iter().cloned())?.into_iter();
+            for old in records.filter_map(|(_, record)| decode_item(&record?)) {
+                writes.extend(
+                    indexes
+                        .iter()
+                        .filter_map(|index| Some((index.key_of(schema, &old)?, None))),
+                );
+            }
+        }
+        for (key, item) in pending {
+            for (index, item) in indexes
+                .iter()
+                .filter_map(|index| Some((index, item.as_ref()?)))
+            {
+                let entry = || encode_item(&index.project(schema, item)).into();
+                writes.extend(index.key_of(schema, item).map(|at| (at, Some(entry()))));
+            }
+            writes.insert(key, item.map(|item| encode_item(&item).into()));
+        }
+        self.destination.write(writes.into_iter().collect())
+    }
+
+    /// Makes all items durable.
+    pub fn flush(&mut self) -> Result<()> {
+        self.send()?;
+        self.destination.flush()
+    }
+}

@@ -1,0 +1,344 @@
+//! Copies a live table by `Scan`, and follows its stream.
+//!
+//! The stream is read from before the scan, and applied after it. A record has the whole new item. So each item ends as its last record
+//! says, whatever the scan has seen.
+
+use super::client::Client;
+use super::items::{Items, Layout};
+use super::stream::{Reached, Tail};
+use super::Imported;
+use crate::compare::{self, Compared, Side, Summaries, Summary, Tolerance};
+use crate::destination::{or_refuse, Destination};
+use crate::spool::Reader;
+use crate::{join, Error, Process, Result, Scratch, Unit};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_dynamo::codec::encode_item;
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::token::is_token;
+use rangekv_model_dynamo::value::Item;
+use rangekv_proto::backup::import::Phase;
+use rangekv_proto::backup::Cutover;
+use rangekv_router_dynamo::json::stored_item;
+use serde_json::{json, Value as Json};
+use std::io::BufRead;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+/// A write shows in DynamoDB's stream within this time, as a rule.
+const STREAM_DELAY: Duration = Duration::from_secs(1);
+
+/// The cut-over waits so long for the source to be quiet.
+const QUIET_WITHIN: Duration = Duration::from_secs(10);
+
+/// Without records, the follower looks around this often.
+const IDLE: Duration = Duration::from_millis(20);
+
+/// A table of the source, on its way into a table here.
+pub struct Copy<'a> {
+    pub client: &'a Client,
+    /// The source's name of the table, and about how many items it has.
+    pub name: &'a str,
+    pub items: u64,
+    /// Parts of the table that are scanned at the same time.
+    pub segments: u32,
+    pub layout: &'a Layout,
+    pub scratch: Scratch<'a>,
+    pub destination: &'a Destination<'a>,
+}
+
+fn summary(record: &[u8]) -> Summary {
+    Summary {
+        kind: Bytes::new(),
+        expires_at_ms: None,
+        digest: keys::digest(record),
+    }
+}
+
+/// An item of an answer, with its record key.
+fn item_of(layout: &Layout, json: &Json) -> Result<(Bytes, Item)> {
+    let item = stored_item(json).map_err(|error| error.message);
+    let found = item.and_then(|item| Ok((layout.key_of(&item)?, item)));
+    found.map_err(|why| {
+        Error::Refused(format!(
+            "the item {:.200} can't be stored: {why}",
+            json.to_string()
+        ))
+    })
+}
+
+impl Copy<'_> {
+    /// Passes all items of the source to `take`, by consistent reads. Returns their number.
+    fn scan(
+        &self,
+        doing: &'static str,
+        mut take: impl FnMut(Bytes, Item) -> Result<()>,
+    ) -> Result<u64> {
+        let Copy {
+            client,
+            name,
+            segments,
+            layout,
+            ..
+        } = *self;
+        let process = &Process {
+            stop: self.destination.process.stop.child(),
+            ..self.destination.process.clone()
+        };
+        let (pages, arrived) = mpsc::sync_channel(0);
+        let segment = |number: u32, pages: mpsc::SyncSender<Result<Json>>| {
+            let mut request = json!({ "TableName": name, "ConsistentRead": true, "Segment": number, "TotalSegments": segments });
+            loop {
+                let page = client.call(process, "Scan", &request);
+                let last = page
+                    .as_ref()
+                    .ok()
+                    .map(|page| page["LastEvaluatedKey"].clone())
+                    .filter(Json::is_object);
+                match (pages.send(page), last) {
+                    (Ok(()), Some(last)) => request["ExclusiveStartKey"] = last,
+                    _ => return,
+                }
+            }
+        };
+        std::thread::scope(|threads| {
+            for (number, pages) in (0..segments).zip(std::iter::repeat_n(pages, segments as usize))
+            {
+                threads.spawn(move || segment(number, pages));
+            }
+            let mut count = 0;
+            let scanned = arrived.into_iter().try_for_each(|page| {
+                for json in page?["Items"].as_array().into_iter().flatten() {
+                    let (key, item) = item_of(layout, json)?;
+                    take(key, item)?;
+                    count += 1;
+                }
+                process
+                    .observer
+                    .progress(doing, Unit::Keys, count, self.items);
+                Ok(())
+            });
+            process.stop.set();
+            scanned.map(|()| count)
+        })
+    }
+
+    /// Copies all items. With `summaries` of them, they can be compared without another scan.
+    fn copy(
+        &self,
+        items: &mut Items<'_>,
+        mut summaries: Option<&mut Summaries<'_>>,
+    ) -> Result<u64> {
+        let count = self.scan("copying", |key, item| {
+            summaries
+                .iter_mut()
+                .for_each(|it| it.add(&key, &summary(&encode_item(&item))));
+            self.destination.report(|status| status.keys += 1);
+            items.set(key, Some(item))
+        })?;
+        summaries.into_iter().for_each(Summaries::flush);
+        items.flush().map(|()| count)
+    }
+
+    /// Makes the summaries of the source, by a scan.
+    pub fn summarize_source(&self) -> Result<()> {
+        let mut summaries = Summaries::new(self.scratch.engine, Side::Source);
+        self.scan("scanning again", |key, item| {
+            summaries.add(&key, &summary(&encode_item(&item)));
+            Ok(())
+        })?;
+        summaries.flush();
+        Ok(())
+    }
+
+    pub fn summarize_destination(&self) -> Result<()> {
+        let (mut summaries, mut count) =
+            (Summaries::new(self.scratch.engine, Side::Destination), 0);
+        let (mut next, end) = (
+            keys::table_start(self.layout.id),
+            keys::table_end(self.layout.id),
+        );
+        while next < end {
+            let (records, page_end) = self.destination.read(next)?;
+            for (key, record) in records
+                .into_iter()
+                .filter_map(|(key, record)| Some((key, record?)))
+            {
+                if key < end && !is_token(&record) && !keys::is_plan(&key) {
+                    summaries.add(&key, &summary(&record));
+                    count += 1;
+                }
+            }
+            self.destination
+                .process
+                .observer
+                .progress("comparing", Unit::Keys, count, self.items);
+            next = page_end;
+        }
+        summaries.flush();
+        Ok(())
+    }
+
+    pub fn list_differences(&self) -> Compared {
+        let observer = self.destination.process.observer;
+        compare::list(
+            self.scratch.engine,
+            Tolerance::default(),
+            |key| self.layout.name_of(key),
+            observer,
+        )
+    }
+
+    /// Copies the table once.
+    pub fn once(&self, compares: bool) -> Result<Imported> {
+        let mut summaries = compares.then(|| Summaries::new(self.scratch.engine, Side::Source));
+        let items = self.copy(
+            &mut Items::new(self.destination, self.layout),
+            summaries.as_mut(),
+        )?;
+        let compared = compares
+            .then(|| {
+                self.summarize_destination()
+                    .map(|()| self.list_differences())
+            })
+            .transpose()?;
+        if let Some(differences @ 1..) = compared.map(|it| it.differences) {
+            return Err(Error::Refused(format!(
+                "{differences} items differ after the copy"
+            )));
+        }
+        Ok(Imported {
+            items,
+            changes: 0,
+            compared,
+        })
+    }
+
+    /// Copies the table, and applies the stream with this ARN until a cut-over finds it quiet.
+    pub fn follow(&self, arn: &str, compares: bool) -> Result<Imported> {
+        let process = &Process {
+            stop: self.destination.process.stop.child(),
+            ..self.destination.process.clone()
+        };
+        let (tail, records) = (
+            Tail::begin(self.client, arn, process)?,
+            Reader::new(self.scratch.directory, process.stop.clone()),
+        );
+        let (spool, reached) = (
+            records.spool.clone(),
+            &Mutex::new(Reached {
+                as_of: Instant::now(),
+                written: Instant::now(),
+            }),
+        );
+        self.destination.watch(vec![spool.clone()]);
+        std::thread::scope(|threads| {
+            let tail = threads.spawn(move || spool.end(tail.run(process, &spool, reached)));
+            let items = Items::new(self.destination, self.layout);
+            // Dropping it stops the tail.
+            let followed = Follower {
+                copy: self,
+                items,
+                records,
+                reached,
+                changes: 0,
+            }
+            .run(compares);
+            join(tail);
+            followed
+        })
+    }
+}
+
+struct Follower<'a> {
+    copy: &'a Copy<'a>,
+    items: Items<'a>,
+    records: Reader,
+    reached: &'a Mutex<Reached>,
+    /// Records so far.
+    changes: u64,
+}
+
+impl Follower<'_> {
+    fn run(mut self, compares: bool) -> Result<Imported> {
+        let destination = self.copy.destination;
+        let items = self.copy.copy(&mut self.items, None)?;
+        self.apply(false)?;
+        let compared = compares.then(|| self.compare()).transpose()?;
+        destination.announce(items, compared.map_or(0, |it| it.differences))?;
+        while destination
+            .cut_over(|request| self.await_quiet(request))?
+            .is_none()
+        {
+            self.apply(false)?;
+        }
+        Ok(Imported {
+            items,
+            changes: self.changes,
+            compared,
+        })
+    }
+
+    /// Applies the records that have arrived, or waits a moment for some. With `excuses`, their items no longer count as differing.
+    fn apply(&mut self, excuses: bool) -> Result<()> {
+        let mut line = String::new();
+        // If the tail has failed, a read tells why.
+        let is_ready = self.records.is_ready(IDLE);
+        let end = self
+            .records
+            .spool
+            .received()
+            .max(self.records.mark().bytes + u64::from(is_ready));
+        while self.records.mark().bytes < end {
+            line.clear();
+            self.records.read_line(&mut line)?;
+            let record: Json = serde_json::from_str(&line).expect("we have written it");
+            let is_removal = record["eventName"] == "REMOVE";
+            let (key, item) = item_of(
+                self.items.layout,
+                &record["dynamodb"][if is_removal { "Keys" } else { "NewImage" }],
+            )?;
+            if excuses {
+                compare::excuse(self.copy.scratch.engine, &key);
+            }
+            self.items.set(key, (!is_removal).then_some(item))?;
+            self.changes += 1;
+        }
+        self.items.flush()?;
+        self.records.spool.confirm(self.records.mark());
+        Ok(())
+    }
+
+    /// The destination stands still while both sides are read. An item that differs then must have a record on its way.
+    fn compare(&mut self) -> Result<Compared> {
+        self.copy
+            .destination
+            .report(|status| status.set_phase(Phase::Comparing));
+        self.copy.summarize_source()?;
+        let shown = Instant::now() + STREAM_DELAY;
+        self.copy.summarize_destination()?;
+        loop {
+            let is_last = self.reached.lock().as_of >= shown;
+            self.apply(true)?;
+            if is_last {
+                return Ok(self.copy.list_differences());
+            }
+        }
+    }
+
+    /// DynamoDB can't be paused. So its writers must have stopped, and the stream must have shown nothing for a while.
+    fn await_quiet(&mut self, request: &Cutover) -> Result<std::result::Result<(), String>> {
+        let began = Instant::now();
+        loop {
+            let Reached { as_of, written } = *self.reached.lock();
+            self.apply(false)?;
+            or_refuse!(self.copy.destination.check_wanted(request));
+            if as_of >= began.max(written) + STREAM_DELAY {
+                return Ok(Ok(()));
+            }
+            if written > began + QUIET_WITHIN {
+                return Ok(Err(format!("the table's stream has not been quiet for {STREAM_DELAY:?} within {QUIET_WITHIN:?}. Stop its writers first")));
+            }
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! Imports DynamoDB's tables: a [`live`] one through its API, or [`files`] for `ImportTable`.
+//!
+//! The new table is `CREATING` until it has all its [`items`]. Only then does it get its stream and its time to live. So no item expires
+//! here before the source has removed it, and the stream begins with the first write of a client.
+
+mod client;
+pub mod files;
+mod items;
+mod live;
+mod stream;
+
+pub use client::Client;
+
+use self::items::Layout;
+use crate::compare::Compared;
+use crate::destination::{self, Destination};
+use crate::{closing, Cluster, Error, Process, Result, Scratch};
+use rangekv_backup::replay::Mapping;
+use rangekv_backup::restore::{self, table, Loader};
+use rangekv_model_dynamo::restored::awaiting_import;
+use rangekv_proto::internal::TableRecord;
+use rangekv_router_dynamo::define_table;
+use rangekv_router_dynamo::request::Parameters;
+use serde_json::{json, Value as Json};
+
+/// One run of a command.
+pub struct Run<'a> {
+    /// Reaches the source.
+    pub client: &'a Client,
+    /// The table's name in the source.
+    pub name: &'a str,
+    /// Its name here.
+    pub new_name: &'a str,
+    /// For the new table.
+    pub uuid: String,
+    /// Apply the source's changes until the cut-over.
+    pub follows: bool,
+    /// Compare the table with its source before it opens.
+    pub compares: bool,
+    /// Parts of the table that are scanned at the same time; at least 1.
+    pub segments: u32,
+    /// For the changes that wait, and for the comparison.
+    pub scratch: Scratch<'a>,
+}
+
+/// What an import has done.
+#[derive(Clone, Debug, Default)]
+pub struct Imported {
+    /// Items that the scan has found.
+    pub items: u64,
+    /// Records of the stream.
+    pub changes: u64,
+    /// `None` = nothing was compared.
+    pub compared: Option<Compared>,
+}
+
+/// A table of the source.
+struct Described {
+    /// As it is to be here.
+    record: TableRecord,
+    /// About so many.
+    items: u64,
+    /// The ARN of its stream, or why that can't be followed.
+    stream: std::result::Result<String, String>,
+}
+
+/// The request of a CreateTable for the table that this describes. Encryption, replicas and limits of throughput stay behind.
+fn creation(table: &Json, name: &str) -> Json {
+    let is_on_demand = table["BillingModeSummary"]["BillingMode"] == "PAY_PER_REQUEST"
+        || table["ProvisionedThroughput"]["ReadCapacityUnits"]
+            .as_u64()
+            .unwrap_or(0)
+            == 0;
+    let members = |of: &Json, names: &[&str]| {
+        Json::from_iter(names.iter().map(|name| (*name, of[name].clone())))
+    };
+    let with_units = |of: &Json, names: &[&str]| {
+        let mut json = members(of, names);
+        if !is_on_demand && of["ProvisionedThroughput"]["ReadCapacityUnits"].as_u64() > Some(0) {
+            json["ProvisionedThroughput"] = members(
+                &of["ProvisionedThroughput"],
+                &["ReadCapacityUnits", "WriteCapacityUnits"],
+            );
+        }
+        json
+    };
+    let mut request = with_units(
+        table,
+        &[
+            "AttributeDefinitions",
+            "KeySchema",
+            "DeletionProtectionEnabled",
+        ],
+    );
+    request["TableName"] = name.into();
+    request["BillingMode"] = if is_on_demand {
+        "PAY_PER_REQUEST"
+    } else {
+        "PROVISIONED"
+    }
+    .into();
+    request["TableClass"] = table["TableClassSummary"]["TableClass"].clone();
+    if table["StreamSpecification"]["StreamEnabled"] == true {
+        request["StreamSpecification"] = table["StreamSpecification"].clone();
+    }
+    for kind in ["GlobalSecondaryIndexes", "LocalSecondaryIndexes"] {
+        if let Some(indexes) = table[kind].as_array().filter(|it| !it.is_empty()) {
+            request[kind] = indexes
+                .iter()
+                .map(|index| with_units(index, &["IndexName", "KeySchema", "Projection"]))
+                .collect();
+        }
+    }
+    request
+}
+
+impl Run<'_> {
+    /// The source, for people.
+    pub fn source(&self) -> String {
+        format!("dynamodb://{} at {}", self.name, self.client.endpoint())
+    }
+
+    fn describe(&self, process: &Process<'_>, now_ms: u64) -> Result<Described> {
+        let (client, named) = (self.client, json!({ "TableName": self.name }));
+        // Only once, so that a wrong address fails at once.
+        let table = client
+            .try_once(process, "DescribeTable", &named)?
+            .map_err(|(_, why)| Error::Refused(why))?["Table"]
+            .take();
+        let (mut request, mut tags) = (creation(&table, self.new_name), Vec::new());
+        let mut page = json!({ "ResourceArn": table["TableArn"] });
+        loop {
+            match client.ask(process, "ListTagsOfResource", &page)? {
+                // DynamoDB Local has no tags.
+                Err((exception, _)) if exception == "UnknownOperationException" => break,
+                Err((_, why)) => return Err(Error::Refused(why)),
+                Ok(mut answer) => {
+                    // Those of AWS's own services belong to the old table.
+                    let is_own = |tag: &&Json| {
+                        !tag["Key"]
+                            .as_str()
+                            .is_some_and(|key| key.starts_with("aws:"))
+                    };
+                    tags.extend(
+                        answer["Tags"]
+                            .as_array()
+                            .into_iter()
+                            .flatten()
+                            .filter(is_own)
+                            .cloned(),
+                    );
+                    page["NextToken"] = answer["NextToken"].take();
+                }
+            }
+            if !page["NextToken"].is_string() {
+                break;
+            }
+        }
+        request["Tags"] = if tags.is_empty() {
+            Json::Null
+        } else {
+            tags.into()
+        };
+        let record = Parameters::of(&request)
+            .and_then(|request| define_table(&request, self.uuid.clone(), now_ms));
+        let mut record = record.map_err(|error| {
+            Error::Refused(format!(
+                "RangeKV can't have the table {}: {}",
+                self.name, error.message
+            ))
+        })?;
+        let ttl =
+            client.call(process, "DescribeTimeToLive", &named)?["TimeToLiveDescription"].take();
+        if ttl["TimeToLiveStatus"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("ENABL"))
+        {
+            record.ttl_attribute = ttl["AttributeName"].as_str().unwrap_or_default().to_owned();
+        }
+        if table["Replicas"]
+            .as_array()
+            .is_some_and(|it| !it.is_empty())
+        {
+            process.observer.warn(
+                "the source is a global table. The new table has no replicas in other regions",
+            );
+        }
+        let has_images = record
+            .streams
+            .last()
+            .is_some_and(|it| it.view.starts_with("NEW_"));
+        let stream = table["LatestStreamArn"].as_str().filter(|_| has_images).map(str::to_owned).ok_or_else(|| {
+            format!(
+                "following the table {0} needs its stream, with new images. The import does not change its source: turn it on with `aws dynamodb \
+                 update-table --table-name {0} --stream-specification StreamEnabled=true,StreamViewType=NEW_AND_OLD_IMAGES`",
+                self.name
+            )
+        });
+        Ok(Described {
+            record,
+            items: table["ItemCount"].as_u64().unwrap_or(0),
+            stream,
+        })
+    }
+
+    fn copy<'a>(
+        &'a self,
+        items: u64,
+        layout: &'a Layout,
+        destination: &'a Destination<'a>,
+    ) -> live::Copy<'a> {
+        let Run {
+            client,
+            name,
+            segments,
+            scratch,
+            ..
+        } = *self;
+        live::Copy {
+            client,
+            name,
+            items,
+            segments,
+            layout,
+            scratch,
+            destination,
+        }
+    }
+
+    /// Creates the table, copies, follows if that is wanted, and opens.
+    pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
+        let (Cluster { site, process }, source) = (cluster, self.source());
+        let Described {
+            record,
+            items,
+            stream,
+        } = self.describe(process, closing::time_ms(cluster)?)?;
+        let stream = self
+            .follows
+            .then_some(stream)
+            .transpose()
+            .map_err(Error::Refused)?;
+        let table = match closing::check_free(cluster, self.new_name, &source)? {
+            Some(earlier) => earlier,
+            None => process.wait(table::create(site, awaiting_import(&record, &source)))?,
+        };
+        let (mut loader, layout) = (
+            closing::close_table(cluster, &table, &source)?,
+            Layout::of(&table)?,
+        );
+        let mut imported = Imported::default();
+        // Otherwise an earlier process has ended in the middle of the cut-over.
+        if !loader.record.is_loaded {
+            let scope = loader.record.scope.clone().unwrap_or_default();
+            let done = destination::serve(cluster, (&scope, Some(&mut loader)), |destination| {
+                destination.clear()?;
+                let copy = self.copy(items, &layout, destination);
+                match &stream {
+                    Some(arn) => copy.follow(arn, self.compares),
+                    None => copy.once(self.compares),
+                }
+            });
+            imported = match done {
+                Ok(imported) => imported,
+                Err(error) => {
+                    return Err(destination::give_up(
+                        cluster,
+                        loader,
+                        error.reworded(|why| format!("{source}: {why}")),
+                    ))
+                }
+            };
+        }
+        open(cluster, loader, &table, &record).map(|()| imported)
+    }
+
+    /// Tells the observer all that would stop an import. Changes nothing. Returns the number of these things.
+    pub fn check(&self, cluster: Cluster<'_>) -> Result<u64> {
+        let process = cluster.process;
+        let mut found = Vec::from_iter(self.describe(process, 0)?.stream.err());
+        let first = json!({ "TableName": self.name, "Limit": 1 });
+        found.extend(
+            self.client
+                .ask(process, "Scan", &first)?
+                .err()
+                .map(|(_, why)| why),
+        );
+        match closing::time_ms(cluster)
+            .and_then(|_| closing::check_free(cluster, self.new_name, &self.source()))
+        {
+            Err(Error::Refused(why)) => found.push(why),
+            Err(error) => process
+                .observer
+                .warn(&format!("the destination was not checked: {error}")),
+            Ok(_) => {}
+        }
+        found
+            .iter()
+            .for_each(|why| process.observer.event(why, json!({ "unsupported": why })));
+        Ok(found.len() as u64)
+    }
+
+    /// Tells the observer which items differ between the source and the table here. Changes nothing. An item that is written meanwhile may
+    /// differ.
+    pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
+        let (Cluster { site, process }, name) = (cluster, self.new_name);
+        let items = self.describe(process, closing::time_ms(cluster)?)?.items;
+        let table = process
+            .wait(restore::tables(site))?
+            .into_iter()
+            .find(|it| it.name == name && !it.deleting);
+        let layout = Layout::of(
+            &table.ok_or_else(|| Error::Refused(format!("RangeKV has no table {name}")))?,
+        )?;
+        destination::serve(
+            cluster,
+            (&Mapping::Tables(vec![(layout.id, layout.id)]).scope(), None),
+            |destination| {
+                let copy = self.copy(items, &layout, destination);
+                copy.summarize_source()?;
+                copy.summarize_destination()
+                    .map(|()| copy.list_differences())
+            },
+        )
+    }
+}
+
+/// Gives a table that has all its items the other settings of `wanted`, and opens it.
+fn open(
+    cluster: Cluster<'_>,
+    loader: Loader<'_>,
+    table: &TableRecord,
+    wanted: &TableRecord,
+) -> Result<()> {
+    let now_ms = loader.time_ms();
+    let complete = |record: &mut TableRecord| {
+        record.restore = None;
+        record.ttl_attribute.clone_from(&wanted.ttl_attribute);
+        record.deletion_protection = wanted.deletion_protection;
+        record.streams = wanted
+            .streams
+            .iter()
+            .map(|it| restore::new_stream(it.clone(), now_ms))
+            .collect();
+    };
+    cluster
+        .process
+        .wait(table::open(cluster.site, loader, table, complete))
+}

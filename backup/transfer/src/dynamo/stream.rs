@@ -1,0 +1,244 @@
+//! Reads the stream of a table into a spool, from now on: a line of JSON for each record.
+//!
+//! Invariant: a shard is read only when its parent has been read to its end. So the records of an item keep their order.
+
+use super::client::Client;
+use crate::spool::Spool;
+use crate::{join, Error, Process, Result};
+use parking_lot::Mutex;
+use serde_json::{json, Value as Json};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// DynamoDB allows five reads of a shard in a second, and ten descriptions of a stream.
+const READ_EVERY: Duration = Duration::from_millis(250);
+
+/// An answer with so many bytes may have been cut short. DynamoDB's have up to 1 MB.
+const FULL_BYTES: usize = 100 << 10;
+const RECORDS_MAX: usize = 1_000;
+
+/// So many shards are read at the same time, each for so many answers in a round.
+const READERS: usize = 16;
+const ANSWERS_MAX: usize = 8;
+
+/// How far the stream is read.
+#[derive(Clone, Copy)]
+pub struct Reached {
+    /// All records that the stream showed then are in the spool.
+    pub as_of: Instant,
+    /// When a record last arrived, other than one of an item that has expired.
+    pub written: Instant,
+}
+
+struct Shard {
+    parent: Option<String>,
+    /// `None` = none has been asked for, or it has expired.
+    iterator: Option<String>,
+    /// The sequence number of the last record.
+    last: Option<String>,
+    is_done: bool,
+}
+
+/// See the module's documentation.
+pub struct Tail<'a> {
+    stream: Stream<'a>,
+    shards: BTreeMap<String, Shard>,
+}
+
+#[derive(Clone, Copy)]
+struct Stream<'a> {
+    client: &'a Client,
+    arn: &'a str,
+}
+
+impl<'a> Tail<'a> {
+    /// When it returns, each later write of the table is going to be read.
+    pub fn begin(client: &'a Client, arn: &'a str, process: &Process<'_>) -> Result<Tail<'a>> {
+        let mut tail = Tail {
+            stream: Stream { client, arn },
+            shards: BTreeMap::new(),
+        };
+        for (id, is_closed) in tail.list(process)? {
+            let iterator = (!is_closed).then(|| {
+                tail.stream
+                    .iterator(process, &id, json!({ "ShardIteratorType": "LATEST" }))
+            });
+            let shard = tail.shards.get_mut(&id).expect("it was listed");
+            (shard.iterator, shard.is_done) = (iterator.transpose()?, is_closed);
+        }
+        Ok(tail)
+    }
+
+    /// Adds the shards that are new. Returns the ids of all, and whether they are closed.
+    fn list(&mut self, process: &Process<'_>) -> Result<BTreeMap<String, bool>> {
+        let (mut request, mut listed) = (json!({ "StreamArn": self.stream.arn }), BTreeMap::new());
+        loop {
+            let description = self
+                .stream
+                .client
+                .call(process, "DescribeStream", &request)?["StreamDescription"]
+                .take();
+            if description["StreamStatus"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("DISABL"))
+            {
+                return Err(Error::Refused(
+                    "the table's stream was turned off, or the table was deleted".into(),
+                ));
+            }
+            for shard in description["Shards"].as_array().into_iter().flatten() {
+                let (id, parent) = (
+                    shard["ShardId"].as_str().unwrap_or_default(),
+                    shard["ParentShardId"].as_str(),
+                );
+                let new = || Shard {
+                    parent: parent.map(str::to_owned),
+                    iterator: None,
+                    last: None,
+                    is_done: false,
+                };
+                self.shards.entry(id.to_owned()).or_insert_with(new);
+                listed.insert(
+                    id.to_owned(),
+                    shard["SequenceNumberRange"]["EndingSequenceNumber"].is_string(),
+                );
+            }
+            match description["LastEvaluatedShardId"].as_str() {
+                Some(last) => request["ExclusiveStartShardId"] = last.into(),
+                None => return Ok(listed),
+            }
+        }
+    }
+
+    /// Reads until it fails or is stopped.
+    pub fn run(
+        mut self,
+        process: &Process<'_>,
+        spool: &Spool,
+        reached: &Mutex<Reached>,
+    ) -> Result<()> {
+        // One thread at a time writes to a spool.
+        let spool = Mutex::new(spool);
+        loop {
+            let began = Instant::now();
+            self.list(process)?;
+            let is_ready = |it: &Shard| {
+                it.parent
+                    .as_ref()
+                    .and_then(|id| self.shards.get(id))
+                    .is_none_or(|parent| parent.is_done)
+            };
+            let waiting = self.shards.iter().filter(|(_, it)| !it.is_done);
+            let (ready, later): (Vec<_>, Vec<_>) = waiting.partition(|(_, it)| is_ready(it));
+            let (ready, mut is_whole) = (
+                Vec::from_iter(ready.into_iter().map(|it| it.0.clone())),
+                later.is_empty(),
+            );
+            // A shard that has ended has children, which may not be listed yet.
+            is_whole &= !ready.is_empty();
+            let (stream, count) = (self.stream, ready.len());
+            let queue = Mutex::new(self.shards.iter_mut().filter(|it| ready.contains(it.0)));
+            let next = || queue.lock().next();
+            let reader = || {
+                std::iter::from_fn(next).try_fold(true, |all, shard| {
+                    Ok(stream.read(process, shard, &spool, reached)? && all)
+                })
+            };
+            let read: Result<Vec<bool>> = std::thread::scope(|threads| {
+                let readers =
+                    Vec::from_iter((0..count.min(READERS)).map(|_| threads.spawn(reader)));
+                readers.into_iter().map(join).collect()
+            });
+            is_whole &= !read?.contains(&false);
+            if is_whole {
+                reached.lock().as_of = began;
+            }
+            std::thread::sleep(READ_EVERY.saturating_sub(began.elapsed()));
+        }
+    }
+}
+
+impl Stream<'_> {
+    fn iterator(&self, process: &Process<'_>, id: &str, mut request: Json) -> Result<String> {
+        (request["StreamArn"], request["ShardId"]) = (self.arn.into(), id.into());
+        let answer = self
+            .client
+            .ask(process, "GetShardIterator", &request)?
+            .map_err(lost)?;
+        Ok(answer["ShardIterator"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
+    }
+
+    /// Reads records of a shard. Returns whether that were all that it has, and it goes on.
+    fn read(
+        &self,
+        process: &Process<'_>,
+        (id, shard): (&String, &mut Shard),
+        spool: &Mutex<&Spool>,
+        reached: &Mutex<Reached>,
+    ) -> Result<bool> {
+        for _ in 0..ANSWERS_MAX {
+            let iterator = match (&shard.iterator, &shard.last) {
+                (Some(iterator), _) => iterator.clone(),
+                (_, Some(last)) => self.iterator(
+                    process,
+                    id,
+                    json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": last }),
+                )?,
+                // Older records do no harm: the newer ones of their items follow.
+                _ => self.iterator(process, id, json!({ "ShardIteratorType": "TRIM_HORIZON" }))?,
+            };
+            let answer = self.client.ask(
+                process,
+                "GetRecords",
+                &json!({ "ShardIterator": iterator, "Limit": RECORDS_MAX }),
+            )?;
+            let answer = match answer {
+                Err((exception, _))
+                    if exception == "ExpiredIteratorException"
+                        && shard.iterator.take().is_some() =>
+                {
+                    continue
+                }
+                answer => answer.map_err(lost)?,
+            };
+            let (records, mut lines) = (
+                answer["Records"].as_array().map_or(&[][..], Vec::as_slice),
+                String::new(),
+            );
+            for record in records {
+                lines += &format!("{record}\n");
+                shard.last = record["dynamodb"]["SequenceNumber"]
+                    .as_str()
+                    .map(str::to_owned);
+            }
+            if !records.is_empty() {
+                spool.lock().push(lines.as_bytes())?;
+            }
+            if records
+                .iter()
+                .any(|record| record.get("userIdentity").is_none_or(Json::is_null))
+            {
+                reached.lock().written = Instant::now();
+            }
+            shard.iterator = answer["NextShardIterator"].as_str().map(str::to_owned);
+            shard.is_done = shard.iterator.is_none();
+            if shard.is_done || records.len() < RECORDS_MAX && lines.len() < FULL_BYTES {
+                return Ok(!shard.is_done);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The error for an exception of a shard.
+fn lost((exception, why): (String, String)) -> Error {
+    match &exception[..] {
+        "TrimmedDataAccessException" => Error::Refused(format!(
+            "the stream has dropped records before they were read: {why}"
+        )),
+        _ => Error::Refused(why),
+    }
+}

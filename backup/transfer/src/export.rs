@@ -1,0 +1,318 @@
+//! Writes one restore point as an RDB file, or a table of it as the files of DynamoDB's exports.
+//!
+//! The point is first replayed into the scratch engine. So the files are of one moment, and the cluster pins nothing while they are written.
+
+use crate::{wall_ms, Error, Process, Result, Scratch, Unit};
+use base64::prelude::{Engine, BASE64_STANDARD};
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use md5::{Digest, Md5};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
+use rangekv_backup::archive::points::RestorePoint;
+use rangekv_backup::archive::{bytes_of, Archive};
+use rangekv_backup::replay::{Mapping, Replay};
+use rangekv_backup::restore::table;
+use rangekv_backup::{time_text, verify};
+use rangekv_model::eval::View;
+use rangekv_model_dynamo::codec::decode_item;
+use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
+use rangekv_model_dynamo::token::is_token;
+use rangekv_model_dynamo::value::item_size;
+use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
+use rangekv_model_redis::rdb::file::{self, Fault, Selection, Written};
+use rangekv_model_redis::rdb::Dialect;
+use rangekv_proto::ClusterVersion;
+use rangekv_router_dynamo::json::ItemText;
+use rangekv_router_dynamo::transfers::{manifest_folder, Output};
+use serde_json::{json, Value as Json};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The files of an export beside its items. DynamoDB's guide calls the checksums `.checksum`, and DynamoDB itself `.md5`.
+pub(crate) const MANIFESTS: [&str; 7] = [
+    "_started",
+    "manifest-files.checksum",
+    "manifest-files.json",
+    "manifest-files.md5",
+    "manifest-summary.checksum",
+    "manifest-summary.json",
+    "manifest-summary.md5",
+];
+
+/// A file of items ends with the one that exceeds so many bytes, compressed.
+const FILE_BYTES: usize = 32 << 20;
+
+/// A bucket, or a directory that stands for one.
+pub struct Bucket {
+    /// Its objects.
+    pub store: Arc<dyn ObjectStore>,
+    /// All its names begin with this.
+    pub root: Path,
+}
+
+impl Bucket {
+    /// The object of this name. Fails for names such as `..`.
+    pub(crate) fn path(&self, name: &str) -> Result<Path> {
+        let inner = Path::parse(name).map_err(|error| Error::Refused(error.to_string()))?;
+        Ok(self.root.parts().chain(inner.parts()).collect())
+    }
+}
+
+/// A restore point that is exported.
+pub struct Export<'a> {
+    archive: &'a Archive,
+    point: RestorePoint,
+    /// The size of the objects that it needs.
+    bytes: u64,
+    scratch: Scratch<'a>,
+    process: &'a Process<'a>,
+}
+
+/// What an RDB file holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// All databases, and the libraries of functions.
+    All,
+    /// The keys of one database.
+    Database(u8),
+    /// Only the libraries.
+    Functions,
+}
+
+/// What the files of a table hold.
+#[derive(Clone, Debug, Default)]
+pub struct TableFiles {
+    /// The key of `manifest-summary.json`.
+    pub manifest: String,
+    /// The number of items.
+    pub items: u64,
+    /// Their size, as DynamoDB counts it.
+    pub bytes: u64,
+}
+
+impl<'a> Export<'a> {
+    /// The last point that is not after `at_ms`, or the newest one.
+    pub fn of(
+        archive: &'a Archive,
+        at_ms: Option<u64>,
+        scratch: Scratch<'a>,
+        process: &'a Process<'a>,
+    ) -> Result<Self> {
+        let listing = process.wait(archive.list(0))?;
+        let point = process.wait(archive.point(&listing, at_ms))?;
+        process.wait(archive.check_listed(&listing, point.start.object, point.end.object))?;
+        if point.cluster_version > ClusterVersion::CURRENT.0 {
+            return Err(Error::Refused(format!(
+                "the data is of cluster version {}: export it with a newer rangekv",
+                point.cluster_version
+            )));
+        }
+        let bytes = bytes_of(&listing, point.start.object..=point.end.object);
+        Ok(Export {
+            archive,
+            point,
+            bytes,
+            scratch,
+            process,
+        })
+    }
+
+    /// The point's time, ms since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.point.time_ms
+    }
+
+    fn replay(&self, mapping: &Mapping) -> Result<()> {
+        let (Export { point, process, .. }, mut done) = (self, 0);
+        let mut replay = Replay::new(self.archive, point.archive, mapping, point.start, point.end);
+        while let Some(changes) = process.wait(replay.next())? {
+            process.stop.check()?;
+            done += changes.stored_bytes;
+            verify::apply(changes, self.scratch.engine);
+            process
+                .observer
+                .progress("sorting", Unit::Bytes, done, self.bytes);
+        }
+        Ok(())
+    }
+
+    /// Writes a part of Redis's data to an empty file. It has the oldest version that holds the data, and none that `dialect` can't read.
+    pub fn rdb(&self, part: Part, dialect: Dialect, out: &mut File) -> Result<Written> {
+        let mapping = match part {
+            Part::Database(db) => Mapping::Database { from: db, to: db },
+            Part::All | Part::Functions => Mapping::Redis,
+        };
+        let closed = self.point.catalog.closed_databases & mapping.scope().databases;
+        if closed != 0 {
+            let (db, time) = (closed.trailing_zeros(), time_text(self.point.time_ms));
+            return Err(Error::Refused(format!(
+                "database {db} was being restored or imported at {time}"
+            )));
+        }
+        self.replay(&mapping)?;
+        // Keys are spread evenly over the slots.
+        let progress = |keys: u64, slot: u16| {
+            if keys.is_multiple_of(1_024) {
+                self.process.observer.progress(
+                    "writing",
+                    Unit::Keys,
+                    keys,
+                    keys * u64::from(SLOTS) / (u64::from(slot) + 1),
+                );
+            }
+        };
+        let functions = BTreeMap::from_iter(
+            self.scratch
+                .engine
+                .get(FUNCTIONS)
+                .map(|it| (Bytes::from(FUNCTIONS), it)),
+        );
+        let view: &dyn View = if part == Part::Functions {
+            &functions
+        } else {
+            self.scratch.engine
+        };
+        let selection = Selection {
+            view,
+            dialect,
+            now_ms: self.point.time_ms,
+            progress: &progress,
+        };
+        let written = file::write(
+            &selection,
+            Box::new(Stoppable(out.try_clone()?, self.process.stop.clone())),
+        );
+        let written = written.map_err(|fault| match fault {
+            Fault::Data(why) => Error::Refused(format!("{why}: name the server with --for")),
+            Fault::Io(error) => error.into(),
+        })?;
+        file::lower_version(out, written.version)?;
+        Ok(written)
+    }
+
+    /// Writes a table in DynamoDB's JSON, with its manifests. Writing the same export again gives the same items in the same files.
+    pub fn table(&self, name: &str, bucket: &Bucket, output: &Output) -> Result<TableFiles> {
+        let table = table::source(&self.point, name, |it| it.name == name)?;
+        let folder = manifest_folder(&output.prefix, &output.id);
+        let put = |name: &str, bytes: Vec<u8>| {
+            let (path, key) = (
+                bucket.path(&format!("{folder}/{name}"))?,
+                format!("{folder}/{name}"),
+            );
+            let stored = self
+                .process
+                .runtime
+                .block_on(bucket.store.put(&path, bytes.into()));
+            stored
+                .map(|_| key)
+                .map_err(|error| Error::Unavailable(error.to_string()))
+        };
+        let put_manifest = |name: &str, text: String| {
+            let sum = hex(&Md5::digest(&text));
+            put(&format!("{name}.checksum"), sum.clone().into())?;
+            put(&format!("{name}.md5"), sum.into())?;
+            put(&format!("{name}.json"), text.into())
+        };
+        put("_started", Vec::new())?;
+        self.replay(&Mapping::Tables(vec![(table.id, table.id)]))?;
+
+        let (mut files, mut list, mut next) = (
+            TableFiles::default(),
+            Vec::new(),
+            Some(table_start(table.id)),
+        );
+        while let Some(start) = next.take() {
+            let (mut gzip, before) = (
+                GzEncoder::new(Vec::new(), flate2::Compression::fast()),
+                files.items,
+            );
+            let mut written = Ok(());
+            self.scratch
+                .engine
+                .scan(&start, &table_end(table.id), &mut |key, record| {
+                    if gzip.get_ref().len() >= FILE_BYTES {
+                        next = Some(key.to_vec().into());
+                    } else if !is_token(record) && !is_plan(key) {
+                        written = write_item(&mut gzip, key, record).map(|bytes| {
+                            (files.items, files.bytes) = (files.items + 1, files.bytes + bytes)
+                        });
+                    }
+                    match (&next, &written) {
+                        (None, Ok(())) => ControlFlow::Continue(()),
+                        _ => ControlFlow::Break(()),
+                    }
+                });
+            written.and(self.process.stop.check())?;
+            let bytes = gzip.finish()?;
+            let (sum, key) = (
+                Md5::digest(&bytes),
+                put(&format!("data/{:08}.json.gz", list.len()), bytes)?,
+            );
+            let items = files.items - before;
+            list.push(json!({ "itemCount": items, "md5Checksum": BASE64_STANDARD.encode(sum), "etag": hex(&sum), "dataFileS3Key": key }));
+            self.process
+                .observer
+                .progress("writing", Unit::Keys, files.items, 0);
+        }
+        let list_key = put_manifest(
+            "manifest-files",
+            list.iter().map(|file| format!("{file}\n")).collect(),
+        )?;
+        let table_arn = rangekv_router_dynamo::table::arn(table, &output.region);
+        let summary = json!({
+            "version": "2020-06-30",
+            "exportArn": format!("{table_arn}/export/{}", output.id),
+            "startTime": time_text(output.started_ms),
+            "endTime": time_text(wall_ms().max(output.started_ms)),
+            "tableArn": table_arn,
+            "tableId": table.uuid,
+            "exportTime": time_text(self.point.time_ms),
+            "s3Bucket": output.bucket,
+            "s3Prefix": Some(&output.prefix).filter(|it| !it.is_empty()),
+            "s3SseAlgorithm": "AES256",
+            "s3SseKmsKeyId": Json::Null,
+            "manifestFilesS3Key": list_key,
+            "billedSizeBytes": files.bytes,
+            "itemCount": files.items,
+            "outputFormat": "DYNAMODB_JSON",
+        });
+        // Last: it says that the export is complete.
+        files.manifest = put_manifest("manifest-summary", summary.to_string())?;
+        Ok(files)
+    }
+}
+
+/// Returns the item's size.
+fn write_item(out: &mut impl Write, key: &[u8], record: &[u8]) -> Result<u64> {
+    let item = decode_item(record).ok_or_else(|| {
+        Error::Refused(format!(
+            "the item at {} does not decode",
+            key.escape_ascii()
+        ))
+    })?;
+    let text = serde_json::to_string(&ItemText(&item)).map_err(std::io::Error::from)?;
+    out.write_all(format!("{{\"Item\":{text}}}\n").as_bytes())?;
+    Ok(item_size(&item) as u64)
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A file whose writes fail when the process is to stop.
+struct Stoppable(File, crate::Stop);
+
+impl Write for Stoppable {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.1.check().map_err(std::io::Error::other)?;
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}

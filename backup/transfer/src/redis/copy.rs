@@ -1,0 +1,307 @@
+//! Decides what becomes of each entry of a snapshot, and of each command of the stream.
+//!
+//! Invariant (nothing-skipped): what RangeKV can't hold or do stops the import, and the error names the key. Skipping takes a flag, and is
+//! counted.
+
+use super::replica::{Evaluated, Replica};
+use super::topology::{moved, Shard};
+use super::{Options, Tally};
+use crate::{Error, Observer, Result};
+use bytes::Bytes;
+use rangekv_model_redis::import::{self, Meaning};
+use rangekv_model_redis::layout::keys::{self, DATABASES};
+use rangekv_model_redis::rdb::file::{Entry, Name};
+use std::collections::BTreeSet;
+
+/// So many things that are skipped are listed. The others are counted.
+const LISTED_MAX: usize = 1_000;
+
+/// What happens to something that RangeKV can't hold or do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Policy {
+    Stop,
+    /// It is counted, if it can be left out without harm to other keys.
+    Skip,
+    /// Everything is counted: nothing is imported anyway.
+    List,
+}
+
+/// See the module's documentation.
+pub struct Copier<'a> {
+    pub replica: Replica<'a>,
+    pub tally: Tally,
+    /// The one database that is wanted.
+    only: Option<u8>,
+    /// The stream may bring keys of other databases there.
+    follows: bool,
+    policy: Policy,
+    observer: &'a dyn Observer,
+    /// The key whose further pieces are dropped.
+    failed: Option<Name>,
+    /// Unwanted databases of which something is missing here. Their commands are not run.
+    lost: BTreeSet<u64>,
+    /// What the observer has heard of.
+    listed: BTreeSet<String>,
+}
+
+/// Fails unless the shard has the key.
+fn check_slot(shard: Option<&Shard>, name: impl FnOnce() -> Name, key: &[u8]) -> Result<()> {
+    match shard {
+        Some(shard) if !shard.has(keys::slot(key)) => Err(moved(&format!(
+            "{} has {} outside its slots",
+            shard.host,
+            name()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(
+        replica: Replica<'a>,
+        options: &Options,
+        policy: Policy,
+        observer: &'a dyn Observer,
+    ) -> Self {
+        let (only, follows) = (options.database.map(|(from, _)| from), options.follows);
+        Copier {
+            replica,
+            tally: Tally::default(),
+            only,
+            follows,
+            policy,
+            observer,
+            failed: None,
+            lost: BTreeSet::new(),
+            listed: BTreeSet::new(),
+        }
+    }
+
+    fn is_wanted(&self, db: u64) -> bool {
+        self.only.is_none_or(|only| db == u64::from(only))
+    }
+
+    /// Takes something that can be left out.
+    pub fn unsupported(&mut self, why: String) -> Result<()> {
+        if self.policy == Policy::Stop {
+            return Err(Error::Refused(format!(
+                "{why}. --check lists all such things, and --skip-unsupported leaves them out"
+            )));
+        }
+        self.tally.skipped += 1;
+        if self.listed.len() < LISTED_MAX && self.listed.insert(why.clone()) {
+            let text = if self.policy == Policy::Skip {
+                format!("skipped: {why}")
+            } else {
+                why.clone()
+            };
+            self.observer
+                .event(&text, serde_json::json!({ "unsupported": why }));
+        }
+        Ok(())
+    }
+
+    /// Takes something that can't be left out.
+    pub fn fatal(&mut self, why: String) -> Result<()> {
+        match self.policy {
+            Policy::List => self.unsupported(why),
+            _ => Err(Error::Refused(why)),
+        }
+    }
+
+    /// Takes an entry of a snapshot. `shard` is that of a Redis Cluster.
+    pub fn take(&mut self, entry: Entry, shard: Option<&Shard>) -> Result<()> {
+        match entry {
+            Entry::Piece(piece) => {
+                let (name, is_wanted) = (piece.name.clone(), self.is_wanted(piece.name.db));
+                let db = u8::try_from(name.db).ok().filter(|db| *db < DATABASES);
+                self.tally.left_out += u64::from(piece.is_first && !is_wanted);
+                match db {
+                    None if is_wanted && piece.is_first => self.unsupported(no_database(&name))?,
+                    Some(db)
+                        if (is_wanted || self.follows)
+                            && (piece.is_first || self.failed.as_ref() != Some(&name)) =>
+                    {
+                        check_slot(shard, || name.clone(), &name.key)?;
+                        self.tally.keys += u64::from(piece.is_first && is_wanted);
+                        if let Err(error) = self.replica.put(db, piece) {
+                            if is_wanted {
+                                self.fatal(format!(
+                                    "{name} can't be stored: {}",
+                                    error.trim_start_matches("ERR ")
+                                ))?;
+                            } else {
+                                self.lost.insert(name.db);
+                            }
+                            self.failed = Some(name);
+                        }
+                    }
+                    _ => {}
+                }
+            }
+            Entry::Library(_) if self.only.is_some() => self.tally.left_out += 1,
+            Entry::Library(code) => {
+                let first = String::from_utf8_lossy(
+                    code.split(|byte| *byte == b'\n').next().unwrap_or_default(),
+                )
+                .into_owned();
+                // Each shard has the same libraries.
+                match self.function(&["load".into(), "replace".into(), code]) {
+                    Ok(()) => self.tally.libraries += u64::from(shard.is_none_or(|it| it.has(0))),
+                    Err(error) => self.unsupported(format!(
+                        "the library \"{first:.100}\" can't be loaded: {error}"
+                    ))?,
+                }
+            }
+            Entry::Unsupported {
+                key: Some(name), ..
+            } if !self.is_wanted(name.db) => {
+                self.tally.left_out += 1;
+                self.lost.insert(name.db);
+            }
+            Entry::Unsupported {
+                key: Some(name),
+                what,
+            } => self.unsupported(format!("{name} is {what}, which RangeKV can't hold"))?,
+            Entry::Unsupported { key: None, what } => {
+                self.unsupported(format!("the source has {what}, which RangeKV can't hold"))?
+            }
+            Entry::StreamDatabase(_) => {}
+        }
+        self.replica.send_if_full()
+    }
+
+    /// Takes an entry of a source that is only compared: it is not stored, unless it can't be.
+    pub fn check(&mut self, entry: Entry) -> Result<()> {
+        match &entry {
+            Entry::Piece(piece) if piece.name.db < DATABASES.into() => Ok(()),
+            Entry::Library(_) => Ok(()),
+            _ => self.take(entry, None),
+        }
+    }
+
+    fn function(&mut self, args: &[Bytes]) -> Evaluated {
+        self.replica
+            .evaluate(0, |context, txn| import::run_function(context, args, txn))
+    }
+
+    /// Runs a command of the stream of `shard`. `db` is the database that the stream has selected, and `now_ms` the source's time.
+    pub fn run(
+        &mut self,
+        args: &[Bytes],
+        (shard, is_cluster): (&Shard, bool),
+        db: &mut u64,
+        now_ms: u64,
+    ) -> Result<()> {
+        let selected = *db;
+        let ours = u8::try_from(selected)
+            .ok()
+            .filter(|db| *db < DATABASES && !self.lost.contains(&selected));
+        let name = |key: Option<&Bytes>| Name {
+            db: selected,
+            key: key.cloned().unwrap_or_default(),
+        };
+        let command = || String::from_utf8_lossy(&args[0]).to_uppercase();
+        match (import::meaning(args), ours) {
+            (Meaning::Nothing, _) => return Ok(()),
+            (Meaning::Select(other), _) => {
+                *db = other;
+                return Ok(());
+            }
+            (Meaning::FlushAll, _) => shard
+                .slots
+                .iter()
+                .try_for_each(|slots| self.replica.flush_slots(slots, None))?,
+            (Meaning::FlushDatabase, Some(_)) => shard
+                .slots
+                .iter()
+                .try_for_each(|slots| self.replica.flush_slots(slots, ours))?,
+            (Meaning::FlushDatabase, None) => {}
+            (Meaning::Functions, _) if self.only.is_some() => {}
+            (Meaning::Functions, _) => match self.function(&args[1..]) {
+                // Another shard has sent the same command.
+                Err(error)
+                    if is_cluster
+                        && (error.ends_with("already exists") || error.ends_with("not found")) => {}
+                Err(error) => {
+                    self.unsupported(format!("a FUNCTION of the source fails here: {error}"))?
+                }
+                Ok(()) => {}
+            },
+            (Meaning::Swap(both), _) if !both.iter().any(|db| self.is_wanted(*db)) => self.lost.extend(both),
+            (Meaning::Swap(_), _) => self.fatal("the source has run SWAPDB, which RangeKV does not have".into())?,
+            (Meaning::Script, _) => {
+                self.fatal("the source replicates scripts, and not their writes. Set lua-replicate-commands to yes there".into())?
+            }
+            (Meaning::Keys(keys), Some(db)) => {
+                for key in keys.iter().filter(|_| is_cluster) {
+                    check_slot(Some(shard), || name(Some(key)), key)?;
+                }
+                self.run_on_keys(args, db, &keys, now_ms)?;
+            }
+            (Meaning::Keys(keys), None) if self.only.is_none() => self.unsupported(no_database(&name(keys.first())))?,
+            (Meaning::Keys(keys), None) => match import::other_database(args) {
+                Some(other) if self.is_wanted(other) => {
+                    let from = name(keys.first());
+                    self.unsupported(format!("the source has run {} on {from}, which is not followed", command()))?;
+                }
+                other => self.lost.extend(other),
+            },
+            (Meaning::Unsupported, _) if self.is_wanted(selected) => {
+                self.unsupported(format!(
+                    "the source has run {} on {}, a command that RangeKV does not have",
+                    command(),
+                    name(args.get(1))
+                ))?;
+            }
+            (Meaning::Unsupported, _) => self.lost.extend([selected]),
+        }
+        self.tally.commands += 1;
+        Ok(())
+    }
+
+    fn run_on_keys(&mut self, args: &[Bytes], db: u8, keys: &[Bytes], now_ms: u64) -> Result<()> {
+        let other = import::other_database(args);
+        if let Some(Ok(lost @ ..DATABASES)) =
+            other.filter(|it| self.lost.contains(it)).map(u8::try_from)
+        {
+            // What is left there would stand in the way.
+            keys.iter()
+                .for_each(|key| self.replica.remove(keys::record_key(lost, key)));
+        }
+        let Err(error) = self
+            .replica
+            .evaluate(now_ms, |context, txn| import::run(context, db, args, txn))
+        else {
+            return Ok(());
+        };
+        let name = Name {
+            db: db.into(),
+            key: keys.first().cloned().unwrap_or_default(),
+        };
+        if ![Some(name.db), other]
+            .into_iter()
+            .flatten()
+            .any(|db| self.is_wanted(db))
+        {
+            self.lost.extend([name.db].into_iter().chain(other));
+            return Ok(());
+        }
+        let command = String::from_utf8_lossy(&args[0]).to_uppercase();
+        let why = format!("the source has run {command} on {name}, which fails here: {error}");
+        if self.policy != Policy::Skip || !import::is_about_skipped(&error) {
+            return self.fatal(why);
+        }
+        // Its keys now have a value that is left out, or none.
+        keys.iter()
+            .for_each(|key| self.replica.remove(keys::record_key(db, key)));
+        self.unsupported(why)
+    }
+}
+
+fn no_database(name: &Name) -> String {
+    format!(
+        "{name} has no place: RangeKV has the databases 0 to {}",
+        DATABASES - 1
+    )
+}

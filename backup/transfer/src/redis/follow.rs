@@ -1,0 +1,337 @@
+//! Follows a Redis as its replica: applies the streams of all shards, compares, and cuts over.
+//!
+//! The comparison is exact although the source is written. It takes a second snapshot, and holds the destination at that snapshot's offset.
+
+use super::copy::Copier;
+use super::link::{other_history, Link};
+use super::pause::{Halt, Masters};
+use super::source::{read_snapshot, Live};
+use super::summaries::{self, Summarizer};
+use super::{resp, Run};
+use crate::compare::{self, Compared, Side, Tolerance};
+use crate::destination::{or_refuse, Destination};
+use crate::spool::Mark;
+use crate::{Error, Result};
+use rangekv_model_redis::types::stream::replicated;
+use rangekv_proto::backup::import::Phase;
+use rangekv_proto::backup::Cutover;
+use std::time::{Duration, Instant};
+
+/// Without commands, the follower looks around this often.
+const IDLE: Duration = Duration::from_millis(5);
+
+/// It looks this often at the slots of a cluster, and does a step of the sweep.
+const SLOTS_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_EVERY: Duration = Duration::from_millis(50);
+
+/// The cut-over pauses the source only after it has caught up in so short a time. It tries that for so long.
+const NEAR: Duration = Duration::from_millis(300);
+const APPROACH_FOR: Duration = Duration::from_secs(30);
+
+/// The last changes have this long. The pause ends as long after it is given up. So writers never wait more than twice this time.
+const LAST_CHANGES_MAX: Duration = Duration::from_secs(1);
+
+/// A deadline of Redis 6.2 is off by the time that its command was on its way, and by no more than this besides, ms.
+const RELATIVE_DEADLINE_MS: u64 = 1_000;
+
+/// See the module's documentation.
+pub(super) struct Follower<'a> {
+    run: &'a Run<'a>,
+    live: &'a Live<'a>,
+    destination: &'a Destination<'a>,
+    pub copier: Copier<'a>,
+    /// One for each shard, with the database that its stream has selected.
+    links: Vec<(Link, u64)>,
+    /// The places of the streams at the end of the last batch.
+    sent: Vec<Mark>,
+}
+
+impl<'a> Follower<'a> {
+    /// `copier` has the snapshots of `links`.
+    pub fn new(
+        run: &'a Run<'a>,
+        live: &'a Live<'a>,
+        destination: &'a Destination<'a>,
+        copier: Copier<'a>,
+        links: Vec<(Link, u64)>,
+    ) -> Self {
+        let sent = vec![Mark::default(); links.len()];
+        Follower {
+            run,
+            live,
+            destination,
+            copier,
+            links,
+            sent,
+        }
+    }
+
+    /// The replication ids of the shards.
+    pub fn histories(&self) -> Vec<String> {
+        self.links
+            .iter()
+            .map(|it| it.0.known.lock().history.clone())
+            .collect()
+    }
+
+    /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
+    pub fn follow(&mut self) -> Result<(Option<Compared>, Halt)> {
+        let received = self
+            .links
+            .iter()
+            .map(|(link, _)| link.start + link.stream.spool.received());
+        self.reach(&Vec::from_iter(received), None, false)?;
+        let compared = self
+            .run
+            .options
+            .compares
+            .then(|| self.compare())
+            .transpose()?;
+        let (destination, process) = (self.destination, &self.destination.process);
+        destination.announce(
+            self.copier.tally.keys,
+            compared.map_or(0, |it| it.differences),
+        )?;
+        let (mut checked, mut swept, mut trouble) = (Instant::now(), Instant::now(), String::new());
+        loop {
+            let no_limits = vec![u64::MAX; self.links.len()];
+            if !self.step(&no_limits)? {
+                self.settle()?;
+                self.links[0].0.stream.is_ready(IDLE);
+            }
+            if swept.elapsed() >= SWEEP_EVERY {
+                swept = Instant::now();
+                self.copier.replica.sweep();
+            }
+            if self.live.topology.is_cluster && checked.elapsed() >= SLOTS_EVERY {
+                checked = Instant::now();
+                // The links report a source that does not answer.
+                if let Err(moved @ Error::Refused(_)) =
+                    self.live.topology.again(self.live.server, &process.stop)
+                {
+                    return Err(moved);
+                }
+            }
+            let now = self
+                .links
+                .iter()
+                .map(|it| it.0.stream.spool.lag().trouble)
+                .max()
+                .unwrap_or_default();
+            if std::mem::replace(&mut trouble, now).is_empty() && !trouble.is_empty() {
+                process.observer.warn(&trouble);
+            }
+            if let Some(halt) = destination.cut_over(|request| self.cut_over(request))? {
+                return Ok((compared, halt));
+            }
+        }
+    }
+
+    /// Runs the commands that have arrived, up to an offset for each shard, and sends one batch. Returns whether there were any.
+    fn step(&mut self, limits: &[u64]) -> Result<bool> {
+        let (topology, began) = (&self.live.topology, Instant::now());
+        let (is_old, mut has_run, mut has_more) = (topology.is_before_7(), false, true);
+        // Commands that write nothing never fill a batch.
+        while std::mem::take(&mut has_more)
+            && !self.copier.replica.is_full()
+            && began.elapsed() < NEAR
+        {
+            for (((link, db), shard), limit) in
+                self.links.iter_mut().zip(&topology.shards).zip(limits)
+            {
+                if link.offset() < *limit && link.stream.is_ready(Duration::ZERO) {
+                    let mut args = resp::command(&mut link.stream)?;
+                    if is_old {
+                        replicated::as_of_6_2(&mut args);
+                    }
+                    let now_ms = link
+                        .stream
+                        .mark()
+                        .arrived_ms
+                        .saturating_add_signed(link.clock_ms);
+                    self.copier
+                        .run(&args, (shard, topology.is_cluster), db, now_ms)?;
+                    (has_run, has_more) = (true, true);
+                }
+            }
+        }
+        self.send()?;
+        Ok(has_run)
+    }
+
+    /// Sends a batch, and confirms the one before it.
+    fn send(&mut self) -> Result<()> {
+        self.copier.replica.send()?;
+        for ((link, _), sent) in self.links.iter().zip(&mut self.sent) {
+            link.stream
+                .spool
+                .confirm(std::mem::replace(sent, link.stream.mark()));
+        }
+        Ok(())
+    }
+
+    /// Makes all commands that were run durable, and confirms them.
+    fn settle(&mut self) -> Result<()> {
+        self.send()?;
+        self.send()
+    }
+
+    /// Brings the destination to these offsets. With `is_exact` they lie between commands. Returns false if it is not there by `deadline`.
+    fn reach(
+        &mut self,
+        offsets: &[u64],
+        deadline: Option<Instant>,
+        is_exact: bool,
+    ) -> Result<bool> {
+        let is_late = || deadline.is_some_and(|it| Instant::now() > it);
+        while let Some(behind) = self
+            .links
+            .iter()
+            .zip(offsets)
+            .position(|(it, offset)| it.0.offset() < *offset)
+        {
+            if is_late() {
+                return Ok(false);
+            }
+            if !self.step(offsets)? {
+                self.links[behind].0.stream.is_ready(IDLE);
+            }
+        }
+        if is_exact
+            && self
+                .links
+                .iter()
+                .map(|it| it.0.offset())
+                .ne(offsets.iter().copied())
+        {
+            return Err(Error::Gap(
+                "the source's snapshot is older than its stream".into(),
+            ));
+        }
+        self.settle()?;
+        Ok(!is_late())
+    }
+
+    fn compare(&mut self) -> Result<Compared> {
+        let (
+            Run {
+                options, scratch, ..
+            },
+            destination,
+        ) = (self.run, self.destination);
+        destination.report(|status| status.set_phase(Phase::Comparing));
+        let live = Live {
+            topology: self
+                .live
+                .topology
+                .again(self.live.server, &destination.process.stop)?,
+            ..*self.live
+        };
+        let snapshots = live
+            .open(true, scratch.directory, &destination.process.stop)?
+            .map_err(Error::Refused)?;
+        for ((snapshot, (link, _)), shard) in
+            snapshots.iter().zip(&self.links).zip(&live.topology.shards)
+        {
+            if snapshot.known.lock().history != link.known.lock().history {
+                return Err(other_history(&shard.host));
+            }
+        }
+        self.reach(
+            &Vec::from_iter(snapshots.iter().map(|it| it.start)),
+            None,
+            true,
+        )?;
+        let mut summarizer = Summarizer::new(scratch.engine, Side::Source, options.mapping(), 0);
+        for mut snapshot in snapshots {
+            read_snapshot(
+                &mut snapshot,
+                ("reading a second snapshot", &destination.process),
+                &mut |entry| {
+                    summarizer.add(&entry);
+                    Ok(())
+                },
+            )?;
+        }
+        summarizer.finish();
+        summaries::of_destination(destination, scratch.engine, 0, self.copier.tally.keys)?;
+        let delay = self
+            .links
+            .iter()
+            .map(|it| it.0.known.lock().delay)
+            .max()
+            .unwrap_or_default();
+        let deadline_ms = if live.topology.is_before_7() {
+            delay.as_millis() as u64 + RELATIVE_DEADLINE_MS
+        } else {
+            0
+        };
+        let tolerance = Tolerance {
+            deadline_ms,
+            now_ms: 0,
+        };
+        Ok(compare::list(
+            scratch.engine,
+            tolerance,
+            summaries::name_of,
+            destination.process.observer,
+        ))
+    }
+
+    /// The inner error says why the import goes on instead.
+    fn cut_over(&mut self, request: &Cutover) -> Result<std::result::Result<Halt, String>> {
+        let (
+            Live {
+                server, topology, ..
+            },
+            stop,
+        ) = (self.live, &self.destination.process.stop);
+        let now = or_refuse!(topology.again(server, stop));
+        let (mut masters, to_halt) = (
+            or_refuse!(Masters::connect(server, &now, stop)),
+            or_refuse!(Masters::connect(server, &now, stop)),
+        );
+        let give_up = Instant::now() + APPROACH_FOR;
+        loop {
+            let (began, offsets) = (Instant::now(), or_refuse!(self.offsets(&mut masters)));
+            if !self.reach(&offsets, Some(give_up), false)? {
+                return Ok(Err(format!(
+                    "the import has not caught up with the source within {APPROACH_FOR:?}"
+                )));
+            }
+            if began.elapsed() <= NEAR {
+                break;
+            }
+        }
+        or_refuse!(self.destination.check_wanted(request));
+        let mut halt = or_refuse!(Halt::begin(to_halt, request, LAST_CHANGES_MAX));
+        let (deadline, offsets) = (
+            Instant::now() + LAST_CHANGES_MAX,
+            or_refuse!(self.offsets(&mut masters)),
+        );
+        if !self.reach(&offsets, Some(deadline), false)? {
+            return Ok(Err(format!("the last changes took more than {LAST_CHANGES_MAX:?}. The source takes writes again")));
+        }
+        if topology.is_cluster {
+            or_refuse!(topology.again(server, stop));
+        }
+        or_refuse!(halt.prolong());
+        Ok(Ok(halt))
+    }
+
+    /// The present offsets of the masters, if they count in the histories that are followed.
+    fn offsets(&self, masters: &mut Masters) -> Result<Vec<u64>> {
+        let check =
+            |((host, history, offset), (link, _)): ((String, String, u64), &(Link, u64))| {
+                (history == link.known.lock().history)
+                    .then_some(offset)
+                    .ok_or_else(|| other_history(&host))
+            };
+        masters
+            .offsets()?
+            .into_iter()
+            .zip(&self.links)
+            .map(check)
+            .collect()
+    }
+}

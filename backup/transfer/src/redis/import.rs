@@ -1,0 +1,186 @@
+//! The course of an import: close the destination, copy, compare or follow, and open.
+
+use super::copy::{Copier, Policy};
+use super::follow::Follower;
+use super::passes::Passes;
+use super::pause::{Halt, STAYS_PAUSED};
+use super::replica::Replica;
+use super::source::Opened;
+use super::summaries::{self, Summarizer};
+use super::topology::Topology;
+use super::{Imported, Options, Run, Tally};
+use crate::compare::{self, Compared, Side, Tolerance};
+use crate::destination::{self, Destination};
+use crate::{closing, Cluster, Error, Result};
+use parking_lot::Mutex;
+use rangekv_model_redis::rdb::file::Entry;
+use rangekv_proto::backup::import::Phase;
+
+/// An import begins anew so many times in a row at most.
+const RESTARTS_MAX: usize = 3;
+
+impl Run<'_> {
+    /// Closes the destination, copies, follows if that is wanted, and opens. The destination must be empty.
+    pub fn import(&self, cluster: Cluster<'_>) -> Result<Imported> {
+        let (process, mapping) = (cluster.process, self.options.mapping());
+        let mut topology = self.reach(process)?;
+        let mut loader = closing::close_databases(cluster, &mapping, &self.source.to_string())?;
+        let done = destination::serve(
+            cluster,
+            (&mapping.scope(), Some(&mut loader)),
+            |destination| {
+                let (histories, mut restarts) = (Mutex::default(), 0);
+                loop {
+                    let mut has_followed = false;
+                    let attempt = self.attempt(topology.clone(), &histories, destination);
+                    destination.report(|status| has_followed = status.phase() == Phase::Following);
+                    restarts = if has_followed { 1 } else { restarts + 1 };
+                    match attempt {
+                        Err(Error::Gap(why)) if restarts <= RESTARTS_MAX => destination
+                            .process
+                            .observer
+                            .warn(&format!("{why}. Beginning anew")),
+                        done => return done.map_err(|error| self.about(error)),
+                    }
+                    topology = self.reach(&destination.process)?;
+                }
+            },
+        );
+        let (mut imported, halt) = match done {
+            Ok(done) => done,
+            Err(error) => return Err(destination::give_up(cluster, loader, error)),
+        };
+        // Opening would also succeed if the import had been given up.
+        let opened = process
+            .wait(loader.note())
+            .and_then(|()| process.wait(loader.open()));
+        opened.map_err(|error| match &halt {
+            Some(halt) if halt.is_lasting() => error.reworded(|why| {
+                format!("{why}. `rangekv ctl status` shows whether RangeKV is open. {STAYS_PAUSED}")
+            }),
+            _ => error,
+        })?;
+        imported.writes_stopped = halt.map(Halt::opened).transpose()?.flatten();
+        Ok(imported)
+    }
+
+    /// Copies from the beginning.
+    fn attempt(
+        &self,
+        topology: Option<Topology>,
+        histories: &Mutex<Vec<String>>,
+        destination: &Destination<'_>,
+    ) -> Result<(Imported, Option<Halt>)> {
+        let (options, engine, process) = (self.options, self.scratch.engine, &destination.process);
+        // The source first: if it has restarted, the earlier copy stays.
+        let mut opened = self.open(topology, histories, process)?;
+        destination.clear()?;
+        let mut databases = Vec::new();
+        if let Opened::Links(_, links) = &opened {
+            destination.watch(links.iter().map(|it| it.stream.spool.clone()).collect());
+            databases.resize(links.len(), 0);
+        }
+        let follows = options.follows && matches!(opened, Opened::Links(..));
+        let replica = Replica::new(Some(destination), options.mapping(), engine, follows);
+        let policy = if options.skips {
+            Policy::Skip
+        } else {
+            Policy::Stop
+        };
+        let mut copier = Copier::new(
+            replica,
+            &Options {
+                follows,
+                ..*options
+            },
+            policy,
+            process.observer,
+        );
+        let compares_now = options.compares && !options.follows;
+        let mut summarizer =
+            compares_now.then(|| Summarizer::new(engine, Side::Source, options.mapping(), 0));
+        let others = self.read(
+            &mut opened,
+            ("copying", process),
+            &mut |shard, at, entry| {
+                if let (Entry::StreamDatabase(db), Some(selected)) = (&entry, databases.get_mut(at))
+                {
+                    *selected = *db;
+                }
+                summarizer.iter_mut().for_each(|it| it.add(&entry));
+                copier.take(entry, shard)?;
+                destination.report(|status| status.keys = copier.tally.keys);
+                Ok(())
+            },
+        )?;
+        copier.tally.left_out += others;
+        copier.replica.flush()?;
+
+        let (tally, compared, halt) = match opened {
+            Opened::Links(live, links) if options.follows => {
+                let mut follower = Follower::new(
+                    self,
+                    &live,
+                    destination,
+                    copier,
+                    links.into_iter().zip(databases).collect(),
+                );
+                let followed = follower.follow();
+                // A failover that was followed has renamed the history.
+                *histories.lock() = follower.histories();
+                let (compared, halt) = followed?;
+                (follower.copier.tally, compared, Some(halt))
+            }
+            Opened::Scan(live) if options.follows => {
+                let mut passes = Passes {
+                    run: self,
+                    live: &live,
+                    destination,
+                    copier,
+                };
+                let (compared, halt) = passes.follow()?;
+                (passes.copier.tally, Some(compared), Some(halt))
+            }
+            _ => {
+                let compared = summarizer
+                    .map(|it| self.verify(it, destination, copier.tally))
+                    .transpose()?;
+                (copier.tally, compared, None)
+            }
+        };
+        Ok((
+            Imported {
+                tally,
+                compared,
+                writes_stopped: None,
+            },
+            halt,
+        ))
+    }
+
+    /// Fails unless the destination has exactly the values that `source` has seen.
+    fn verify(
+        &self,
+        source: Summarizer<'_>,
+        destination: &Destination<'_>,
+        tally: Tally,
+    ) -> Result<Compared> {
+        destination.report(|status| status.set_phase(Phase::Comparing));
+        source.finish();
+        summaries::of_destination(destination, self.scratch.engine, 0, tally.keys)?;
+        let compared = compare::list(
+            self.scratch.engine,
+            Tolerance::default(),
+            summaries::name_of,
+            destination.process.observer,
+        );
+        // A library that was skipped is missing.
+        if compared.differences > tally.skipped {
+            return Err(Error::Refused(format!(
+                "{} keys differ after the copy",
+                compared.differences
+            )));
+        }
+        Ok(compared)
+    }
+}

@@ -1,0 +1,151 @@
+//! `--check` and `--compare`, which read a source as an import does, and change nothing.
+
+use super::copy::{Copier, Policy};
+use super::replica::Replica;
+use super::source::{Live, Opened};
+use super::summaries::{self, Summarizer};
+use super::topology::Topology;
+use super::{passes, Options, Run, Tally};
+use crate::compare::{self, Compared, Side, Tolerance};
+use crate::{closing, destination, wall_ms, Cluster, Error, Process, Result};
+use parking_lot::Mutex;
+use rangekv_model_redis::rdb::file::Entry;
+
+impl Run<'_> {
+    /// Reads the source as an import would, and tells the observer all that would stop it. Changes nothing. [`Tally::skipped`] counts
+    /// these things.
+    pub fn check(&self, cluster: Cluster<'_>) -> Result<Tally> {
+        let (process, histories) = (cluster.process, Mutex::default());
+        let options = Options {
+            follows: false,
+            ..*self.options
+        };
+        let run = Run {
+            options: &options,
+            ..*self
+        };
+        let mut opened = run
+            .open(self.reach(process)?, &histories, process)
+            .map_err(|error| self.about(error))?;
+        let replica = Replica::new(None, options.mapping(), self.scratch.engine, false);
+        let mut copier = Copier::new(replica, &options, Policy::List, process.observer);
+        match run.read(
+            &mut opened,
+            ("checking", process),
+            &mut |shard, _, entry| copier.take(entry, shard),
+        ) {
+            Err(Error::Refused(why)) if process.stop.check().is_ok() => {
+                copier.fatal(format!("{why}. Nothing behind that was read"))?
+            }
+            read => copier.tally.left_out += read.map_err(|error| self.about(error))?,
+        }
+        if let Opened::Links(live, _) | Opened::Scan(live) = &opened {
+            for why in unknown_commands(live, process)? {
+                copier.fatal(why)?;
+            }
+        }
+        match closing::time_ms(cluster)
+            .and_then(|_| closing::check_empty(cluster, &options.mapping().scope()))
+        {
+            Err(Error::Refused(why)) => copier.fatal(why)?,
+            Err(error) => process
+                .observer
+                .warn(&format!("the destination was not checked: {error}")),
+            Ok(()) => {}
+        }
+        Ok(copier.tally)
+    }
+
+    /// Tells the observer what differs between the source and the destination, which may be open. Changes nothing. A key that is written
+    /// meanwhile may differ.
+    pub fn compare(&self, cluster: Cluster<'_>) -> Result<Compared> {
+        let (options, histories) = (
+            Options {
+                follows: false,
+                ..*self.options
+            },
+            Mutex::default(),
+        );
+        let (run, engine, topology) = (
+            Run {
+                options: &options,
+                ..*self
+            },
+            self.scratch.engine,
+            self.reach(cluster.process)?,
+        );
+        let deadline_ms = if topology.as_ref().is_some_and(Topology::is_before_7) {
+            passes::RELATIVE_DEADLINE_MS
+        } else {
+            0
+        };
+        destination::serve(cluster, (&options.mapping().scope(), None), |destination| {
+            let process = &destination.process;
+            let mut opened = run
+                .open(topology, &histories, process)
+                .map_err(|error| self.about(error))?;
+            let (began_ms, mut keys, mut unsupported) = (wall_ms(), 0, 0);
+            let mut summarizer = Summarizer::new(engine, Side::Source, options.mapping(), began_ms);
+            let mut copier = Copier::new(
+                Replica::new(None, options.mapping(), engine, false),
+                &options,
+                Policy::List,
+                process.observer,
+            );
+            let read = run.read(&mut opened, ("reading", process), &mut |_, _, entry| {
+                keys += u64::from(matches!(&entry, Entry::Piece(piece) if piece.is_first));
+                summarizer.add(&entry);
+                copier
+                    .check(entry)
+                    .map(|()| unsupported = copier.tally.skipped)
+            });
+            read.map_err(|error| self.about(error))?;
+            summarizer.finish();
+            summaries::of_destination(destination, engine, began_ms, keys)?;
+            let compared = compare::list(
+                engine,
+                Tolerance {
+                    deadline_ms,
+                    now_ms: wall_ms(),
+                },
+                summaries::name_of,
+                process.observer,
+            );
+            Ok(Compared {
+                values: compared.values + unsupported,
+                differences: compared.differences + unsupported,
+            })
+        })
+    }
+}
+
+/// The commands that have written to the source since its start, and that RangeKV does not have.
+fn unknown_commands(live: &Live<'_>, process: &Process<'_>) -> Result<Vec<String>> {
+    let mut found = Vec::new();
+    for shard in &live.topology.shards {
+        let mut connection = live.server.connect(&shard.host, &process.stop)?;
+        for (name, line) in connection.info("commandstats")?.0 {
+            let name = name
+                .trim_start_matches("cmdstat_")
+                .split('|')
+                .next()
+                .unwrap_or_default();
+            if line.starts_with("calls=0,")
+                || rangekv_model_redis::import::has_command(name.as_bytes())
+            {
+                continue;
+            }
+            let about = connection.ask(&[b"COMMAND", b"INFO", name.as_bytes()])?;
+            let flags = about.items().first().and_then(|it| it.items().get(2));
+            if flags.is_some_and(|flags| flags.items().iter().any(|flag| flag.text() == "write")) {
+                found.push(format!(
+                    "clients of the source have run {}, a command that RangeKV does not have",
+                    name.to_uppercase()
+                ));
+            }
+        }
+    }
+    found.sort();
+    found.dedup();
+    Ok(found)
+}

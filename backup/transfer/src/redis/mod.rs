@@ -1,0 +1,110 @@
+//! Imports from Redis and Valkey: from an RDB file, or from running servers.
+//!
+//! [`import`] is the course of an import, and [`inspect`] that of `--check` and `--compare`. A [`source`] gives *entries*: a file and the [`link`] of a replica by the reader of snapshots, a server that refuses `PSYNC` by [`scan`].
+//! [`copy`] decides what becomes of them, and the [`replica`] makes records. [`follow`] and [`passes`] keep the copy up to date until the
+//! cut-over, for which they [`pause`] the source. [`summaries`] serves the comparison. [`address`], [`tls`], [`resp`], [`connection`] and
+//! [`topology`] reach the servers.
+
+mod import;
+mod inspect;
+
+pub mod address;
+mod connection;
+mod resp;
+mod tls;
+mod topology;
+
+mod link;
+mod scan;
+mod source;
+
+mod copy;
+mod replica;
+mod summaries;
+
+mod follow;
+mod passes;
+mod pause;
+
+pub use connection::Server;
+pub use tls::TlsFiles;
+
+use crate::{Compared, Scratch};
+use rangekv_backup::replay::Mapping;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Where the data is.
+pub enum Source {
+    /// An RDB file.
+    File(PathBuf),
+    /// Running servers.
+    Server(Server),
+}
+
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Source::File(path) => path.display().fmt(f),
+            Source::Server(server) => server.address.fmt(f),
+        }
+    }
+}
+
+/// What is imported, and how.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Only one database: its numbers in the source and in the destination.
+    pub database: Option<(u8, u8)>,
+    /// Apply the source's changes until the cut-over.
+    pub follows: bool,
+    /// Use `SCAN` and `DUMP` even if `PSYNC` is served.
+    pub scans: bool,
+    /// Leave out what RangeKV can't hold.
+    pub skips: bool,
+    /// Compare the destination with the source before it opens.
+    pub compares: bool,
+}
+
+impl Options {
+    fn mapping(&self) -> Mapping {
+        self.database
+            .map_or(Mapping::Redis, |(from, to)| Mapping::Database { from, to })
+    }
+}
+
+/// What a source has given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Keys of its snapshot.
+    pub keys: u64,
+    /// Libraries of functions.
+    pub libraries: u64,
+    /// Commands of its stream that have changed data.
+    pub commands: u64,
+    /// Keys, libraries and commands that RangeKV can't hold or run.
+    pub skipped: u64,
+    /// Keys and libraries outside the one database that was wanted.
+    pub left_out: u64,
+}
+
+/// What an import has done.
+#[derive(Clone, Debug, Default)]
+pub struct Imported {
+    /// What was copied.
+    pub tally: Tally,
+    /// `None` = nothing was compared.
+    pub compared: Option<Compared>,
+    /// From the pause of the source until the destination was open; `None` = it was not paused.
+    pub writes_stopped: Option<Duration>,
+}
+
+/// One run of a command.
+pub struct Run<'a> {
+    /// Where the data is.
+    pub source: &'a Source,
+    /// What is wanted.
+    pub options: &'a Options,
+    /// An import that follows its source needs as much space there as the data takes.
+    pub scratch: Scratch<'a>,
+}

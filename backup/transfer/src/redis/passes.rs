@@ -1,0 +1,179 @@
+//! Follows a Redis that refuses `PSYNC`, in passes. A pass compares all keys, and copies again those that differ.
+//!
+//! Only a pass during which nobody writes is exact. So the cut-over stops writes for one whole pass. Keyspace events would not spare that
+//! pass, because they can be lost.
+
+use super::copy::Copier;
+use super::pause::{Halt, Masters};
+use super::scan::Scanner;
+use super::source::Live;
+use super::summaries::{self, Summarizer};
+use super::Run;
+use crate::compare::{self, Compared, Side, Tolerance};
+use crate::destination::{or_refuse, Destination};
+use crate::{Error, Result};
+use rangekv_model_redis::layout::keys;
+use rangekv_proto::backup::Cutover;
+use std::time::{Duration, Instant};
+
+/// The source rests so many times as long as a pass has taken, and at least for so long.
+const REST_FACTOR: u32 = 3;
+const REST_MIN: Duration = Duration::from_secs(2);
+
+/// The pause is renewed in steps of this length. The `DUMP` of a large key delays a renewal.
+const PAUSE_STEP: Duration = Duration::from_secs(5);
+
+/// The import stops when the source has been away for so long.
+const AWAY_MAX: Duration = Duration::from_secs(60);
+
+/// Keys that are copied again at once.
+const REPAIRED_AT_ONCE: usize = 1_000;
+
+/// `PTTL` of Redis 6.2 is read with so much delay at most, ms.
+pub const RELATIVE_DEADLINE_MS: u64 = 1_000;
+
+/// See the module's documentation.
+pub(super) struct Passes<'a> {
+    pub run: &'a Run<'a>,
+    pub live: &'a Live<'a>,
+    pub destination: &'a Destination<'a>,
+    pub copier: Copier<'a>,
+}
+
+impl Passes<'_> {
+    /// Runs until a cut-over has stopped the source's writes, and the destination has them all.
+    pub fn follow(&mut self) -> Result<(Compared, Halt)> {
+        let destination = self.destination;
+        let (mut began, mut rest) = (Instant::now(), REST_MIN);
+        let (mut rested, mut answered) = (Instant::now(), Instant::now());
+        destination.announce(self.copier.tally.keys, 0)?;
+        loop {
+            destination.flush()?;
+            std::thread::sleep(Duration::from_millis(20));
+            destination.report(|status| status.lag_ms = began.elapsed().as_millis() as u64);
+            if let Some(done) = destination.cut_over(|request| self.cut_over(request))? {
+                return Ok(done);
+            }
+            if rested.elapsed() < rest {
+                continue;
+            }
+            let this = Instant::now();
+            let trouble = match self.pass() {
+                Ok(_) => {
+                    (began, answered) = (this, Instant::now());
+                    String::new()
+                }
+                Err(Error::Unavailable(why)) if answered.elapsed() < rest + AWAY_MAX => {
+                    destination.process.observer.warn(&why);
+                    why
+                }
+                Err(error) => return Err(error),
+            };
+            destination.report(|status| status.trouble = trouble);
+            (rest, rested) = (REST_MIN.max(REST_FACTOR * this.elapsed()), Instant::now());
+        }
+    }
+
+    /// Returns how many values there are, and how many it has copied again or removed.
+    fn pass(&mut self) -> Result<Compared> {
+        let (
+            Run {
+                options, scratch, ..
+            },
+            destination,
+        ) = (self.run, self.destination);
+        let (process, copier) = (&destination.process, &mut self.copier);
+        let topology = self.live.again(&process.stop)?;
+        let mut scanner = Scanner::connect(self.live.server, &topology, process)?;
+        let mut summarizer = Summarizer::new(scratch.engine, Side::Source, options.mapping(), 0);
+        let tally = copier.tally;
+        copier.tally.skipped = 0;
+        scanner.read_all(
+            options.database.map(|it| it.0),
+            ("scanning", process),
+            &mut |_, entry| {
+                summarizer.add(&entry);
+                copier.check(entry)
+            },
+        )?;
+        summarizer.finish();
+        copier.replica.flush()?;
+        summaries::of_destination(destination, scratch.engine, 0, tally.keys)?;
+
+        let deadline_ms = if topology.is_before_7() {
+            RELATIVE_DEADLINE_MS
+        } else {
+            0
+        };
+        let (mut compared, mut keys) = (Compared::default(), 0);
+        let pairs = compare::pairs(scratch.engine).inspect(|pair| {
+            compared.values += 1;
+            keys += u64::from(pair.source.is_some() && summaries::key_of(&pair.id).is_some());
+        });
+        let mut differing = pairs
+            .filter(|pair| {
+                pair.difference(Tolerance {
+                    deadline_ms,
+                    now_ms: 0,
+                })
+                .is_some()
+            })
+            .peekable();
+        let (mut repaired, mut has_libraries) = (0, false);
+        while differing.peek().is_some() {
+            let mut names = Vec::new();
+            for pair in differing.by_ref().take(REPAIRED_AT_ONCE) {
+                repaired += 1;
+                let Some(mut name) = summaries::key_of(&pair.id) else {
+                    has_libraries = true;
+                    continue;
+                };
+                name.db = options.database.map_or(name.db, |(from, _)| from.into());
+                // Its elements become garbage, which the cluster collects when it is open.
+                copier
+                    .replica
+                    .remove(keys::record_key(name.db as u8, &name.key));
+                names.push(name);
+            }
+            scanner.read(&names, &mut |_, entry| copier.take(entry, None))?;
+            copier.replica.send_if_full()?;
+        }
+        drop(differing);
+        if has_libraries {
+            copier.replica.remove(keys::FUNCTIONS.into());
+            scanner.read_libraries(&mut |_, entry| copier.take(entry, None))?;
+        }
+        copier.replica.flush()?;
+        (copier.tally.keys, copier.tally.libraries) = (keys, tally.libraries);
+        destination.report(|status| status.keys = keys);
+        let text = format!("a pass over {keys} keys has copied again or removed {repaired}");
+        process.observer.event(
+            &text,
+            serde_json::json!({ "pass": { "keys": keys, "changed": repaired } }),
+        );
+        Ok(compared)
+    }
+
+    /// The inner error says why the import goes on instead.
+    fn cut_over(
+        &mut self,
+        request: &Cutover,
+    ) -> Result<std::result::Result<(Compared, Halt), String>> {
+        let stop = &self.destination.process.stop;
+        let masters = or_refuse!(self.live.again(stop).and_then(|now| Masters::connect(
+            self.live.server,
+            &now,
+            stop
+        )));
+        let mut halt = or_refuse!(Halt::begin(masters, request, PAUSE_STEP));
+        let compared = match self.pass() {
+            Err(Error::Unavailable(why)) => return Ok(Err(why)),
+            passed => passed?,
+        };
+        or_refuse!(self
+            .destination
+            .check_wanted(request)
+            .and_then(|()| halt.prolong()));
+        Ok(Ok((compared, halt)))
+    }
+}

@@ -1,0 +1,263 @@
+//! The importer's own records. Pieces and commands are evaluated over them, and the writes go to the destination in batches.
+//!
+//! An import that follows its source keeps all records in the scratch engine. Otherwise it keeps only those of the value that is being
+//! loaded in pieces.
+
+use crate::destination::{Destination, BATCH_BYTES, RECORD_BYTES};
+use crate::Result;
+use bytes::Bytes;
+use rangekv_backup::replay::Mapping;
+use rangekv_backup::restore::everything;
+use rangekv_backup::spans::successor;
+use rangekv_model::eval::{merge_scan, Context, Txn, View, Visitor, SEED_STEP};
+use rangekv_model_redis::import;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::rdb::file::Piece;
+use rangekv_proto::ClusterVersion;
+use rangekv_store::engine::{StateEngine, WriteBatch};
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+
+/// A step of a flush of databases looks at so many records, and a step of the sweep at no fewer.
+const STEP_RECORDS: usize = 1_000;
+
+/// The outcome of an evaluation. The error is the text of its reply, and nothing was written then.
+pub type Evaluated = std::result::Result<(), String>;
+
+/// The scratch engine with the writes that it has yet to get.
+struct Records<'a> {
+    engine: &'a dyn StateEngine,
+    pending: BTreeMap<Bytes, Option<Bytes>>,
+}
+
+impl View for Records<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.pending
+            .get(key)
+            .cloned()
+            .unwrap_or_else(|| self.engine.get(key))
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        merge_scan(
+            &self.pending,
+            Option::as_ref,
+            self.engine,
+            start,
+            end,
+            false,
+            visit,
+        );
+    }
+
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        merge_scan(
+            &self.pending,
+            Option::as_ref,
+            self.engine,
+            start,
+            end,
+            true,
+            visit,
+        );
+    }
+}
+
+/// See the module's documentation.
+pub struct Replica<'a> {
+    /// `None` = the writes go nowhere.
+    destination: Option<&'a Destination<'a>>,
+    mapping: Mapping,
+    records: Records<'a>,
+    pending_bytes: usize,
+    keeps_all: bool,
+    /// Unless it keeps all: the record key of the value that lacks pieces, and of those that the engine still has.
+    unfinished: Option<Bytes>,
+    finished: Vec<Bytes>,
+    seed: u64,
+    /// Where the sweep goes on.
+    swept: Bytes,
+    /// Records that were written since its last step. Any of them may become garbage.
+    unswept: usize,
+}
+
+impl<'a> Replica<'a> {
+    /// Removes the records that `engine` has from an earlier try.
+    pub fn new(
+        destination: Option<&'a Destination<'a>>,
+        mapping: Mapping,
+        engine: &'a dyn StateEngine,
+        keeps_all: bool,
+    ) -> Self {
+        let (mut batch, end) = (WriteBatch::default(), successor(keys::FUNCTIONS));
+        engine.scan(&everything().start, &end, &mut |first, _| {
+            batch
+                .delete_ranges
+                .push((Bytes::copy_from_slice(first), end.clone()));
+            ControlFlow::Break(())
+        });
+        engine.write(&batch);
+        Replica {
+            destination,
+            mapping,
+            records: Records {
+                engine,
+                pending: BTreeMap::new(),
+            },
+            pending_bytes: 0,
+            keeps_all,
+            unfinished: None,
+            finished: Vec::new(),
+            seed: 0,
+            swept: Bytes::new(),
+            unswept: 0,
+        }
+    }
+
+    /// Runs an evaluation for which it is `now_ms`.
+    pub fn evaluate(
+        &mut self,
+        now_ms: u64,
+        evaluation: impl FnOnce(&Context<'_>, &mut Txn<'_>) -> Evaluated,
+    ) -> Evaluated {
+        let context = Context {
+            now_ms,
+            // The versions of collections come from it. Those that the cluster makes later are greater.
+            latest_ms: self
+                .destination
+                .map_or_else(crate::wall_ms, Destination::time_ms),
+            seed: self.seed,
+            start: &[keys::TAG],
+            end: &[keys::TAG + 1],
+            cluster: ClusterVersion::IMPORTS,
+        };
+        let mut txn = Txn::new(&self.records);
+        evaluation(&context, &mut txn)?;
+        self.seed = self
+            .seed
+            .wrapping_add(SEED_STEP.wrapping_mul(txn.seeds().into()));
+        let (records, bytes) = txn.size();
+        self.unswept += records;
+        self.pending_bytes += bytes + records * RECORD_BYTES;
+        let writes = txn.into_writes();
+        self.records.pending.extend(writes);
+        Ok(())
+    }
+
+    /// Stores a piece of a value of the database `db`.
+    pub fn put(&mut self, db: u8, piece: Piece) -> Evaluated {
+        if !self.keeps_all && piece.is_first != piece.is_last {
+            let begins = piece
+                .is_first
+                .then(|| keys::record_key(db, &piece.name.key));
+            self.finished
+                .extend(std::mem::replace(&mut self.unfinished, begins));
+        }
+        self.evaluate(0, |context, txn| import::put(context, db, piece, txn))
+    }
+
+    /// Removes the record with this key, whether it is kept here or not.
+    pub fn remove(&mut self, key: Bytes) {
+        self.pending_bytes += key.len() + RECORD_BYTES;
+        self.records.pending.insert(key, None);
+    }
+
+    /// Removes all keys of some slots: those of one database, or of all.
+    pub fn flush_slots(&mut self, slots: &Range<u16>, db: Option<u8>) -> Result<()> {
+        let (mut next, end) = (
+            Some(keys::slot_start(slots.start)),
+            keys::slot_start(slots.end),
+        );
+        while let Some(start) = next.take().filter(|start| *start < end) {
+            let mut found = Vec::new();
+            self.records.scan(&start, &end, &mut |key, _| {
+                next = match (keys::slot_and_database(key), db) {
+                    (Some((slot, other)), Some(db)) if other != db => {
+                        Some(keys::database_start(slot + u16::from(other > db), db))
+                    }
+                    _ if found.len() == STEP_RECORDS => Some(Bytes::copy_from_slice(key)),
+                    _ => None,
+                };
+                if next.is_some() {
+                    return ControlFlow::Break(());
+                }
+                found.push(Bytes::copy_from_slice(key));
+                ControlFlow::Continue(())
+            });
+            found.into_iter().for_each(|key| self.remove(key));
+            self.send_if_full()?;
+        }
+        Ok(())
+    }
+
+    /// Collects some garbage. The cluster does not while the destination is closed, which may be for weeks.
+    pub fn sweep(&mut self) {
+        let (mut next, records) = (
+            std::mem::take(&mut self.swept),
+            self.unswept.clamp(STEP_RECORDS, 32 * STEP_RECORDS),
+        );
+        let step = |context: &Context<'_>, txn: &mut Txn<'_>| {
+            next = import::sweep(context, &next, records as u32, txn);
+            Ok(())
+        };
+        self.evaluate(0, step).expect("it has no errors");
+        (self.swept, self.unswept) = (next, 0);
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.pending_bytes >= BATCH_BYTES
+    }
+
+    pub fn send_if_full(&mut self) -> Result<()> {
+        if self.is_full() {
+            self.send()?;
+        }
+        Ok(())
+    }
+
+    /// Begins to write the batch. When it returns, all earlier batches are durable.
+    pub fn send(&mut self) -> Result<()> {
+        let (pending, mut batch) = (
+            std::mem::take(&mut self.records.pending),
+            WriteBatch::default(),
+        );
+        self.pending_bytes = 0;
+        let is_kept = |key: &Bytes| {
+            self.keeps_all
+                || key == keys::FUNCTIONS
+                || self
+                    .unfinished
+                    .as_ref()
+                    .is_some_and(|it| key.starts_with(it))
+        };
+        batch.puts.extend(
+            pending
+                .iter()
+                .filter(|(key, _)| is_kept(key))
+                .map(|(key, value)| (key.clone(), value.clone())),
+        );
+        for key in self
+            .finished
+            .drain(..)
+            .filter(|key| self.unfinished.as_ref() != Some(key))
+        {
+            if self.records.engine.get(&key).is_some() {
+                batch
+                    .delete_ranges
+                    .push((key.clone(), keys::after_user_key(&key)));
+            }
+        }
+        self.records.engine.write(&batch);
+        let mapped = pending
+            .into_iter()
+            .filter_map(|(key, value)| Some((self.mapping.key(key)?, value)));
+        self.destination
+            .map_or(Ok(()), |destination| destination.write(mapped.collect()))
+    }
+
+    /// Makes all writes durable.
+    pub fn flush(&mut self) -> Result<()> {
+        self.send()?;
+        self.destination.map_or(Ok(()), Destination::flush)
+    }
+}

@@ -1,0 +1,240 @@
+//! Opens a source and reads its entries, whether it is a file, serves `PSYNC`, or must be scanned.
+
+use super::link::{other_history, Link, Peer};
+use super::topology::{self, Topology};
+use super::{scan, Run, Server, Source};
+use crate::{join, Error, Process, Result, Stop, Unit};
+use parking_lot::Mutex;
+use rangekv_model_redis::rdb::file::{self, Entry};
+use serde_json::json;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// Running servers.
+pub(super) struct Live<'a> {
+    pub(super) server: &'a Server,
+    pub(super) topology: Topology,
+    /// What the servers were known by when they were first read.
+    pub(super) histories: &'a Mutex<Vec<String>>,
+}
+
+impl Live<'_> {
+    /// Asks all shards for a snapshot at the same time. The inner error is the reply of one that does not serve `PSYNC`.
+    pub(super) fn open(
+        &self,
+        only_snapshot: bool,
+        directory: &Path,
+        stop: &Stop,
+    ) -> Result<std::result::Result<Vec<Link>, String>> {
+        let peer = |shard| Peer {
+            server: self.server.clone(),
+            topology: self.topology.clone(),
+            shard,
+        };
+        std::thread::scope(|threads| {
+            let open =
+                |peer| threads.spawn(move || Link::open(peer, only_snapshot, directory, stop));
+            let opening = Vec::from_iter((0..self.topology.shards.len()).map(peer).map(open));
+            opening.into_iter().map(join).collect()
+        })
+    }
+
+    /// Fails unless the shards have these names whenever this is called. A source that has restarted may be empty, and must not replace
+    /// a good copy.
+    fn check_same(&self, names: Vec<String>) -> Result<()> {
+        let mut known = self.histories.lock();
+        if known.is_empty() {
+            known.clone_from(&names);
+        }
+        let changed = names
+            .iter()
+            .zip(known.iter())
+            .position(|(now, before)| now != before);
+        changed.map_or(Ok(()), |shard| {
+            Err(other_history(&self.topology.shards[shard].host))
+        })
+    }
+
+    /// The source as it is now, for a scan. Fails if it has other slots or other processes than before.
+    pub(super) fn again(&self, stop: &Stop) -> Result<Topology> {
+        let mut topology = self.topology.again(self.server, stop)?;
+        let mut names = Vec::new();
+        for shard in &mut topology.shards {
+            // A replica may lag, so a scan reads the masters.
+            let mut master = topology::master_of(self.server, &shard.host, stop)?;
+            names.push(master.info("server")?.text("run_id").to_owned());
+            shard.host = master.host;
+        }
+        self.check_same(names).map(|()| topology)
+    }
+}
+
+/// Counts the bytes that are read, for the observer, and heeds the process's stop.
+struct Watched<'a, R> {
+    source: R,
+    done: u64,
+    total: &'a dyn Fn() -> u64,
+    step: (&'static str, &'a Process<'a>),
+}
+
+impl<R: Read> Read for Watched<'_, R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let (doing, process) = self.step;
+        process.stop.check().map_err(io::Error::other)?;
+        process
+            .observer
+            .progress(doing, Unit::Bytes, self.done, (self.total)());
+        self.source
+            .read(out)
+            .inspect(|bytes| self.done += *bytes as u64)
+    }
+}
+
+pub(super) fn read_snapshot(
+    link: &mut Link,
+    step: (&'static str, &Process<'_>),
+    take: file::Take<'_, Error>,
+) -> Result<()> {
+    let (known, spool) = (link.known.clone(), link.snapshot.spool.clone());
+    let total = || known.lock().snapshot_bytes.max(spool.received());
+    file::read(
+        &mut Watched {
+            source: &mut link.snapshot,
+            done: 0,
+            total: &total,
+            step,
+        },
+        take,
+    )
+}
+
+/// Takes an entry, with its shard if the source is a cluster, and with that shard's index.
+type Take<'a> = &'a mut dyn FnMut(Option<&topology::Shard>, usize, Entry) -> Result<()>;
+
+/// A source that is about to be read.
+pub(super) enum Opened<'a> {
+    File(std::fs::File),
+    Links(Live<'a>, Vec<Link>),
+    Scan(Live<'a>),
+}
+
+impl Run<'_> {
+    /// Finds the servers, so that a wrong address or password closes nothing.
+    pub(super) fn reach(&self, process: &Process<'_>) -> Result<Option<Topology>> {
+        let server = match self.source {
+            Source::Server(server) => server,
+            Source::File(path) => {
+                return std::fs::metadata(path)
+                    .map(|_| None)
+                    .map_err(|error| self.about(error.into()))
+            }
+        };
+        let topology = Topology::of(server, &process.stop)?;
+        let json = json!({ "source": topology.to_string(), "shards": topology.shards.len() });
+        process
+            .observer
+            .event(&format!("the source is {topology}"), json);
+        if self.options.follows && server.address.master_name.is_some() {
+            let why = "sentinels take a paused master for dead, and promote a replica that takes writes. Stop them right after the cut-over";
+            process.observer.warn(why);
+        }
+        Ok(Some(topology))
+    }
+
+    pub(super) fn about(&self, error: Error) -> Error {
+        error.reworded(|why| format!("{}: {why}", self.source))
+    }
+
+    pub(super) fn open<'a>(
+        &'a self,
+        topology: Option<Topology>,
+        histories: &'a Mutex<Vec<String>>,
+        process: &Process<'_>,
+    ) -> Result<Opened<'a>> {
+        let live = match (self.source, topology) {
+            (Source::Server(server), Some(topology)) => Live {
+                server,
+                topology,
+                histories,
+            },
+            (Source::File(path), _) => return Ok(Opened::File(std::fs::File::open(path)?)),
+            (Source::Server(_), None) => unreachable!("a server has a topology"),
+        };
+        if !self.options.scans {
+            match live.open(!self.options.follows, self.scratch.directory, &process.stop)? {
+                Ok(links) => {
+                    live.check_same(
+                        links
+                            .iter()
+                            .map(|it| it.known.lock().history.clone())
+                            .collect(),
+                    )?;
+                    return Ok(Opened::Links(live, links));
+                }
+                Err(refusal) => process.observer.warn(&refusal),
+            }
+        }
+        process.observer.warn(
+            "reading by SCAN and DUMP. Each key is of another moment, and a key that is written meanwhile may be missed. The copy is exact \
+             only after a pass during which nobody writes: a cut-over stops writes for one whole pass over all keys",
+        );
+        Ok(Opened::Scan(Live {
+            topology: live.again(&process.stop)?,
+            ..live
+        }))
+    }
+
+    /// Passes all entries to `take`. Returns the keys of other databases that it has not read.
+    pub(super) fn read(
+        &self,
+        opened: &mut Opened<'_>,
+        step: (&'static str, &Process<'_>),
+        take: Take<'_>,
+    ) -> Result<u64> {
+        match opened {
+            Opened::File(file) => {
+                let bytes = file.metadata()?.len();
+                file::read(
+                    &mut Watched {
+                        source: file,
+                        done: 0,
+                        total: &|| bytes,
+                        step,
+                    },
+                    &mut |entry| take(None, 0, entry),
+                )?;
+            }
+            Opened::Links(Live { topology, .. }, links) => {
+                for (at, (link, shard)) in links.iter_mut().zip(&topology.shards).enumerate() {
+                    read_snapshot(link, step, &mut |entry| {
+                        take(topology.is_cluster.then_some(shard), at, entry)
+                    })?;
+                }
+            }
+            Opened::Scan(Live {
+                server, topology, ..
+            }) => {
+                let (only, mut scanner) = (
+                    self.options.database.map(|it| it.0),
+                    scan::Scanner::connect(server, topology, step.1)?,
+                );
+                let mut take = |at: usize, entry| {
+                    take(topology.is_cluster.then(|| &topology.shards[at]), at, entry)
+                };
+                return scanner.read_all(only, step, &mut take);
+            }
+        }
+        if let Opened::Links(
+            Live {
+                server, topology, ..
+            },
+            _,
+        ) = opened
+        {
+            if topology.is_cluster {
+                topology.again(server, &step.1.stop)?;
+            }
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,226 @@
+//! The [summaries](crate::compare) of Redis's keys and libraries, on both sides.
+//!
+//! The destination's records are written as a snapshot and read again. So both sides pass the same reader.
+
+use crate::compare::{Side, Summaries, Summary};
+use crate::destination::{Destination, Page};
+use crate::{join, Error, Result, Unit};
+use bytes::Bytes;
+use rangekv_backup::replay::Mapping;
+use rangekv_backup::restore::everything;
+use rangekv_backup::spans::successor;
+use rangekv_model::eval::{View, Visitor};
+use rangekv_model_redis::layout::keys::{self, DATABASES};
+use rangekv_model_redis::rdb::digest::Digest;
+use rangekv_model_redis::rdb::file::{self, Entry, Name, Selection};
+use rangekv_model_redis::rdb::Dialect;
+use rangekv_store::engine::StateEngine;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+/// Makes the summaries of the entries of snapshots.
+pub struct Summarizer<'a> {
+    summaries: Summaries<'a>,
+    mapping: Mapping,
+    /// Fields that have expired at this time don't count, ms since the Unix epoch.
+    now_ms: u64,
+    /// Of the value that lacks pieces.
+    digest: Digest,
+}
+
+impl<'a> Summarizer<'a> {
+    /// Only the keys of `mapping` count, under their names in the destination.
+    pub fn new(engine: &'a dyn StateEngine, side: Side, mapping: Mapping, now_ms: u64) -> Self {
+        Summarizer {
+            summaries: Summaries::new(engine, side),
+            mapping,
+            now_ms,
+            digest: Digest::default(),
+        }
+    }
+
+    pub fn add(&mut self, entry: &Entry) {
+        match entry {
+            Entry::Piece(piece) if piece.name.db < DATABASES.into() => {
+                if piece.is_first {
+                    self.digest = Digest::default();
+                }
+                self.digest.add(piece, self.now_ms);
+                let digest = piece
+                    .is_last
+                    .then(|| std::mem::take(&mut self.digest).finish())
+                    .flatten();
+                let id = || {
+                    self.mapping
+                        .key(keys::record_key(piece.name.db as u8, &piece.name.key))
+                };
+                if let Some((digest, id)) = digest.and_then(|digest| Some((digest, id()?))) {
+                    let summary = Summary {
+                        kind: piece.type_name().into(),
+                        expires_at_ms: piece.expires_at_ms,
+                        digest,
+                    };
+                    self.summaries.add(&id, &summary);
+                }
+            }
+            Entry::Library(code) if self.mapping.scope().functions => {
+                // The first line has the library's name.
+                let first = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+                let summary = Summary {
+                    kind: "library".into(),
+                    expires_at_ms: None,
+                    digest: Digest::of_text(code),
+                };
+                self.summaries
+                    .add(&[keys::FUNCTIONS, first].concat(), &summary);
+            }
+            _ => {}
+        }
+    }
+
+    /// Must follow the last entry.
+    pub fn finish(mut self) {
+        self.summaries.flush();
+    }
+}
+
+/// The key that an id stands for; `None` for a library.
+pub fn key_of(id: &[u8]) -> Option<Name> {
+    let (_, db, key) = keys::decode(id).filter(|_| !id.starts_with(keys::FUNCTIONS))?;
+    Some(Name {
+        db: db.into(),
+        key: key.into_owned().into(),
+    })
+}
+
+/// What an id stands for, for people.
+pub fn name_of(id: &[u8]) -> String {
+    let library = || {
+        format!(
+            "the library \"{}\"",
+            id[keys::FUNCTIONS.len()..].escape_ascii()
+        )
+    };
+    key_of(id).map_or_else(library, |name| name.to_string())
+}
+
+/// Makes the summaries of the destination, which has about `total` keys. `now_ms` is as in [`Summarizer`].
+pub fn of_destination(
+    destination: &Destination<'_>,
+    engine: &dyn StateEngine,
+    now_ms: u64,
+    total: u64,
+) -> Result<()> {
+    let (mut reader, writer) = std::io::pipe()?;
+    let view = Remote {
+        destination,
+        pages: RefCell::default(),
+        error: RefCell::default(),
+    };
+    let progress = |keys: u64, _| {
+        if keys.is_multiple_of(1_024) {
+            destination
+                .process
+                .observer
+                .progress("comparing", Unit::Keys, keys, total);
+        }
+    };
+    std::thread::scope(|threads| {
+        let read = threads.spawn(move || {
+            let mut summarizer = Summarizer::new(engine, Side::Destination, Mapping::Redis, now_ms);
+            file::read(&mut reader, &mut |entry| {
+                summarizer.add(&entry);
+                Ok::<_, Error>(())
+            })
+            .map(|()| summarizer.finish())
+        });
+        let selection = Selection {
+            view: &view,
+            dialect: Dialect::Redis8_8,
+            now_ms: 0,
+            progress: &progress,
+        };
+        let (written, read) = (file::write(&selection, Box::new(writer)), join(read));
+        view.error.take().map_or(Ok(()), Err)?;
+        match written {
+            // The reader has given up, and knows why.
+            Err(file::Fault::Io(_)) => read,
+            written => written.map_err(Error::from).and(read),
+        }
+    })
+}
+
+/// The destination's records. It keeps the last few pages, since a value is read in a few places at once.
+struct Remote<'a> {
+    destination: &'a Destination<'a>,
+    /// With the keys at which they begin, the newest first.
+    pages: RefCell<VecDeque<Rc<(Bytes, Page)>>>,
+    /// After an error the view is empty.
+    error: RefCell<Option<Error>>,
+}
+
+impl Remote<'_> {
+    const PAGES_MAX: usize = 8;
+
+    /// A page that covers `key`.
+    fn page(&self, key: &[u8]) -> Option<Rc<(Bytes, Page)>> {
+        let mut pages = self.pages.borrow_mut();
+        if key >= &everything().end[..] || self.error.borrow().is_some() {
+            return None;
+        }
+        let known = pages
+            .iter()
+            .position(|it| &it.0[..] <= key && key < &it.1 .1[..]);
+        let page = known.and_then(|at| pages.remove(at)).or_else(|| {
+            let start = Bytes::copy_from_slice(key);
+            let read = self
+                .destination
+                .read(start.clone())
+                .map_err(|error| self.error.replace(Some(error)));
+            Some(Rc::new((start, read.ok()?)))
+        })?;
+        pages.truncate(Self::PAGES_MAX - 1);
+        pages.push_front(page.clone());
+        Some(page)
+    }
+}
+
+impl View for Remote<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let mut found = None;
+        self.scan(key, &successor(key), &mut |_, record| {
+            found = Some(Bytes::copy_from_slice(record));
+            ControlFlow::Break(())
+        });
+        found
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        let is_inside = |key: &[u8]| end.is_empty() || key < end;
+        let mut next = Bytes::copy_from_slice(start);
+        while let Some(page) = is_inside(&next).then(|| self.page(&next)).flatten() {
+            let (records, page_end) = &page.1;
+            for (key, record) in &records[records.partition_point(|(key, _)| *key < next)..] {
+                if !is_inside(key) || visit(key, record.as_deref().unwrap_or_default()).is_break() {
+                    return;
+                }
+            }
+            next = page_end.clone();
+        }
+    }
+
+    /// Pages go one way, so this holds the whole span. Writing a snapshot does not need it.
+    fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>) {
+        let mut all = Vec::new();
+        self.scan(start, end, &mut |key, record| {
+            all.push((key.to_vec(), record.to_vec()));
+            ControlFlow::Continue(())
+        });
+        let _ = all
+            .iter()
+            .rev()
+            .try_for_each(|(key, record)| visit(key, record));
+    }
+}

@@ -1,0 +1,304 @@
+//! Finds the servers of a source: a single Redis, the master behind sentinels, or the shards of a Redis Cluster.
+
+use super::connection::{Connection, Info, Server};
+use super::resp::Reply;
+use crate::{Error, Result, Stop};
+use rangekv_model_redis::layout::keys::SLOTS;
+use std::ops::Range;
+
+/// The servers that have some slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shard {
+    /// `HOST:PORT` of the server to read from. It may be a replica.
+    pub host: String,
+    /// Ascending, and without neighbours.
+    pub slots: Vec<Range<u16>>,
+}
+
+impl Shard {
+    pub fn has(&self, slot: u16) -> bool {
+        let after = self.slots.partition_point(|slots| slots.end <= slot);
+        self.slots
+            .get(after)
+            .is_some_and(|slots| slots.contains(&slot))
+    }
+}
+
+/// A source as it is now.
+#[derive(Clone, Debug)]
+pub struct Topology {
+    /// In the order of their first slots. They have all slots.
+    pub shards: Vec<Shard>,
+    pub is_cluster: bool,
+    pub is_valkey: bool,
+    /// As `INFO` has it.
+    pub version: String,
+}
+
+fn host_of(name: &str, port: &str) -> String {
+    if name.contains(':') {
+        format!("[{name}]:{port}")
+    } else {
+        format!("{name}:{port}")
+    }
+}
+
+/// Why an import stops when a slot moves.
+pub fn moved(how: &str) -> Error {
+    Error::Refused(format!(
+        "slots move in the source: {how}. The changes of two shards have no order, so a key could be lost. Let the move end first"
+    ))
+}
+
+impl Topology {
+    /// Asks the source.
+    pub fn of(server: &Server, stop: &Stop) -> Result<Topology> {
+        let mut found = Err(Error::Refused("the source has no address".into()));
+        for host in &server.address.hosts {
+            found = found.or_else(|_| Topology::at(server, host, stop));
+        }
+        found
+    }
+
+    fn at(server: &Server, host: &str, stop: &Stop) -> Result<Topology> {
+        let host = match &server.address.master_name {
+            Some(name) => behind_sentinel(server, host, name, stop)?,
+            None => host.to_owned(),
+        };
+        let mut connection = server.connect(&host, stop)?;
+        let info = connection.info("default").map_err(|error| match error {
+            Error::Unavailable(why) if server.tls.is_none() && !why.contains(" answers ") => {
+                Error::Unavailable(format!("{why}. If it wants TLS, type rediss://"))
+            }
+            error => error,
+        })?;
+        if [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel") {
+            let name = info
+                .text("master0")
+                .trim_start_matches("name=")
+                .split(',')
+                .next();
+            let name = name.filter(|it| !it.is_empty()).unwrap_or("NAME");
+            return Err(Error::Refused(format!(
+                "{host} is a sentinel: type redis+sentinel://{host}/{name}"
+            )));
+        }
+        if info.text("master_link_status") == "down" {
+            return Err(Error::Unavailable(format!(
+                "{host} is a replica that has lost its master, so its data may be old"
+            )));
+        }
+        let (is_cluster, is_valkey) = (
+            info.text("cluster_enabled") == "1",
+            info.text("server_name") == "valkey",
+        );
+        Ok(Topology {
+            shards: if is_cluster {
+                shards(server, connection, stop)?
+            } else {
+                vec![Shard {
+                    host,
+                    slots: std::iter::once(0..SLOTS).collect(),
+                }]
+            },
+            is_cluster,
+            is_valkey,
+            version: info
+                .text(if is_valkey {
+                    "valkey_version"
+                } else {
+                    "redis_version"
+                })
+                .to_owned(),
+        })
+    }
+
+    /// Whether it replicates deadlines as times from now on, and lacks `PEXPIRETIME` and functions.
+    pub fn is_before_7(&self) -> bool {
+        self.version
+            .split('.')
+            .next()
+            .and_then(|it| it.parse().ok())
+            .is_some_and(|major: u32| major < 7)
+    }
+
+    /// Asks the source again. Fails if a shard has other slots by now.
+    pub fn again(&self, server: &Server, stop: &Stop) -> Result<Topology> {
+        let mut server = server.clone();
+        if self.is_cluster {
+            server
+                .address
+                .hosts
+                .extend(self.shards.iter().map(|it| it.host.clone()));
+        }
+        let now = Topology::of(&server, stop)?;
+        if now
+            .shards
+            .iter()
+            .map(|it| &it.slots)
+            .ne(self.shards.iter().map(|it| &it.slots))
+        {
+            return Err(moved(
+                "its shards have other slots than when the import began",
+            ));
+        }
+        Ok(now)
+    }
+}
+
+impl std::fmt::Display for Topology {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{} {}",
+            if self.is_valkey { "Valkey" } else { "Redis" },
+            self.version
+        )?;
+        match &self.shards[..] {
+            [only] => write!(f, " at {}", only.host),
+            all => write!(f, " with {} shards", all.len()),
+        }
+    }
+}
+
+/// A sound replica of the master `name`, or else that master. Sentinels would take a follower of the master for one of their replicas.
+fn behind_sentinel(server: &Server, host: &str, name: &str, stop: &Stop) -> Result<String> {
+    let mut sentinel = server.dial(host, stop)?;
+    if matches!(sentinel.ask(&[b"PING"])?, Reply::Error(_)) {
+        match (&server.sentinel_password, &server.address.password) {
+            (Some(password), _) => sentinel.log_in(None, password)?,
+            (None, Some(password)) => sentinel.log_in(server.address.user.as_deref(), password)?,
+            (None, None) => {}
+        }
+    }
+    let master = sentinel.call(&[b"SENTINEL", b"MASTER", name.as_bytes()])?;
+    let replicas = sentinel.call(&[b"SENTINEL", b"REPLICAS", name.as_bytes()])?;
+    let is_sound = |it: &&Reply| {
+        it.field("flags").text() == "slave" && it.field("master-link-status").text() == "ok"
+    };
+    let host = |it: &Reply| host_of(&it.field("ip").text(), &it.field("port").text());
+    Ok(replicas
+        .items()
+        .iter()
+        .filter(is_sound)
+        .map(host)
+        .min()
+        .unwrap_or_else(|| host(&master)))
+}
+
+/// The masters in the reply to `CLUSTER NODES`, which `asked` has given.
+fn masters(nodes: &str, asked: &str) -> Result<Vec<Shard>> {
+    let mut shards = Vec::new();
+    for line in nodes.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [_, address, _, _, _, _, _, _, listed @ ..] = &words[..] else {
+            continue;
+        };
+        if let Some(moving) = listed.iter().find(|it| it.starts_with('[')) {
+            return Err(moved(&format!("{asked} shows {moving:.48}")));
+        }
+        let mut slots: Vec<Range<u16>> = Vec::new();
+        for text in listed {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            let (Ok(first), Ok(last @ 0..SLOTS)) = (first.parse(), last.parse()) else {
+                return Err(Error::Refused(format!("{asked} shows '{text}' as slots")));
+            };
+            slots.push(first..last + 1);
+        }
+        // IP:PORT@BUS-PORT,NAME. A lone node does not know its own address.
+        let (ip, port) = address
+            .split('@')
+            .next()
+            .and_then(|it| it.rsplit_once(':'))
+            .unwrap_or_default();
+        let name = address
+            .split(',')
+            .nth(1)
+            .filter(|it| !it.is_empty() && !it.contains('='))
+            .unwrap_or(ip);
+        let host = if name.is_empty() {
+            asked.to_owned()
+        } else {
+            host_of(name, port)
+        };
+        shards.extend((!slots.is_empty()).then_some(Shard { host, slots }));
+    }
+    shards.sort_by_key(|shard| shard.slots[0].start);
+    let count: usize = shards.iter().flat_map(|it| &it.slots).map(Range::len).sum();
+    if count != usize::from(SLOTS) {
+        return Err(Error::Unavailable(format!(
+            "{asked} knows masters for only {count} of {SLOTS} slots"
+        )));
+    }
+    Ok(shards)
+}
+
+/// The shards of a cluster. Only its own master shows that a slot moves, so each one is asked.
+fn shards(server: &Server, mut first: Connection, stop: &Stop) -> Result<Vec<Shard>> {
+    let ask =
+        |node: &mut Connection| masters(&node.call(&[b"CLUSTER", b"NODES"])?.text(), &node.host);
+    let shards = ask(&mut first)?;
+    for shard in &shards {
+        let theirs = ask(&mut server.connect(&shard.host, stop)?)?;
+        if theirs
+            .iter()
+            .map(|it| &it.slots)
+            .ne(shards.iter().map(|it| &it.slots))
+        {
+            return Err(moved(&format!(
+                "{} and {} disagree",
+                first.host, shard.host
+            )));
+        }
+    }
+    Ok(shards)
+}
+
+/// Connects to the master that `host` is, or that it follows through other replicas.
+pub fn master_of(server: &Server, host: &str, stop: &Stop) -> Result<Connection> {
+    let mut host = host.to_owned();
+    for _ in 0..8 {
+        let mut connection = server.connect(&host, stop)?;
+        let info: Info = connection.info("replication")?;
+        if info.text("master_host").is_empty() {
+            return Ok(connection);
+        }
+        host = host_of(info.text("master_host"), info.text("master_port"));
+    }
+    Err(Error::Unavailable(format!(
+        "{host} and its masters follow each other"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODES: &str = "b 10.0.0.2:7000@17000,two.example master - 0 1 2 connected 7 100-16383\n\
+                         c 10.0.0.3:7000@17000, slave b 0 1 2 connected\n\
+                         a ::1:7001@17001,,shard-id=1 myself,master - 0 1 1 connected 0-6 8-99\n";
+
+    #[test]
+    fn masters_have_all_slots_and_none_that_moves() {
+        let nodes = NODES;
+        let shards = masters(nodes, "seed:1").unwrap();
+        assert_eq!(
+            Vec::from_iter(shards.iter().map(|it| &it.host[..])),
+            ["[::1]:7001", "two.example:7000"]
+        );
+        assert_eq!(
+            [6, 7, 8, 99, 100].map(|slot| shards[0].has(slot)),
+            [true, false, true, true, false]
+        );
+        for (nodes, expected) in [
+            (nodes.replace("8-99", "8-99 [8->-b]"), "slots move"),
+            (nodes.replace("8-99", "8-98"), "only 16383 of 16384"),
+            (nodes.replace("8-99", "8-65535"), "as slots"),
+        ] {
+            assert!(masters(&nodes, "seed:1")
+                .unwrap_err()
+                .to_string()
+                .contains(expected));
+        }
+    }
+}

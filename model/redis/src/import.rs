@@ -1,0 +1,180 @@
+//! What an import evaluates: the pieces of a snapshot, and the commands that Redis sends to its replicas.
+//!
+//! The importer is a replica of its source. It evaluates over records of its own, which are the whole keyspace, and sends the
+//! writes to the cluster. So no command needs a transaction across ranges, and none runs twice.
+//!
+//! Invariant (source-decides-expiry): deadlines are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
+//! whose renewal is still on its way would be lost for good.
+
+use crate::call::{Call, Outcome};
+use crate::closed::ALL_DATABASES;
+use crate::codec::Protocol;
+use crate::error::CommandError;
+use crate::internal::{sweep, Internal};
+use crate::layout::keys::{self, DATABASES};
+use crate::number::parse_int;
+use crate::rdb::file::Piece;
+use crate::table::action::{Action, Broadcast, KeyspaceCommand, Local, NodeCommand, Upkeep};
+use crate::table::plan::{Plan, Transfer};
+use crate::table::spec;
+use crate::types;
+use crate::types::data_type::BAD_CONTENT;
+use crate::types::stream::replicated;
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Evaluator, Txn};
+
+/// What a command of the replication stream means.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Meaning {
+    /// It changes no data, like `PING`, `PUBLISH` and `MULTI`.
+    Nothing,
+    /// The following commands are for this database.
+    Select(u64),
+    /// It removes all keys of the selected database.
+    FlushDatabase,
+    /// It removes all keys.
+    FlushAll,
+    /// It changes these keys, by [`run`]. The first one is the first in the command.
+    Keys(Vec<Bytes>),
+    /// It changes the libraries of functions, by [`run_function`].
+    Functions,
+    /// It exchanges these databases, which RangeKV can't do.
+    Swap([u64; 2]),
+    /// It is a script, which Redis 6.2 can be told to send instead of its writes.
+    Script,
+    /// RangeKV does not have the command.
+    Unsupported,
+}
+
+/// What a command means. `args` is not empty.
+pub fn meaning(args: &[Bytes]) -> Meaning {
+    let Some(spec) = spec::lookup(&args[0]).filter(|spec| spec.accepts(args.len())) else {
+        return Meaning::Unsupported;
+    };
+    match spec.action {
+        Action::Forward if matches!(spec.plan, Plan::Script) => Meaning::Script,
+        Action::Forward | Action::Get => {
+            let name = |key: &Bytes| Some(keys::decode(key)?.2.into_owned().into());
+            Meaning::Keys(
+                spec::record_keys(spec, 0, args)
+                    .iter()
+                    .filter_map(name)
+                    .collect(),
+            )
+        }
+        Action::Local(Local::Select) => {
+            database(&args[1]).map_or(Meaning::Unsupported, Meaning::Select)
+        }
+        Action::Keyspace(KeyspaceCommand::FlushDb) => Meaning::FlushDatabase,
+        Action::Keyspace(KeyspaceCommand::FlushAll) => Meaning::FlushAll,
+        Action::Node(NodeCommand::Function) => Meaning::Functions,
+        Action::Upkeep(Upkeep::SwapDb) if args[1] == args[2] => Meaning::Nothing,
+        Action::Upkeep(Upkeep::SwapDb) => match [&args[1], &args[2]].map(|it| database(it)) {
+            [Some(one), Some(other)] => Meaning::Swap([one, other]),
+            _ => Meaning::Unsupported,
+        },
+        // Clients load their scripts again after `NOSCRIPT`.
+        Action::Broadcast(Broadcast::Publish(_) | Broadcast::Scripts)
+        | Action::Local(Local::Ping)
+        | Action::Upkeep(Upkeep::ReplConf)
+        | Action::Multi(_) => Meaning::Nothing,
+        _ => Meaning::Unsupported,
+    }
+}
+
+fn database(typed: &[u8]) -> Option<u64> {
+    parse_int(typed)?.try_into().ok()
+}
+
+/// The database to which a command takes a value, if it names one.
+pub fn other_database(args: &[Bytes]) -> Option<u64> {
+    match spec::lookup(&args[0])?.plan {
+        Plan::Transfer(Transfer::Move) => database(args.get(2)?),
+        Plan::Transfer(Transfer::Copy) => {
+            let option = args
+                .get(3..)?
+                .windows(2)
+                .rfind(|it| it[0].eq_ignore_ascii_case(b"db"))?;
+            database(&option[1])
+        }
+        _ => None,
+    }
+}
+
+/// Whether an error of [`run`] is what a value causes that was left out: when it is renamed, or restored.
+pub fn is_about_skipped(error: &str) -> bool {
+    ["ERR no such key", "ERR Bad data format"]
+        .iter()
+        .any(|it| error.starts_with(it))
+}
+
+/// Whether RangeKV has a command of this name that can do all that Redis's does.
+pub fn has_command(name: &[u8]) -> bool {
+    spec::lookup(name).is_some_and(|spec| spec.action != Action::Upkeep(Upkeep::SwapDb))
+}
+
+/// The error is the text of the reply. The caller then drops the writes.
+fn evaluate(
+    (context, txn): (&Context<'_>, &mut Txn<'_>),
+    (db, args): (u8, &[Bytes]),
+    handler: impl FnOnce(&mut Call<'_, '_>) -> Outcome,
+) -> Result<(), String> {
+    debug_assert!(db < DATABASES);
+    txn.close(ALL_DATABASES);
+    let outcome = handler(&mut Call::new(context, Protocol::Resp2, db, args, txn));
+    match &outcome.unwrap_or_else(|error| CommandError::to_reply(&error))[..] {
+        [b'-', error @ ..] => Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()),
+        _ => Ok(()),
+    }
+}
+
+/// Runs a command on keys of the database `db`. Times in it count from `context.now_ms`. The error is the text of the reply.
+pub fn run(context: &Context<'_>, db: u8, args: &[Bytes], txn: &mut Txn<'_>) -> Result<(), String> {
+    match replicated::for_clients(args) {
+        None => evaluate((context, txn), (db, args), crate::dispatch),
+        Some(commands) => commands
+            .iter()
+            .try_for_each(|args| evaluate((context, txn), (db, args), crate::dispatch)),
+    }
+}
+
+/// Runs `FUNCTION` with these arguments, of which the first is the subcommand.
+pub fn run_function(
+    context: &Context<'_>,
+    args: &[Bytes],
+    txn: &mut Txn<'_>,
+) -> Result<(), String> {
+    run(
+        context,
+        0,
+        &[&[Internal::Function.arg()], args].concat(),
+        txn,
+    )
+}
+
+/// Stores a piece of a value in the database `db`. The first piece replaces whatever is there.
+pub fn put(context: &Context<'_>, db: u8, piece: Piece, txn: &mut Txn<'_>) -> Result<(), String> {
+    let key = keys::record_key(db, &piece.name.key);
+    evaluate((context, txn), (db, &[]), |call| {
+        let data_type = types::of(piece.content.kind()).ok_or(BAD_CONTENT)?;
+        if piece.is_first {
+            data_type.restore(call, &key, piece.expires_at_ms, piece.content)?;
+        } else {
+            data_type.extend(call, &key, piece.content)?;
+        }
+        Ok(Bytes::new())
+    })
+}
+
+/// Removes the elements of deleted values among so many records from `start` on. Returns where to go on; empty = from the
+/// beginning.
+pub fn sweep(context: &Context<'_>, start: &Bytes, records: u32, txn: &mut Txn<'_>) -> Bytes {
+    let context = Context {
+        now_ms: 0,
+        ..*context
+    };
+    let reply = crate::RedisModel.evaluate(&context, &sweep::command(start, records), txn);
+    sweep::Page::parse(&reply)
+        .expect("a sweep has no errors")
+        .next
+}

@@ -1,0 +1,548 @@
+//! Imports and exports of tables: ImportTable, ExportTableToPointInTime, and their Describe and List operations.
+//!
+//! The door only checks requests and writes records. Nodes find the records, and do the work (`src/backup/transfers.rs`). They use their
+//! own credentials for S3, so a request can name only a bucket that the operator has listed.
+
+use super::backups::{members, read_time, recoverable_time, usable};
+use super::tables::{define_table, not_created};
+use crate::backend::Backend;
+use crate::error::{DynamoError, Exception};
+use crate::request::{constraint, missing, table_of_arn, Parameters};
+use crate::table::{arn_of_name, seconds};
+use crate::{upkeep, Caller};
+use rangekv_model_dynamo::restored::awaiting_import;
+use rangekv_proto::backup::TableTransfer;
+use rangekv_proto::internal::placement_command::{CreateTable, Kind};
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::ClusterVersion;
+use serde_json::{json, Value as Json};
+
+type Result<T> = std::result::Result<T, DynamoError>;
+
+/// Most records of imports and exports. They are in range 1, and the oldest one that has ended makes room.
+const TRANSFERS_MAX: usize = 500;
+
+/// A client's token names its request for so long, ms.
+const TOKEN_MS: u64 = 8 * 3_600_000;
+
+/// The longest request that is kept. A table's definition is far shorter.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+
+/// SDKs refuse a shorter `NextToken` of ListImports.
+const PAGE_TOKEN_BYTES: usize = 112;
+
+/// The parameter of ImportTable that defines its table.
+pub(crate) const CREATION: &str = "TableCreationParameters";
+
+/// The names in which imports and exports differ.
+pub(crate) struct Direction {
+    is_export: bool,
+    /// `Import` or `Export`, as the names of members begin.
+    word: &'static str,
+    /// The parameters of the request that its description repeats.
+    repeated: &'static [&'static str],
+    description: &'static str,
+    /// Of the List operation: the parameter that limits it, its member, and the members of each entry.
+    page_size: &'static str,
+    list: &'static str,
+    summary: &'static [&'static str],
+    not_found: Exception,
+    conflict: Exception,
+}
+
+pub(crate) const IMPORT: Direction = Direction {
+    is_export: false,
+    word: "Import",
+    repeated: &[
+        "ClientToken",
+        "S3BucketSource",
+        "InputFormat",
+        "InputFormatOptions",
+        "InputCompressionType",
+        CREATION,
+    ],
+    description: "ImportTableDescription",
+    page_size: "PageSize",
+    list: "ImportSummaryList",
+    summary: &[
+        "ImportArn",
+        "ImportStatus",
+        "TableArn",
+        "S3BucketSource",
+        "InputFormat",
+        "StartTime",
+        "EndTime",
+    ],
+    not_found: Exception::ImportNotFound,
+    conflict: Exception::ImportConflict,
+};
+
+pub(crate) const EXPORT: Direction = Direction {
+    is_export: true,
+    word: "Export",
+    repeated: &[
+        "ClientToken",
+        "TableArn",
+        "ExportTime",
+        "S3Bucket",
+        "S3BucketOwner",
+        "S3Prefix",
+        "S3SseAlgorithm",
+        "ExportFormat",
+        "ExportType",
+    ],
+    description: "ExportDescription",
+    page_size: "MaxResults",
+    list: "ExportSummaries",
+    summary: &["ExportArn", "ExportStatus", "ExportType"],
+    not_found: Exception::ExportNotFound,
+    conflict: Exception::ExportConflict,
+};
+
+/// The files that an import reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Input {
+    /// One that the operator has listed.
+    pub bucket: String,
+    /// The beginning of their keys.
+    pub prefix: String,
+    /// Of all files.
+    pub format: Format,
+    /// Of all files.
+    pub compression: Compression,
+}
+
+/// How a file holds items.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// A line `{"Item":…}` for each.
+    Json,
+    /// A row for each.
+    Csv {
+        /// Between two columns.
+        delimiter: u8,
+        /// The names of the columns; `None` = the first row of each file has them.
+        header: Option<Vec<String>>,
+    },
+}
+
+/// As `InputCompressionType` names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Compression {
+    None,
+    Gzip,
+    Zstd,
+}
+
+/// Where an export goes, and what its manifest says of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Output {
+    /// The name of the bucket, for the manifest.
+    pub bucket: String,
+    /// The beginning of all keys; may be empty.
+    pub prefix: String,
+    /// The end of the export's ARN.
+    pub id: String,
+    /// Of its ARNs.
+    pub region: String,
+    /// Ms since the Unix epoch.
+    pub started_ms: u64,
+}
+
+/// The folder of an export's files.
+pub fn manifest_folder(prefix: &str, id: &str) -> String {
+    let prefix = prefix.trim_matches('/');
+    format!(
+        "{prefix}{}AWSDynamoDB/{id}",
+        if prefix.is_empty() { "" } else { "/" }
+    )
+}
+
+/// The id of an import or export that begins at this time, as DynamoDB's look.
+pub fn new_id(now_ms: u64, uuid: &str) -> String {
+    format!("{now_ms:014}-{uuid:.8}")
+}
+
+fn unsupported(what: &str) -> DynamoError {
+    DynamoError::validation(format!(
+        "One or more parameter values were invalid: RangeKV does not support {what}"
+    ))
+}
+
+fn object<'a>(request: &Parameters<'a>, name: &str) -> Result<Option<Parameters<'a>>> {
+    request.get(name).map(Parameters::of).transpose()
+}
+
+/// A bucket's name, and the beginning of keys in the parameter `prefix`. That can't lead out of a directory.
+fn place(request: &Parameters<'_>, prefix: &str) -> Result<(String, String)> {
+    let bucket = request
+        .text("S3Bucket")?
+        .ok_or_else(|| missing("S3Bucket"))?;
+    let text = request.text(prefix)?.unwrap_or_default();
+    let inner = text.strip_suffix('/').unwrap_or(text);
+    let is_odd = |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
+    if text.len() > 1_024 || !inner.is_empty() && inner.split('/').any(is_odd) {
+        let rule = "Member must have up to 1024 characters, and no part between slashes that is empty, '.' or '..'";
+        return Err(constraint(&format!("{text:.100}"), prefix, rule));
+    }
+    Ok((bucket.to_owned(), text.to_owned()))
+}
+
+impl Input {
+    /// The files that the parameters of an ImportTable name.
+    pub fn of(request: &Parameters<'_>) -> Result<Input> {
+        let source = object(request, "S3BucketSource")?.ok_or_else(|| missing("S3BucketSource"))?;
+        let (bucket, prefix) = place(&source, "S3KeyPrefix")?;
+        request
+            .get("InputFormat")
+            .ok_or_else(|| missing("InputFormat"))?;
+        let csv =
+            object(request, "InputFormatOptions")?.map_or(Ok(None), |it| object(&it, "Csv"))?;
+        let format = match request.choice("InputFormat", &["DYNAMODB_JSON", "ION", "CSV"])? {
+            "ION" => return Err(unsupported("the InputFormat ION")),
+            "CSV" => Format::Csv {
+                delimiter: csv
+                    .map_or(Ok(","), |it| {
+                        it.choice("Delimiter", &[",", ";", ":", "|", "\t", " "])
+                    })?
+                    .as_bytes()[0],
+                header: csv.map_or(Ok(None), |it| it.texts("HeaderList"))?,
+            },
+            _ if csv.is_some() => {
+                return Err(DynamoError::validation(
+                    "InputFormatOptions are only for the InputFormat CSV",
+                ))
+            }
+            _ => Format::Json,
+        };
+        let compression = match request.choice("InputCompressionType", &["NONE", "GZIP", "ZSTD"])? {
+            "GZIP" => Compression::Gzip,
+            "ZSTD" => Compression::Zstd,
+            _ => Compression::None,
+        };
+        Ok(Input {
+            bucket,
+            prefix,
+            format,
+            compression,
+        })
+    }
+}
+
+/// The parameters that a transfer's record keeps.
+pub fn request_of(transfer: &TableTransfer) -> Json {
+    serde_json::from_str(&transfer.request).unwrap_or_else(|_| json!({}))
+}
+
+impl Output {
+    /// Of an export's record.
+    pub fn of(export: &TableTransfer) -> Result<Output> {
+        let (bucket, prefix) = place(&Parameters::of(&request_of(export))?, "S3Prefix")?;
+        Ok(Output {
+            bucket,
+            prefix,
+            id: export.id.clone(),
+            region: export.region.clone(),
+            started_ms: export.started_ms,
+        })
+    }
+}
+
+impl Direction {
+    fn arn(&self, transfer: &TableTransfer, region: &str) -> String {
+        format!(
+            "{}/{}/{}",
+            arn_of_name(&transfer.table_name, region),
+            self.word.to_lowercase(),
+            transfer.id
+        )
+    }
+
+    /// The table's name and the id in the ARN that a Describe operation is given.
+    pub fn named<'a>(&self, request: &Parameters<'a>) -> Result<(&'a str, &'a str)> {
+        let (word, parameter) = (self.word, format!("{}Arn", self.word));
+        let arn = request
+            .text(&parameter)?
+            .ok_or_else(|| missing(&parameter))?;
+        let parts = table_of_arn(arn).split_once(&format!("/{}/", word.to_lowercase()));
+        parts.ok_or_else(|| DynamoError::validation(format!("Invalid {word} ARN: {arn:.1024}")))
+    }
+
+    fn describe(&self, transfer: &TableTransfer, region: &str) -> Json {
+        let (mut json, has_ended) = (request_of(transfer), transfer.ended_ms != 0);
+        let has_failed = has_ended && !transfer.failure_code.is_empty();
+        json[format!("{}Arn", self.word)] = self.arn(transfer, region).into();
+        json[format!("{}Status", self.word)] = match (has_ended, has_failed) {
+            (false, _) => "IN_PROGRESS",
+            (true, false) => "COMPLETED",
+            (true, true) => "FAILED",
+        }
+        .into();
+        json["TableArn"] = arn_of_name(&transfer.table_name, region).into();
+        json["TableId"] = transfer.table_uuid.clone().into();
+        json["StartTime"] = seconds(transfer.started_ms);
+        if has_ended {
+            json["EndTime"] = seconds(transfer.ended_ms);
+        }
+        if has_failed {
+            (json["FailureCode"], json["FailureMessage"]) = (
+                transfer.failure_code.clone().into(),
+                transfer.failure.clone().into(),
+            );
+        }
+        if !self.is_export {
+            (json["ImportedItemCount"], json["ErrorCount"]) =
+                (transfer.items.into(), transfer.bad_items.into());
+            (json["ProcessedItemCount"], json["ProcessedSizeBytes"]) = (
+                (transfer.items + transfer.bad_items).into(),
+                transfer.bytes.into(),
+            );
+            return json;
+        }
+        json["ExportTime"] = seconds(transfer.export_ms);
+        (
+            json["ExportFormat"],
+            json["ExportType"],
+            json["S3SseAlgorithm"],
+        ) = (
+            "DYNAMODB_JSON".into(),
+            "FULL_EXPORT".into(),
+            "AES256".into(),
+        );
+        if has_ended && !has_failed {
+            let folder =
+                manifest_folder(json["S3Prefix"].as_str().unwrap_or_default(), &transfer.id);
+            json["ExportManifest"] = format!("{folder}/manifest-summary.json").into();
+            (json["ItemCount"], json["BilledSizeBytes"]) =
+                (transfer.items.into(), transfer.bytes.into());
+        }
+        json
+    }
+
+    fn answer(&self, transfer: &TableTransfer, caller: &Caller) -> Json {
+        json!({ self.description: self.describe(transfer, &caller.region) })
+    }
+
+    /// Checks that a transfer to or from `bucket` can begin. Returns its record without its table, or that of the same request before.
+    async fn prepare<B: Backend>(
+        &self,
+        backend: &B,
+        caller: &Caller,
+        request: &Parameters<'_>,
+        bucket: &str,
+    ) -> Result<TableTransfer> {
+        if backend.cluster_version() < ClusterVersion::IMPORTS {
+            return Err(DynamoError::new(
+                Exception::Unavailable,
+                "Not all nodes are upgraded yet",
+            ));
+        }
+        if !backend.has_bucket(bucket) {
+            let why = format!("The bucket {bucket:.255} is not open to imports and exports: start the nodes with --dynamo-bucket {bucket:.255}");
+            return Err(DynamoError::validation(why));
+        }
+        let given = self
+            .repeated
+            .iter()
+            .filter_map(|name| Some((*name, request.get(name)?.clone())));
+        let (text, token, now_ms) = (
+            Json::from_iter(given).to_string(),
+            request.text("ClientToken")?,
+            backend.now_ms(),
+        );
+        if text.len() > REQUEST_BYTES_MAX {
+            return Err(DynamoError::validation(format!(
+                "The request has more than {REQUEST_BYTES_MAX} bytes"
+            )));
+        }
+        let all = backend.transfers().await?;
+        let is_repeated = |it: &&TableTransfer| {
+            let is_recent = it.is_export == self.is_export
+                && (it.ended_ms == 0 || now_ms < it.ended_ms + TOKEN_MS);
+            is_recent && token.is_some() && request_of(it)["ClientToken"].as_str() == token
+        };
+        match all.iter().find(is_repeated) {
+            Some(earlier) if earlier.request == text => return Ok(earlier.clone()),
+            Some(_) => {
+                return Err(DynamoError::new(
+                    self.conflict,
+                    "A request with this ClientToken had other parameters",
+                ))
+            }
+            None => {}
+        }
+        if all.len() >= TRANSFERS_MAX {
+            let why = format!(
+                "Subscriber limit exceeded: {TRANSFERS_MAX} imports and exports are in progress"
+            );
+            let oldest = all
+                .iter()
+                .find(|it| it.ended_ms != 0)
+                .ok_or(DynamoError::new(Exception::LimitExceeded, why))?;
+            backend.replace_transfer(Some(oldest), None).await?;
+        }
+        Ok(TableTransfer {
+            id: new_id(now_ms, &backend.uuid()),
+            is_export: self.is_export,
+            request: text,
+            region: caller.region.clone(),
+            started_ms: now_ms,
+            ..TableTransfer::default()
+        })
+    }
+}
+
+/// Writes the record of a new transfer of `table`.
+async fn begin<B: Backend>(
+    backend: &B,
+    transfer: &mut TableTransfer,
+    table: &TableRecord,
+) -> Result<()> {
+    (transfer.table_name, transfer.table_id, transfer.table_uuid) =
+        (table.name.clone(), table.id, table.uuid.clone());
+    if !backend.replace_transfer(None, Some(transfer)).await? {
+        return Err(DynamoError::new(
+            Exception::Internal,
+            format!("Another import or export has the id {}", transfer.id),
+        ));
+    }
+    Ok(())
+}
+
+/// ExportTableToPointInTime.
+pub(crate) async fn export<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let (name, (bucket, _)) = (
+        request.table_name_in("TableArn")?,
+        place(&request, "S3Prefix")?,
+    );
+    if request.choice("ExportFormat", &["DYNAMODB_JSON", "ION"])? == "ION" {
+        return Err(unsupported("the ExportFormat ION"));
+    }
+    if request.choice("ExportType", &["FULL_EXPORT", "INCREMENTAL_EXPORT"])? != "FULL_EXPORT"
+        || request.has("IncrementalExportSpecification")
+    {
+        return Err(unsupported("the ExportType INCREMENTAL_EXPORT"));
+    }
+    if request.choice("S3SseAlgorithm", &["AES256", "KMS"])? == "KMS"
+        || request.has("S3SseKmsKeyId")
+    {
+        return Err(unsupported(
+            "the S3SseAlgorithm KMS; the bucket's own encryption applies",
+        ));
+    }
+    let wanted = (
+        "ExportTime",
+        read_time(&request, "ExportTime")?,
+        Exception::InvalidExportTime,
+    );
+    let mut export = EXPORT.prepare(backend, caller, &request, &bucket).await?;
+    if export.table_id == 0 {
+        let table = usable(backend, name).await?;
+        export.export_ms = recoverable_time(backend, &table, wanted).await?;
+        begin(backend, &mut export, &table).await?;
+    }
+    Ok(EXPORT.answer(&export, caller))
+}
+
+/// ImportTable.
+pub(crate) async fn import<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let (input, creation) = (
+        Input::of(&request)?,
+        object(&request, CREATION)?.ok_or_else(|| missing(CREATION))?,
+    );
+    if let Some(name) = [
+        "LocalSecondaryIndexes",
+        "StreamSpecification",
+        "DeletionProtectionEnabled",
+    ]
+    .into_iter()
+    .find(|it| creation.has(it))
+    {
+        return Err(DynamoError::validation(format!(
+            "{CREATION} has no member {name}"
+        )));
+    }
+    let wanted = define_table(&creation, backend.uuid(), backend.now_ms())?;
+    let mut import = IMPORT
+        .prepare(backend, caller, &request, &input.bucket)
+        .await?;
+    if import.table_id == 0 {
+        let mut record = awaiting_import(&wanted, &import.id);
+        record.restore.iter_mut().for_each(|it| it.is_job = true);
+        let created = backend
+            .change(Kind::CreateTable(CreateTable {
+                record: Some(record),
+            }))
+            .await?;
+        let table =
+            created.map_err(|why| not_created(&why, &wanted.name, Exception::ResourceInUse))?;
+        if let Err(error) = begin(backend, &mut import, &table).await {
+            upkeep::amend(backend, &table, |table| table.deleting = true).await?;
+            return Err(error);
+        }
+    }
+    Ok(IMPORT.answer(&import, caller))
+}
+
+/// DescribeExport and DescribeImport.
+pub(crate) async fn describe<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    direction: &Direction,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let ((table, id), mut all) = (
+        direction.named(&request)?,
+        backend.transfers().await?.into_iter(),
+    );
+    // Access is granted by the table in the ARN.
+    let found =
+        all.find(|it| it.is_export == direction.is_export && it.id == id && it.table_name == table);
+    let not_found = || {
+        DynamoError::new(
+            direction.not_found,
+            format!("{} not found: {id:.255}", direction.word),
+        )
+    };
+    Ok(direction.answer(&found.ok_or_else(not_found)?, caller))
+}
+
+/// ListExports and ListImports, newest first.
+pub(crate) async fn list<B: Backend>(
+    backend: &B,
+    caller: &Caller,
+    direction: &Direction,
+    request: Parameters<'_>,
+) -> Result<Json> {
+    let table = request
+        .has("TableArn")
+        .then(|| request.table_name_in("TableArn"))
+        .transpose()?;
+    let limit = request.bounded(direction.page_size, 1, 25)?.unwrap_or(25) as usize;
+    let before = request
+        .text("NextToken")?
+        .map(|token| token.trim_end_matches('='));
+    let mut all = backend.transfers().await?;
+    all.retain(|it| {
+        it.is_export == direction.is_export
+            && table.is_none_or(|name| it.table_name == name)
+            && before.is_none_or(|id| &it.id[..] < id)
+    });
+    all.reverse();
+    let summary = |it| members(&direction.describe(it, &caller.region), direction.summary);
+    let mut answer =
+        json!({ direction.list: all.iter().take(limit).map(summary).collect::<Json>() });
+    if all.len() > limit {
+        answer["NextToken"] = format!("{:=<PAGE_TOKEN_BYTES$}", all[limit - 1].id).into();
+    }
+    Ok(answer)
+}

@@ -1,0 +1,98 @@
+"""Types docs/FROM_REDIS.md while BullMQ runs, and docs/FROM_DYNAMODB.md.
+
+Each line of output in a guide must show. There, … stands for any text, and a number for any number.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from servers import BINARY, BUILD, PROGRAMS, ROOT, Cluster, Server, run, spawn, until
+
+from clusters import create_table, put
+
+
+def type_guide(name, variables, after=lambda command: None):
+    folders = [Path("bin").absolute(), PROGRAMS["redis-8.8"].parent, os.environ["PATH"]]
+    environment = variables | {"PATH": ":".join(map(str, folders)), "TMPDIR": os.getcwd(), "AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any",
+                               "AWS_DEFAULT_REGION": "local"}
+    text = "".join(re.findall(r"```console\n(.*?)```", (ROOT / "docs" / name).read_text(), re.S))
+    running = []
+    for n, step in enumerate(re.split(r"^\$ ", text, flags=re.M)[1:]):
+        (command, *lines), log = step.splitlines(), Path(f"{name}-{n}.log")
+        print("$", command)
+        patterns = [re.sub(r"\d+", r"\\d+", re.escape(line)).replace("…", ".*") for line in lines]
+
+        def has_shown():
+            if "--follow" not in command:
+                log.unlink(missing_ok=True)
+                assert spawn(["bash", "-c", command], log, env=environment).wait() == 0, log.read_text()
+            return all(re.search(pattern, log.read_text()) for pattern in patterns)
+
+        if "--follow" in command:
+            running.append(spawn(["bash", "-c", f"exec {command}"], log, env=environment))
+        # A reader would wait a moment before these. The others must succeed at once.
+        if re.search("--follow|ctl status", command):
+            until(command, has_shown)
+        else:
+            assert has_shown(), log.read_text()
+        after(command)
+        if "--follow" in command:
+            status = ["rangekv", "ctl", "status"]
+            until("it shows", lambda: b"following" in subprocess.run(status, env=environment, capture_output=True).stdout)
+    assert running and all(process.wait() == 0 for process in running)
+
+
+def from_redis(cluster):
+    old, new = Server(), f"redis://{cluster.nodes[0].address('Redis')}"
+    old.ask("SET", "greeting", "hello")
+    old.ask("DEBUG", "POPULATE", 1000)
+
+    def application(role, url):
+        with open(f"{role}.txt", "a") as out:
+            return spawn([BUILD / "applications/bin/python3", Path(__file__).with_name("bullmq_app.py"), role, url], "bullmq.log", stdout=out)
+
+    def jobs(role):
+        return set(Path(f"{role}.txt").read_text().split())
+
+    processes = [application(role, old.url) for role in ("produce", "work")]
+    until("jobs are done", lambda: len(jobs("work")) > 20)
+
+    def after(command):
+        if command.endswith("cutover"):
+            for process in processes:
+                process.kill()
+        if command.endswith("--compare"):
+            # Jobs were waiting, delayed and running at the cut-over.
+            assert jobs("produce") - jobs("work")
+            application("work", new)
+            until("no job is lost", lambda: jobs("produce") <= jobs("work"))
+
+    type_guide("FROM_REDIS.md", {"RANGEKV_ENDPOINTS": cluster.endpoints, "OLD": old.url, "NEW": new}, after)
+
+
+def from_dynamodb(cluster):
+    old = Cluster("old", 1)
+    source = old.dynamo()
+    create_table(source, "orders")
+    for key in range(300):
+        put(source, "orders", key, key % 7)
+    old.ask("export --table orders --to bucket/monday --scratch .")
+    urls = {name: f"http://{it.nodes[0].address('DynamoDB')}" for name, it in [("OLD", old), ("NEW", cluster)]}
+    type_guide("FROM_DYNAMODB.md", urls | {"RANGEKV_ENDPOINTS": cluster.endpoints})
+    until("the files are imported", lambda: cluster.dynamo().scan(TableName="archive", Select="COUNT")["Count"] == 300)
+
+
+def main():
+    os.mkdir("bin")
+    os.symlink(BINARY, "bin/rangekv")
+    Path("bin/aws").write_text(f'#!/bin/sh\nexec {sys.executable} -m awscli "$@"\n')
+    os.chmod("bin/aws", 0o755)
+    cluster = Cluster("n", 3, "--dynamo-bucket exports=bucket")
+    from_redis(cluster)
+    from_dynamodb(cluster)
+
+
+run(main)

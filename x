@@ -74,6 +74,10 @@ missing_for_processes() {
     have ip || echo iproute2
     have iptables || echo iptables
     have mkfs.ext4 || echo e2fsprogs
+    have haproxy || echo haproxy
+    have sidekiq || echo ruby-sidekiq
+    have php || echo php-cli
+    php -r 'new Redis();' >/dev/null 2>&1 || echo php-redis
     # Ubuntu's Chromium is a snap, which apt can't install everywhere.
     have chromium || have chromium-browser || have google-chrome || ! grep -qsx ID=debian /etc/os-release || echo chromium
 }
@@ -170,7 +174,7 @@ install_missing() {
 }
 
 install() {
-    local root=()
+    local root=() server
     have apt-get || die "missing: $*. Install them with this system's package manager"
     if [ "$(id -u)" -ne 0 ]; then
         have sudo || die "missing: $*. Install them as root: apt-get install $*"
@@ -179,13 +183,14 @@ install() {
     say "installing $*"
     "${root[@]}" apt-get update -qq
     "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
-    if [[ " $* " == *" redis-server "* ]] && have service; then
-        # We need its program, not a Redis on the port that a demo listens on.
-        "${root[@]}" service redis-server stop >/dev/null 2>&1 || say "redis-server did not run as a service"
+    # We need these programs, not their services. A Redis would take the port that a demo listens on.
+    for server in redis-server haproxy; do
+        [[ " $* " == *" $server "* ]] && have service || continue
+        "${root[@]}" service $server stop >/dev/null 2>&1 || say "$server did not run as a service"
         if have systemctl && [ -d /run/systemd/system ]; then
-            "${root[@]}" systemctl disable --quiet redis-server
+            "${root[@]}" systemctl disable --quiet $server
         fi
-    fi
+    done
 }
 
 # Prints the name of a step, runs it, remembers whether it failed.

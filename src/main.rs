@@ -21,6 +21,7 @@ mod hex;
 mod identity;
 mod pages;
 mod procfs;
+mod recent_log;
 mod terminal;
 mod trace;
 

@@ -225,6 +225,10 @@ impl Evaluator for GuardedRedis {
         RedisModel.named(command)
     }
 
+    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+        RedisModel.uses(command, writes)
+    }
+
     fn scans_keyspace(&self, command: &Bytes) -> bool {
         RedisModel.scans_keyspace(command)
     }

@@ -63,6 +63,11 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - labelSelector: {matchLabels: {app: rangekv}}
               topologyKey: kubernetes.io/hostname
+      topologySpreadConstraints:
+        - labelSelector: {matchLabels: {app: rangekv}}
+          topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: rangekv
           image: rangekv
@@ -77,6 +82,9 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Kubernetes copies this label from the node to the pod, since 1.35. Without the label, the store has no zone.
+            - name: RANGEKV_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
           ports:
             - {name: grpc, containerPort: 50051}
             - {name: redis, containerPort: 6379}
@@ -127,6 +135,11 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             - labelSelector: {matchLabels: {app: rangekv}}
               topologyKey: kubernetes.io/hostname
+      topologySpreadConstraints:
+        - labelSelector: {matchLabels: {app: rangekv}}
+          topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: rangekv
           image: rangekv
@@ -141,6 +154,9 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Kubernetes copies this label from the node to the pod, since 1.35. Without the label, the store has no zone.
+            - name: RANGEKV_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
           ports:
             - {name: grpc, containerPort: 50051}
             - {name: redis, containerPort: 6379}

@@ -809,6 +809,14 @@ pub trait Evaluator: Send + Sync {
         Vec::new()
     }
 
+    /// For statistics: each use of a unit by a client's command in `command`, and whether that may write. `writes` says so of the whole.
+    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+        self.named(command)
+            .into_iter()
+            .map(|unit| (unit, writes))
+            .collect()
+    }
+
     /// Whether a command scans all records of its range. In a transaction, it then has the range to itself while it
     /// is a slow command.
     fn scans_keyspace(&self, command: &Bytes) -> bool {

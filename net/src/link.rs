@@ -6,8 +6,8 @@
 //! something to send. The thread that needs the frame reads it itself ([`crate::poll::ports`]): the worker,
 //! or a thread of the Redis door. Tasks of the runtime only open and watch links.
 //!
-//! Both ends send something every second, and give up an end that is silent. So a store that hangs is noticed
-//! within [`SILENCE_MAX`].
+//! Both ends send something twice a second, and give up an end that is silent. So a store that hangs is noticed
+//! within [`SILENCE_MAX`], and sooner if the caller doubts it already.
 
 use super::dial::{Dialer, CONNECT_TIME_MAX};
 use super::frame::{Frame, MAGIC, MAGIC_FIRST};
@@ -30,7 +30,13 @@ use tokio::sync::oneshot;
 /// An end of which nothing is heard for this long hangs, or is gone.
 pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
 /// How often an end looks whether it has heard something; every second time it says something.
-const LOOK: Duration = Duration::from_millis(500);
+const LOOK: Duration = Duration::from_millis(250);
+
+/// [`SILENCE_MAX`] for an end that is doubted.
+const DOUBTED_SILENCE_MAX: Duration = Duration::from_millis(750);
+
+/// A thread that reads links looks at them at least this often, unless it is busy.
+const READER_LOOKS_EVERY: Duration = Duration::from_millis(500);
 /// Bytes of a reason to refuse a link.
 const WHY_BYTES_MAX: u32 = 64 << 10;
 
@@ -150,12 +156,13 @@ pub struct Open {
 }
 
 /// Runs a link until it ends, and says why: the thread behind `entrance` reads it with `reader`, and hands
-/// frames to `take`.
+/// frames to `take`. `is_doubted` says whether there are other signs that the other end is gone.
 pub async fn run(
     link: Open,
     entrance: &Entrance,
     reader: Reader,
     take: impl FnMut(Frame) + Send + 'static,
+    is_doubted: impl Fn() -> bool,
 ) -> io::Error {
     let (ended, end) = oneshot::channel();
     // However this ends: the port hears it.
@@ -175,7 +182,7 @@ pub async fn run(
         ended: Some(ended),
     }));
     let watching = async {
-        let mut silent = Duration::ZERO;
+        let (mut silent, mut uncounted) = (Duration::ZERO, Duration::ZERO);
         let (mut heard, mut looked) = (0, entrance.looks());
         for look in 0u64.. {
             if look.is_multiple_of(2) {
@@ -184,19 +191,20 @@ pub async fn run(
             tokio::time::sleep(LOOK).await;
             // Counted in looks, not by the clock: if this process was paused, one look passes.
             // If the thread that reads is busy elsewhere, none does.
+            uncounted = READER_LOOKS_EVERY.min(uncounted + LOOK);
             if entrance.looks() != looked {
                 looked = entrance.looks();
-                silent += LOOK;
+                silent += std::mem::take(&mut uncounted);
             }
             let now = reads.load(Ordering::Relaxed);
             if now != heard {
-                (heard, silent) = (now, Duration::ZERO);
+                (heard, silent, uncounted) = (now, Duration::ZERO, Duration::ZERO);
             }
-            if silent >= SILENCE_MAX {
+            if silent >= SILENCE_MAX || silent >= DOUBTED_SILENCE_MAX && is_doubted() {
                 break;
             }
         }
-        let why = format!("nothing was heard for {SILENCE_MAX:?}");
+        let why = format!("nothing was heard for {silent:?}");
         io::Error::new(io::ErrorKind::TimedOut, why)
     };
     tokio::select! {

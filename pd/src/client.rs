@@ -56,6 +56,10 @@ pub struct Vitals {
     pub pace: Pace,
     /// The part of a core that the busiest worker takes.
     pub busy_percent: u64,
+    /// Keys that the process has evicted.
+    pub evicted_keys: u64,
+    /// Clients use the nodes as sentinels.
+    pub has_sentinel_clients: bool,
 }
 
 /// The contents of a reply.
@@ -239,6 +243,8 @@ impl HeartbeatState {
             pace: Some(vitals.pace),
             slow: self.slow.clone(),
             busy_percent: vitals.busy_percent,
+            evicted_keys: vitals.evicted_keys,
+            has_sentinel_clients: vitals.has_sentinel_clients,
         };
         self.ticket += 1;
         self.urgent = false;
@@ -364,6 +370,7 @@ fn differs(known: &RangeReport, now: &RangeReport) -> bool {
         || known.term != now.term
         || known.lagging != now.lagging
         || known.is_burden != now.is_burden
+        || known.redis_bytes != now.redis_bytes
         // Any key that divides the load will do. A different one need not be reported.
         || known.load_key.is_empty() != now.load_key.is_empty()
         || moved(known.size_bytes, now.size_bytes, 1 << 20)

@@ -48,6 +48,8 @@ pub enum Kind {
     Bytes(u64, u64),
     /// Milliseconds within two bounds. `ms`, `s`, `m` and `h` are accepted.
     Millis(u64, u64),
+    /// The name of a [zone](crate::zones), or nothing.
+    Zone,
 }
 
 /// One setting.
@@ -72,6 +74,12 @@ const ON_OFF: &[&str] = &["on", "off"];
 
 /// All settings, in alphabetical order.
 pub const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "election-timeout",
+        default: "1000",
+        kind: Kind::Millis(150, 10 * SECOND),
+        help: "how long a leader may be silent before another is elected; a quarter of that if its connections have ended",
+    },
     Setting {
         name: "heartbeat-interval",
         default: "1000",
@@ -107,6 +115,12 @@ pub const SETTINGS: &[Setting] = &[
         default: "4",
         kind: Kind::Count(1, 64),
         help: "leader transfers that may be under way at one time",
+    },
+    Setting {
+        name: "leader-zone",
+        default: "",
+        kind: Kind::Zone,
+        help: "the zone whose stores lead the data, as long as one of them can; empty = any",
     },
     Setting {
         name: "max-store-down-time",
@@ -227,6 +241,8 @@ pub const SETTINGS: &[Setting] = &[
 /// The configuration as the schedulers use it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
+    /// `election-timeout`.
+    pub election_timeout_ms: u64,
     /// Size below which two gathered neighbours together are merged: half of the size at which they would be split again,
     /// or `range-merge-size` if that is set and less.
     pub gathered_merge_bytes: u64,
@@ -238,6 +254,8 @@ pub struct Config {
     pub leader_transfer_cooldown_ms: u64,
     /// `leader-transfers-max`.
     pub leader_transfers_max: u64,
+    /// `leader-zone`; empty = any.
+    pub leader_zone: String,
     /// `max-store-down-time`.
     pub max_store_down_ms: u64,
     /// Names of the switches that are off.
@@ -288,6 +306,8 @@ impl Config {
         Config {
             gathered_merge_bytes: merge_bytes.min(transacting_split_bytes / 2),
             transacting_split_bytes,
+            election_timeout_ms: number("election-timeout"),
+            leader_zone: value("leader-zone"),
             heartbeat_interval_ms: number("heartbeat-interval"),
             leader_balance_tolerance: number("leader-balance-tolerance"),
             leader_transfer_cooldown_ms: number("leader-transfer-cooldown"),
@@ -397,6 +417,7 @@ fn canonical(setting: &Setting, typed: &str) -> Result<String, String> {
                 words.join(", ")
             ))
         }
+        Kind::Zone => return crate::zones::check_name(typed),
         Kind::Count(min, max) => (&[], min, max, ""),
         Kind::Bytes(min, max) => (BYTE_UNITS, min, max, " bytes"),
         // "ms" must come before "s" and "m", as the first suffix that matches is used.

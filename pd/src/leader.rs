@@ -35,6 +35,7 @@ pub use status::{DrainProgress, SchedulerStatus, UnderReplicated};
 use crate::affinity::Affinity;
 use crate::catching_up::{CatchUpProgress, CatchingUp};
 use crate::config::Config;
+use crate::gateway::Gateway;
 use crate::hints;
 use crate::moves::{MoveProgress, Moves};
 use crate::operator::{Goal, Operator, OperatorId, Order, Proposal, Scheduler};
@@ -93,6 +94,8 @@ pub struct StoreStatus {
     pub pace: Option<Pace>,
     /// The part of a core that the store's busiest worker takes.
     pub busy_percent: u64,
+    /// Keys that its process has evicted.
+    pub evicted_keys: u64,
 }
 
 /// A range's state according to the last report of its leader.
@@ -104,6 +107,8 @@ pub struct RangeStatus {
     pub size_bytes: u64,
     /// Approximate number of records.
     pub keys: u64,
+    /// The keys and values of its Redis records; `None` = they are not counted.
+    pub redis_bytes: Option<u64>,
     /// Reads per second.
     pub reads: u64,
     /// Writes per second.
@@ -141,6 +146,9 @@ pub struct Leader {
     ranges: BTreeMap<RangeId, RangeStatus>,
     slow: SlowStores,
     affinity: Affinity,
+    gateway: Gateway,
+    /// Some store has said that clients use the nodes as sentinels.
+    has_sentinel_clients: bool,
     /// Keyspaces whose transactions range 1 should remember.
     to_note: BTreeSet<u64>,
     operators: Operators,
@@ -352,6 +360,7 @@ impl Leader {
             StoreView {
                 id,
                 name: s.name.clone(),
+                zone: s.zone.clone(),
                 live,
                 lost: !live && now_ms.saturating_sub(heard_ms) >= config.max_store_down_ms,
                 draining: StoreState::of(s) == StoreState::Draining,
@@ -376,14 +385,10 @@ impl Leader {
         views.extend(expected.map(|id| StoreView {
             id,
             name: format!("store {id}"),
-            live: false,
             lost: now_ms.saturating_sub(self.began_ms) >= config.max_store_down_ms,
-            draining: false,
             spare_bytes: u64::MAX,
-            busy_percent: 0,
             placement: any_placement && !data.contains(&id),
-            slow: None,
-            is_slow_too: false,
+            ..StoreView::default()
         }));
         views
     }
@@ -442,8 +447,10 @@ impl Leader {
             stopping: heartbeat.stopping,
             pace: heartbeat.pace,
             busy_percent: heartbeat.busy_percent,
+            evicted_keys: heartbeat.evicted_keys,
         };
         self.stores.insert(store, status);
+        self.has_sentinel_clients |= heartbeat.has_sentinel_clients;
         if let Some(said) = &heartbeat.slow {
             self.slow.adopt(store, said);
         }
@@ -518,6 +525,7 @@ impl Leader {
                 led: true,
                 size_bytes: report.size_bytes,
                 keys: report.keys,
+                redis_bytes: report.redis_bytes,
                 reads: report.reads,
                 writes: report.writes,
                 lagging: report.lagging.iter().copied().map(ReplicaId).collect(),
@@ -575,6 +583,7 @@ impl Leader {
                 self.begin(now_ms, proposal);
             }
         }
+        self.gateway.judge(now_ms, &view);
         self.moves.observe(now_ms, &view);
         let mut missed = self.entries_behind();
         missed.retain(|store, _| view.store(*store).is_some_and(|store| store.live));
@@ -643,7 +652,26 @@ impl Leader {
             catching_up: voters_behind > 0 || !self.is_ready(state),
             voters_behind,
             slow: self.slow.of(StoreId(heartbeat.store)).cloned(),
+            redis_bytes: self.redis_bytes(),
+            evicted_keys: self.stores.values().map(|it| it.evicted_keys).sum(),
+            has_sentinel_clients: self.has_sentinel_clients,
+            gateway: self.gateway.store.map_or(0, |it| it.0),
         }
+    }
+
+    /// The bytes of all Redis records; `None` = some range is not known, or not counted.
+    fn redis_bytes(&self) -> Option<u64> {
+        let (mut sum, mut next) = (0, crate::keys::PLACEMENT_END);
+        for route in self
+            .routes
+            .iter()
+            .filter(|it| it.range.id != PLACEMENT_RANGE)
+        {
+            let bytes = self.ranges.get(&route.range.id)?.redis_bytes?;
+            (route.range.start == next).then_some(())?;
+            (sum, next) = (sum + bytes, &route.range.end);
+        }
+        next.is_empty().then_some(sum)
     }
 
     /// The next steps of the running operators on ranges that `store` leads.

@@ -25,6 +25,7 @@ pub mod catching_up;
 pub mod client;
 pub mod config;
 mod credentials;
+pub mod gateway;
 pub mod hints;
 pub mod keys;
 pub mod leader;
@@ -39,6 +40,7 @@ pub mod slow;
 pub mod state;
 pub mod version;
 pub mod view;
+pub mod zones;
 
 mod data_founding;
 mod tables;

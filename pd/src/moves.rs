@@ -125,6 +125,7 @@ mod tests {
             placement: false,
             slow: None,
             is_slow_too: false,
+            zone: String::new(),
         };
         let range = |id| {
             let mut range = RangeView {

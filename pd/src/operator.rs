@@ -99,6 +99,10 @@ pub enum Scheduler {
     EvictLeaders,
     /// Moves replicas off draining stores.
     DrainReplicas,
+    /// See [`spread_zones`](crate::schedule::spread_zones).
+    SpreadZones,
+    /// See [`prefer_zone`](crate::schedule::prefer_zone).
+    PreferZone,
     /// Splits ranges that are too large or too busy.
     SplitRanges,
     /// Moves the leaders of ranges that transact together to one store, and merges the ranges.
@@ -115,7 +119,7 @@ pub enum Scheduler {
 
 impl Scheduler {
     /// Every scheduler, in order of urgency.
-    pub const ALL: [Scheduler; 13] = [
+    pub const ALL: [Scheduler; 15] = [
         Self::FinishJoint,
         Self::ReplaceLost,
         Self::AddMissing,
@@ -123,6 +127,8 @@ impl Scheduler {
         Self::RelieveSlow,
         Self::EvictLeaders,
         Self::DrainReplicas,
+        Self::SpreadZones,
+        Self::PreferZone,
         Self::SplitRanges,
         Self::GatherRanges,
         Self::MergeRanges,
@@ -142,6 +148,8 @@ impl Scheduler {
             Self::RelieveSlow => "relieve-slow",
             Self::EvictLeaders => "evict-leaders",
             Self::DrainReplicas => "drain-replicas",
+            Self::SpreadZones => "spread-zones",
+            Self::PreferZone => "prefer-zone",
             Self::SplitRanges => "split-ranges",
             Self::GatherRanges => "gather-ranges",
             Self::BalanceLeaders => "balance-leaders",
@@ -155,14 +163,16 @@ impl Scheduler {
     pub fn setting(self) -> Option<&'static str> {
         Some(match self {
             Self::Manual => return None,
-            Self::FinishJoint | Self::ReplaceLost | Self::AddMissing | Self::RemoveExtra => {
-                "replica-repair"
-            }
+            Self::FinishJoint
+            | Self::ReplaceLost
+            | Self::AddMissing
+            | Self::RemoveExtra
+            | Self::SpreadZones => "replica-repair",
             Self::RelieveSlow => "slow-store-relief",
             Self::EvictLeaders | Self::DrainReplicas => "store-drain",
             Self::SplitRanges => "range-split",
             Self::GatherRanges => "range-gather",
-            Self::BalanceLeaders => "leader-balance",
+            Self::PreferZone | Self::BalanceLeaders => "leader-balance",
             Self::BalanceReplicas => "replica-balance",
             Self::SpreadHotLeaders => "hot-leader-spread",
             Self::MergeRanges => "range-merge",
@@ -175,6 +185,8 @@ impl Scheduler {
         matches!(
             self,
             Self::Manual
+                | Self::SpreadZones
+                | Self::PreferZone
                 | Self::BalanceLeaders
                 | Self::BalanceReplicas
                 | Self::SpreadHotLeaders

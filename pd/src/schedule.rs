@@ -10,6 +10,7 @@
 //!   its maximum number of replicas already.
 //! - While a range needs repair, nothing is moved to even out.
 //! - Nothing that is gathered for transactions is moved to even out. Such leaders count as one.
+//! - Only a repair or a drain makes a range lie worse in the [zones](crate::zones).
 //! - The same view always gives the same result. Ties go to the lower id.
 
 pub mod members;
@@ -22,6 +23,9 @@ pub mod replace_lost;
 pub mod drain_replicas;
 pub mod evict_leaders;
 pub mod relieve_slow;
+
+pub mod prefer_zone;
+pub mod spread_zones;
 
 pub mod gather_ranges;
 pub mod merge_ranges;
@@ -88,6 +92,8 @@ fn run(scheduler: Scheduler, view: &ClusterView) -> Verdict {
         Scheduler::RelieveSlow => relieve_slow::schedule(view),
         Scheduler::EvictLeaders => evict_leaders::schedule(view),
         Scheduler::DrainReplicas => drain_replicas::schedule(view),
+        Scheduler::SpreadZones => spread_zones::schedule(view),
+        Scheduler::PreferZone => prefer_zone::schedule(view),
         Scheduler::SplitRanges => split_ranges::schedule(view),
         Scheduler::GatherRanges => gather_ranges::schedule(view),
         Scheduler::MergeRanges => merge_ranges::schedule(view),

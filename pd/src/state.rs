@@ -29,6 +29,7 @@ use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
 use rangekv_proto::StoreId;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// Maximum number of ids that one `AllocateIds` hands out.
@@ -245,7 +246,7 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
         Kind::WriteBackupRecord(c) => return backups::write(c, txn),
         Kind::ReadCredentials(c) => return credentials::read(c.known, txn),
         Kind::WriteCredentials(c) => return credentials::write(c, txn),
-        Kind::SetConfig(c) => set_config(c, txn)?,
+        Kind::SetConfig(c) => set_config(&state, c, txn)?,
         Kind::BumpCatalog(c) => {
             if c.expected != 0 && c.expected != state.catalog_version {
                 return refuse(format!(
@@ -281,12 +282,23 @@ pub(crate) fn allocate_ids(
     Ok(state.next_id)
 }
 
-fn set_config(c: command::SetConfig, txn: &mut Txn<'_>) -> Result<(), Refused> {
+fn set_config(
+    state: &PlacementState,
+    c: command::SetConfig,
+    txn: &mut Txn<'_>,
+) -> Result<(), Refused> {
     // "default" deletes the record, so that the default of a later version takes effect.
     if c.value == "default" && config::find(&c.name).is_some() {
         txn.delete(keys::config(&c.name));
     } else {
         let value = config::check(&c.name, &c.value)?;
+        let stores =
+            crate::leader::present(state).filter(|it| StoreRole::of(it) == StoreRole::Store);
+        let zones = BTreeSet::from_iter(stores.map(|it| &it.zone[..]).filter(|it| !it.is_empty()));
+        let is_zone = config::find(&c.name).is_some_and(|it| matches!(it.kind, config::Kind::Zone));
+        if is_zone && !value.is_empty() && !zones.contains(&value[..]) {
+            return refuse(format!("no store has the zone {value:?}; --zone names a store's zone, and there are {zones:?}"));
+        }
         txn.put(keys::config(&c.name), value);
     }
     Ok(())
@@ -454,6 +466,7 @@ fn check_record(record: &StoreRecord) -> Result<(), Refused> {
     if let Some(long) = fields.into_iter().find(|f| f.len() > NAME_BYTES_MAX) {
         return refuse(format!("\"{long}\" is longer than {NAME_BYTES_MAX} bytes"));
     }
+    crate::zones::check_name(&record.zone)?;
     if record.state != 0 {
         return refuse("a registration doesn't change the state of a store; SetStoreState does");
     }

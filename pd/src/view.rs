@@ -30,12 +30,14 @@ pub struct ClusterView {
 }
 
 /// A store as a scheduler sees it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoreView {
     /// Never given again, also when the store is removed.
     pub id: StoreId,
     /// The store's name, for the schedulers' reasons.
     pub name: String,
+    /// Its [zone](crate::zones); empty = none.
+    pub zone: String,
     /// The store has sent a heartbeat within `store-silent-after`, and is not about to stop.
     pub live: bool,
     /// The store has been silent for `max-store-down-time`: its replicas are replaced.
@@ -175,9 +177,12 @@ impl ClusterView {
         self.stores.iter().filter(|s| !s.placement)
     }
 
-    /// Stores to which leaders of data ranges may move.
+    /// Stores to which leaders of data ranges may move: those of `leader-zone`, if one of them can lead.
     pub fn can_lead_data(&self) -> impl Iterator<Item = StoreId> + '_ {
-        let able = self.data_stores().filter(|s| s.can_lead());
+        let is_anywhere = self.can_lead_in_zone().next().is_none();
+        let able = self
+            .data_stores()
+            .filter(move |s| s.can_lead() && (is_anywhere || self.is_in_leader_zone(s)));
         able.map(|s| s.id)
     }
 

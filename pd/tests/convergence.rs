@@ -49,6 +49,7 @@ fn any_cluster() -> impl Strategy<Value = ClusterView> {
                 placement: false,
                 slow: None,
                 is_slow_too: false,
+                zone: String::new(),
             });
         }
         view.ranges = (1..)
@@ -186,6 +187,37 @@ proptest! {
         }
         let busy: Vec<_> = view.ranges.iter().filter_map(|r| Some((r.range.id, r.goal_of?, r.goal.clone()?))).collect();
         prop_assert!(false, "never quiet: {busy:?} of {view:?}");
+    }
+
+    /// At rest, no other choice of stores would be better for any range.
+    #[test]
+    fn zones_come_to_rest_as_well_as_the_stores_allow(
+        view in any_cluster(),
+        zones in prop::collection::vec(prop::sample::select(vec!["a", "a", "b", "b", "c", "d", ""]), 9),
+        has_leader_zone in any::<bool>(),
+    ) {
+        let mut view = view;
+        view.stores.iter_mut().zip(&zones).for_each(|(store, zone)| store.zone = (*zone).into());
+        view.config.leader_zone = if has_leader_zone { zones[0] } else { "" }.into();
+        let mut quiet = 0;
+        for _ in 0..ROUNDS_MAX {
+            quiet = if round(&mut view, 3) { 0 } else { quiet + 1 };
+            if quiet == 3 {
+                break;
+            }
+        }
+        prop_assert!(quiet == 3, "never quiet: {view:?}");
+        let able = Vec::from_iter(view.stores.iter().filter(|s| s.live && !s.draining).map(|s| s.id));
+        for range in view.ranges.iter().filter(|r| able.len() >= view.target(r)) {
+            let choices = (0u32..1 << able.len()).filter(|bits| bits.count_ones() as usize == view.target(range));
+            let stores = |bits: u32| (0..able.len()).filter(|n| bits >> n & 1 == 1).map(|n| able[n]).collect();
+            let best = choices.map(|bits| view.misfit(range, &stores(bits))).min();
+            let misfit = view.misfit(range, &range.expected_voters());
+            prop_assert_eq!(Some(misfit), best, "{:?} on {:?}", range, view.stores);
+            if range.range.id.0 > 1 && !view.config.leader_zone.is_empty() && !misfit.lacks_leader_zone {
+                prop_assert!(view.can_lead_data().any(|s| Some(s) == range.leader), "{range:?} on {:?}", view.stores);
+            }
+        }
     }
 
     /// Small changes of size and load move nothing back and forth in a balanced cluster. A store

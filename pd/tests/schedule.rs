@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! config NAME=VALUE      (range-merge is off until a script switches it on)
-//! store ID NAME [silent] [lost] [draining] [full] [placement] [slow]
+//! store ID NAME [@ZONE] [silent] [lost] [draining] [full] [placement] [slow]
 //! only SCHEDULER...      (shows only the results of these)
 //! range ID[-ID] on STORE... led-by STORE|nobody [moving-to STORE] [lagging STORE] [cooling]
 //!     [held] [backing-off] [hot] [reshaped] [going-to STORE... [for SCHEDULER]]
@@ -93,7 +93,8 @@ fn command(script: &mut Script, line: &str) {
         Some("store") => {
             let id = StoreId(words.next().unwrap().parse().unwrap());
             let name = words.next().unwrap().to_owned();
-            let rest: Vec<&str> = words.collect();
+            let (zones, rest): (Vec<&str>, Vec<&str>) = words.partition(|w| w.starts_with('@'));
+            let zone = zones.first().map_or("", |it| &it[1..]);
             let is = |word: &str| rest.contains(&word);
             let known = ["silent", "lost", "draining", "full", "placement", "slow"];
             assert!(rest.iter().all(|w| known.contains(w)), "{line}");
@@ -109,6 +110,7 @@ fn command(script: &mut Script, line: &str) {
                 placement: is("placement"),
                 slow: is("slow").then(|| "syncs take long".into()),
                 is_slow_too: false,
+                zone: zone.into(),
             });
             view.stores.sort_by_key(|s| s.id);
         }
@@ -282,6 +284,7 @@ fn any_view() -> impl Strategy<Value = ClusterView> {
                 placement,
                 slow: (id == slow).then(String::new),
                 is_slow_too: false,
+                zone: String::new(),
             })
             .collect();
         let ranges = ranges

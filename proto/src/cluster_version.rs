@@ -33,6 +33,9 @@ impl ClusterVersion {
     pub const BACKUPS: ClusterVersion = ClusterVersion(10);
     /// Stores serve imports, and know the records of streams with idempotent ids and released entries.
     pub const IMPORTS: ClusterVersion = ClusterVersion(11);
+
+    /// Stores keep zones, and heed `election-timeout` and `maxmemory`.
+    pub const ZONES: ClusterVersion = ClusterVersion(11);
 }
 
 impl Default for ClusterVersion {

@@ -16,7 +16,7 @@ use std::fmt;
 pub struct Policy {
     /// Wait before the first retry, if no better store can be asked at once.
     pub backoff_min_ms: u64,
-    /// The wait doubles up to this.
+    /// The wait doubles up to this. Half of it adds to the time of a failover.
     pub backoff_max_ms: u64,
     /// Most retries in a row without a wait. Two stores that name each other as leader must not
     /// cause a busy loop.
@@ -43,7 +43,7 @@ impl Default for Policy {
     fn default() -> Self {
         Policy {
             backoff_min_ms: 2,
-            backoff_max_ms: 250,
+            backoff_max_ms: 32,
             immediate_max: 4,
             busy_tries_max: 4,
             busy_wait_max_ms: 500,

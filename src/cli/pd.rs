@@ -26,6 +26,10 @@ pub struct PdArgs {
     #[arg(long, value_name = "NAME", env = "NODE_ID", hide_env_values = true)]
     pub id: String,
 
+    /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_pd::zones::check_name)]
+    pub zone: Option<String>,
+
     /// gRPC address (Raft, admin) to listen on.
     #[arg(
         long,
@@ -119,6 +123,7 @@ impl PdArgs {
         let text = |all: &[Address]| all.iter().map(Address::to_string).collect();
         let options = NodeOptions {
             name: Some(id.to_owned()),
+            zone: self.zone.clone().unwrap_or_default(),
             role: StoreRole::Placement,
             data_dir: self.storage_dir.clone(),
             first_start: if join.is_empty() {

@@ -51,6 +51,10 @@ pub struct StartArgs {
     )]
     pub id: Option<String>,
 
+    /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_pd::zones::check_name)]
+    pub zone: Option<String>,
+
     #[arg(long, hide = true, env = "NODE_NAME")]
     node_name: Option<String>,
 
@@ -385,6 +389,7 @@ impl StartArgs {
             options.data_dir.clone_from(data_dir);
         }
         options.name = name.map(str::to_owned);
+        options.zone = self.zone.clone().unwrap_or_default();
         options.first_start = first_start;
         options.contacts.grpc = others.iter().map(Address::to_string).collect();
         options.grpc = Listen {

@@ -139,6 +139,25 @@ pub enum CtlSubcommand {
         /// Id of the range, as `range list` shows it
         range: u64,
     },
+    /// Show the keys and items that were used most in the last minute, and those that requests have waited for
+    HotKeys {
+        /// Show the largest ones, too. All stores read their data for that, with a tenth of a core each
+        #[arg(long)]
+        largest: bool,
+
+        /// Wait this long for the stores to read it all
+        #[arg(long, value_parser = parse_duration, default_value = "10m", requires = "largest")]
+        wait: Duration,
+    },
+    /// Show the requests, latencies, errors and events of the last hours
+    Timeline,
+    /// Write an archive for a bug report: status, settings, the timeline, and the recent logs and the metrics of all nodes. It has no
+    /// secrets and no values
+    Report {
+        /// The file to write [default: rangekv-report-TIME.tar.gz]
+        #[arg(value_name = "FILE")]
+        file: Option<std::path::PathBuf>,
+    },
     /// Recover ranges that have lost their majority for good. Works on stopped stores, and may lose
     /// acknowledged writes
     #[command(subcommand)]
@@ -356,6 +375,10 @@ impl CtlSubcommand {
             }
             Self::ResetDefaultUser => CtlCommand::UserResetDefault,
             Self::Promote { .. } => CtlCommand::Promote,
+            Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest: *largest },
+            Self::Timeline => CtlCommand::Timeline,
+            // It begins with this.
+            Self::Report { .. } => CtlCommand::Overview,
             Self::Schedulers => CtlCommand::SchedulerList,
             Self::Why { range } => CtlCommand::RangeWhy { range: *range },
             Self::Recover(_) => {
@@ -372,7 +395,7 @@ impl CtlSubcommand {
             Self::Store(StoreCommand::Drain(drain)) => {
                 (!drain.undo).then(|| drain.wait.unwrap_or_default())
             }
-            Self::Promote { wait } => Some(*wait),
+            Self::Promote { wait } | Self::HotKeys { wait, .. } => Some(*wait),
             Self::Store(StoreCommand::CanStop { wait, .. }) => Some(wait.unwrap_or_default()),
             Self::Range(RangeCommand::Move { wait, .. })
             | Self::Placement(PlacementCommand::Members(

@@ -3,8 +3,8 @@
 
 use super::args::{CtlArgs, CtlSubcommand, ProbeArgs, CTL_EXIT};
 use super::login::Login;
-use super::recover;
 use super::table::{self, Names};
+use super::{recover, report};
 use crate::container::noted_address;
 use crate::operator::wire::{CtlCommand, StoreInfo, Underway, LEADER_HINT};
 use crate::terminal::{output, with_causes};
@@ -64,6 +64,10 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(answer) => answer,
         Err(problem) => return problem.exit(),
     };
+    if let CtlSubcommand::Report { file } = &args.command {
+        let written = runtime.block_on(write_report(args, login, file.as_deref(), &json));
+        return written.map_or_else(|why| Problem::Refused(why).exit(), |()| ExitCode::SUCCESS);
+    }
     let names = if args.json {
         Names::new()
     } else {
@@ -74,6 +78,29 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(()) => ExitCode::from(CTL_EXIT.underway),
         Err(why) => Problem::Refused(why).exit(),
     }
+}
+
+async fn write_report(
+    args: &CtlArgs,
+    login: &Login,
+    file: Option<&std::path::Path>,
+    overview: &str,
+) -> Result<(), String> {
+    let ask = |command| async move {
+        let answer = ask(args, login, &command).await;
+        answer.map_err(
+            |(Problem::Refused(why) | Problem::Unavailable(why) | Problem::Unknown(why))| why,
+        )
+    };
+    let (path, missing) = report::write(file, overview, ask).await?;
+    if args.json {
+        return output::print(format_args!(
+            "{:#}",
+            serde_json::json!({ "file": path.to_string_lossy(), "missing": missing })
+        ));
+    }
+    missing.iter().for_each(|why| eprintln!("without {why}"));
+    output::print(format_args!("wrote {}", path.display()))
 }
 
 /// The answer to `command`, and whether it is done; waits for that as long as it was asked to.

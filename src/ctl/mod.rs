@@ -7,7 +7,9 @@
 pub mod args;
 mod client;
 mod keys;
+mod load;
 pub mod login;
+mod report;
 pub mod table;
 
 pub mod recover;

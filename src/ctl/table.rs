@@ -1,5 +1,6 @@
 //! Answers as tables for people.
 
+use super::load;
 use crate::hex::unhex;
 use crate::operator::wire::{
     AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, Promotion, RaftState,
@@ -25,6 +26,12 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
             let ranges = ranges(&all.ranges, names);
             format!("{}\n\n{ranges}", status(&all.status, names))
         }
+        CtlCommand::Timeline => load::timeline(&parse(json)?),
+        CtlCommand::HotKeys { largest } => load::hot_keys(&parse(json)?, *largest),
+        CtlCommand::NodeReport { .. }
+        | CtlCommand::NodeKeys { .. }
+        | CtlCommand::NodeHistory
+        | CtlCommand::NodeColumns { .. } => json.to_owned(),
         CtlCommand::StoreList => stores(&parse::<Vec<StoreInfo>>(json)?),
         CtlCommand::StoreShow { .. } => store(&parse(json)?, names),
         CtlCommand::StoreDrain { .. } => drain(&parse(json)?),
@@ -128,6 +135,7 @@ fn status(status: &Status, names: &Names) -> String {
     };
     let notes = backups(status, names)
         + &across_ranges(status.cross_range_per_10_000)
+        + &zones(status)
         + &notes(status.moves, &status.stores);
     format!(
         "cluster           {}\ncluster version   {}{held_back}\nplacement driver  {placement}\nranges            {} ({health}), catalog version {}\n{notes}\n{}",
@@ -142,6 +150,33 @@ fn status(status: &Status, names: &Names) -> String {
 /// Lines about all that is unusual.
 fn notes(moving: Option<MovesInfo>, stores: &[StoreInfo]) -> String {
     moves(moving) + &catching_up(stores) + &wrong_clocks(stores) + &troubles_of(stores)
+}
+
+/// A line with the stores of each zone, and one for each warning; nothing if there are no zones.
+fn zones(status: &Status) -> String {
+    let mut zones = BTreeMap::<_, Vec<_>>::new();
+    for store in status
+        .stores
+        .iter()
+        .filter(|it| !it.zone.is_empty() && it.state != "removed")
+    {
+        zones.entry(&store.zone).or_default().push(&store.name[..]);
+    }
+    let zones = Vec::from_iter(
+        zones
+            .iter()
+            .map(|(zone, names)| format!("{zone}: {}", names.join(", "))),
+    );
+    let members = (!zones.is_empty()).then(|| format!("zones             {}\n", zones.join("; ")));
+    members
+        .into_iter()
+        .chain(
+            status
+                .zone_warnings
+                .iter()
+                .map(|it| format!("zones at risk     {it}\n")),
+        )
+        .collect()
 }
 
 /// A line about transactions across ranges; nothing if there are none.
@@ -673,6 +708,7 @@ mod tests {
     #[test]
     fn status_names_what_is_wrong() {
         let mut status = Status {
+            zone_warnings: Vec::new(),
             cluster: "00ff".into(),
             cluster_version: 1,
             moves: None,

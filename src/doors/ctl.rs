@@ -2,18 +2,20 @@
 //! for the whole cluster.
 
 use crate::hex::unhex;
+use crate::node::running::Running;
 use crate::operator::failure::Failure;
 use crate::operator::members::MembershipChange;
 use crate::operator::wire::CtlCommand;
-use crate::operator::Cluster;
+use crate::operator::{hot_keys, Cluster};
 use crate::secure::access::{Caller, Refusal};
 use rangekv_net::tls::Role;
-use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use serde::Serialize;
+use std::sync::Arc;
 
 /// Answers a reader's command. One that changes something needs an operator, and goes to the audit log.
 pub async fn answer(
-    cluster: Cluster<'_>,
+    (node, passed_on): (&Arc<Running>, bool),
     caller: &Caller,
     json: &str,
 ) -> Result<Result<String, Failure>, Refusal> {
@@ -25,8 +27,13 @@ pub async fn answer(
             ))))
         }
     };
+    let (cluster, may_read_keys) = (Cluster::asked_by(node, passed_on), caller.has(Role::Kv));
+    if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } = command {
+        // A log may name keys.
+        caller.require(Role::Operator, "ctl report")?;
+    }
     if !command.changes() {
-        return Ok(carry_out(cluster, command).await);
+        return Ok(carry_out((node, cluster), may_read_keys, command).await);
     }
     // No command holds a secret.
     let shown = format!("{command:?}");
@@ -34,16 +41,34 @@ pub async fn answer(
     let action = format!("ctl {name}");
     caller.require(Role::Operator, &action)?;
     let change = caller.begin(&action, fields.to_owned());
-    let answer = carry_out(cluster, command).await;
+    let answer = carry_out((node, cluster), may_read_keys, command).await;
     change.end(answer.as_ref().err().map(Failure::message));
     Ok(answer)
 }
 
-async fn carry_out(cluster: Cluster<'_>, command: CtlCommand) -> Result<String, Failure> {
+async fn carry_out(
+    (node, cluster): (&Arc<Running>, Cluster<'_>),
+    may_read_keys: bool,
+    command: CtlCommand,
+) -> Result<String, Failure> {
     match command {
         CtlCommand::Status => encode(cluster.status().await),
         CtlCommand::Overview => encode(cluster.overview().await),
 
+        CtlCommand::Timeline => encode(Ok(cluster.timeline(0).await)),
+        CtlCommand::HotKeys { largest } => {
+            encode(Ok(hot_keys::of_cluster(node, largest, may_read_keys).await))
+        }
+        // The client must not ask another endpoint, which would fail as well.
+        CtlCommand::NodeReport { store } => encode(
+            cluster
+                .report(StoreId(store))
+                .await
+                .map_err(|it| Failure::Refused(it.to_string())),
+        ),
+        CtlCommand::NodeKeys { largest } => encode(Ok(hot_keys::of_node(node, largest).await)),
+        CtlCommand::NodeHistory => encode(Ok(&*node.activity.history.lock())),
+        CtlCommand::NodeColumns { after_ms } => encode(Ok(node.activity.columns(after_ms))),
         CtlCommand::StoreList => encode(cluster.stores().await),
         CtlCommand::StoreShow { store } => encode(cluster.store(&store).await),
         CtlCommand::StoreDrain { store, undo } => encode(cluster.drain(&store, undo).await),

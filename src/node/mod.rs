@@ -18,9 +18,12 @@ pub mod snapshots;
 
 pub mod placement;
 
+pub mod activity;
 pub mod backups;
 pub mod calls;
 pub mod credentials;
+pub mod eviction;
+pub mod gateway;
 pub mod notices;
 pub mod once;
 pub mod pubsub;

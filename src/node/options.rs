@@ -30,6 +30,8 @@ pub struct NodeOptions {
     /// What this process is for. A placement node serves no clients: of the doors it opens
     /// `grpc` and `http` alone.
     pub role: StoreRole,
+    /// Its failure domain; empty = none.
+    pub zone: String,
     /// TLS and roles; `None` = all ports are open.
     pub secure: Option<SecureOptions>,
     /// Where everything is kept.
@@ -113,6 +115,7 @@ impl Default for NodeOptions {
     fn default() -> Self {
         NodeOptions {
             name: None,
+            zone: String::new(),
             role: StoreRole::Store,
             secure: None,
             data_dir: "rangekv-data".into(),

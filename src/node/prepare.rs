@@ -146,24 +146,22 @@ pub async fn prepare(
     started: Instant,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<Prepared> {
-    let (opening, memory) = (membership.clone(), options.memory());
-    warn_of_small_cache(options.cache_bytes, memory.cache);
-    rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
-    rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
-    let reserve = options.disk_reserve_bytes;
-    let opened = tokio::task::spawn_blocking(move || open(&opening, memory, reserve)).await??;
+    let memory = options.memory();
+    let opened = open_within(membership, options, memory).await?;
     let (engine, shared) = (opened.engine, opened.shared);
     let identity = membership
         .identity()
         .context("a store without a membership")?;
-    let trace = options.trace.as_ref();
-    let tracer = trace.map(|trace| Tracer::start(trace, &identity));
+    let tracer = options
+        .trace
+        .as_ref()
+        .map(|it| Tracer::start(it, &identity));
     let tracer = tracer.transpose()?;
     let (ports, mailbox, inbox) = post_office(&memory, &shared.metrics)?;
     let reader = LocalReader::new(shared.clone(), engine.clone(), opened.evaluators);
+    let (me, worker) = (identity.clone(), (mailbox.clone(), shared.clone()));
     let transport_of = |readers, watch| {
-        let (me, book, mailbox) = (identity.clone(), book.clone(), mailbox.clone());
-        Transport::new(me, book, mailbox, Handle::current(), readers, watch)
+        Transport::new(me, book.clone(), worker, Handle::current(), readers, watch)
     };
     let Ways {
         stores,
@@ -198,6 +196,7 @@ pub async fn prepare(
         state: Arc::new(Mutex::new(state)),
         started,
         standing: Standing::default(),
+        eviction: Arc::default(),
     });
 
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
@@ -207,6 +206,8 @@ pub async fn prepare(
     let (hub, pubsub) = publish(&stores, &shared, &credentials)?;
     let running = Running {
         backups: Backups::new(options, opened.closed, &credentials, mailbox.clone()),
+        activity: Default::default(),
+        metrics: Default::default(),
         hub,
         credentials,
         has_own_keys: options.dynamo_credentials_file.is_some(),
@@ -240,6 +241,19 @@ pub async fn prepare(
         post,
         is_new: opened.is_new,
     })
+}
+
+/// Shares out `memory`, and opens the data.
+async fn open_within(
+    membership: &Arc<Membership>,
+    options: &NodeOptions,
+    memory: Budget,
+) -> anyhow::Result<Opened> {
+    warn_of_small_cache(options.cache_bytes, memory.cache);
+    rangekv_model::time_budget::set_clock(crate::clock::mono_ns);
+    rangekv_model_redis::script::limit_memory(usize::try_from(memory.script)?);
+    let (membership, reserve) = (membership.clone(), options.disk_reserve_bytes);
+    tokio::task::spawn_blocking(move || open(&membership, memory, reserve)).await?
 }
 
 /// Starts the threads that sync for the worker, watch it, and measure it.

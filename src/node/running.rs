@@ -1,10 +1,12 @@
 //! A store that is a member of a cluster: the parts that services and doors share.
 
+use super::activity::Activity;
 use super::backups::Backups;
 use super::calls::Calls;
 use super::credentials::Credentials;
 use super::identity::book::AddressBook;
 use super::identity::membership::Membership;
+use super::once::once;
 use super::placement::heartbeat::Heartbeats;
 use super::placement::Placement;
 use super::pubsub::Inbound;
@@ -15,7 +17,12 @@ use super::worker::watchdog::Pulse;
 use crate::identity::Identity;
 use crate::secure::access::Access;
 use crate::trace::Tracer;
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use rangekv_net::poll::ports::Entrance;
+use rangekv_proto::{
+    Body, EvaluatorId, LaneTag, Mark, RangeDescriptor, Request, Route, PLACEMENT_RANGE,
+};
 use rangekv_router::cache::SharedCache;
 use rangekv_router::txn::Transactions;
 use rangekv_router_redis::pubsub::Hub;
@@ -24,6 +31,9 @@ use rangekv_store::shared::StoreShared;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tonic::Status;
+
+/// Gathers all metrics of the process, as text for Prometheus.
+pub type Metrics = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
 
 /// See the module's documentation.
 pub struct Running {
@@ -65,6 +75,10 @@ pub struct Running {
     pub has_own_keys: bool,
     /// Pub/Sub messages of other nodes.
     pub pubsub: Inbound,
+    /// Which keys are used, and the history of the cluster.
+    pub activity: Activity,
+    /// Set when the doors are open.
+    pub metrics: OnceLock<Metrics>,
     /// Whether the worker moves.
     pub pulse: Arc<Pulse>,
     /// Makes spans; `None` = nothing is traced.
@@ -99,6 +113,40 @@ impl Here {
 }
 
 impl Running {
+    /// The ranges of data that this store leads, with its terms.
+    pub fn led_data(&self) -> Vec<(RangeDescriptor, u64)> {
+        let led = |Route { range, leader }| {
+            let hint = leader.filter(|hint| hint.store == self.identity.store_id())?;
+            (range.id != PLACEMENT_RANGE).then_some((range, hint.term))
+        };
+        self.shared.routes().into_iter().filter_map(led).collect()
+    }
+
+    /// The reply to a Redis command that may write. `None` unless this store still leads `range` within these bounds, in `term`.
+    pub async fn write_redis(
+        &self,
+        range: &RangeDescriptor,
+        term: u64,
+        command: Bytes,
+    ) -> Option<Bytes> {
+        let body = Body::Command {
+            evaluator: EvaluatorId::REDIS,
+            read_only: false,
+            command,
+        };
+        let request = Request {
+            range: range.id,
+            version: range.epoch.version,
+            term,
+            mark: Mark::NONE,
+            lane: LaneTag::NONE,
+            body,
+        };
+        let (sink, response) = once();
+        self.mailbox.request(request, sink, 0);
+        response.await.ok()
+    }
+
     /// Ranges that this store leads, and how many of them another store could be handed.
     pub fn led(&self) -> (usize, usize) {
         let me = self.identity.store_id();

@@ -25,6 +25,7 @@ use rangekv_net::SentCall;
 use rangekv_proto::reservation::{copies, Reservation};
 use rangekv_proto::{PeerCall, RequestError, StoreId};
 use rangekv_store::event::Event;
+use rangekv_store::shared::{Presence, StoreShared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub struct Transport {
     me: Identity,
     book: Arc<AddressBook>,
     mailbox: Arc<Mailbox>,
+    shared: Arc<StoreShared>,
     runtime: Handle,
     /// Who reads the responses, by [`Way`].
     readers: Vec<Arc<Entrance>>,
@@ -70,7 +72,7 @@ impl Transport {
     pub fn new(
         me: Identity,
         book: Arc<AddressBook>,
-        mailbox: Arc<Mailbox>,
+        (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
         runtime: Handle,
         readers: Vec<Arc<Entrance>>,
         memory: Arc<MemoryWatch>,
@@ -79,6 +81,7 @@ impl Transport {
             me,
             book,
             mailbox,
+            shared,
             runtime,
             readers,
             memory,
@@ -228,6 +231,7 @@ impl Transport {
                 last_error.clear();
                 // Raft's messages go by the worker's alone.
                 if way == MAIN {
+                    self.mailbox.push(Event::Disconnected(peer.store));
                     self.report(&peer);
                 }
             }
@@ -278,8 +282,10 @@ impl Transport {
             Some((token, bytes)) => lane.complete_skipped(token, bytes),
             None => lane.complete(frame.responses),
         };
+        // Its ranges get other leaders then, and the requests that wait here should go there.
+        let is_silent = || self.shared.presence(peer.store) == Some(Presence::Silent);
         tokio::select! {
-            ended = link::run(link, &self.readers[way], reader, take) => ended.to_string(),
+            ended = link::run(link, &self.readers[way], reader, take, is_silent) => ended.to_string(),
             why = revoked => why,
         }
     }

@@ -117,6 +117,32 @@ impl Cluster<'_> {
         self.forward(Duration::ZERO, here, there).await
     }
 
+    /// The answer of another store to a question about itself.
+    pub(super) async fn ask_store<T: DeserializeOwned>(
+        self,
+        store: StoreId,
+        command: CtlCommand,
+    ) -> Result<T, Failure> {
+        if self.passed_on {
+            return Err(Failure::Unavailable(format!(
+                "another store answers at the address of store {store}"
+            )));
+        }
+        let ask = async {
+            ask(
+                self.reach(store).await.map_err(Failure::Unavailable)?,
+                &command,
+            )
+            .await
+        };
+        let answer = tokio::time::timeout(QUESTION_TIME_MAX, ask).await;
+        answer.unwrap_or_else(|_| {
+            Err(Failure::Unavailable(format!(
+                "no answer within {QUESTION_TIME_MAX:?}"
+            )))
+        })
+    }
+
     /// Who leads range 1 instead of this store, which does not because of `why`.
     fn other_leader(self, why: &RequestError) -> Option<StoreId> {
         let told = match why {

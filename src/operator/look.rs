@@ -207,7 +207,9 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
         left_bytes: moves.left_bytes,
         left_ms: moves.left_ms,
     });
-    add_transactions(&mut overview, &leader.view(now, state));
+    let view = leader.view(now, state);
+    add_transactions(&mut overview, &view);
+    overview.status.zone_warnings = view.zone_warnings();
     overview.settings = settings(state, &node.credentials.latest());
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
@@ -278,6 +280,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Over
             moves: None,
             backup: None,
             restores: Vec::new(),
+            zone_warnings: Vec::new(),
             ranges: ranges.len() as u64,
             ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
             ranges_under_replicated: ranges
@@ -318,6 +321,7 @@ fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
         name: record.name.clone(),
         state: state.into(),
         role: StoreRole::of(record).name().into(),
+        zone: record.zone.clone(),
         grpc_address: record.grpc_address.clone(),
         redis_address: record.redis_address.clone(),
         http_address: record.http_address.clone(),

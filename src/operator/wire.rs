@@ -21,6 +21,21 @@ pub enum CtlCommand {
     Status,
     /// All of the below at once, for the status page. → [`Overview`]
     Overview,
+    /// The load of the last hours. → [`Timeline`](super::history::Timeline)
+    Timeline,
+    /// → [`HotKeys`](super::hot_keys::HotKeys)
+    HotKeys {
+        /// Have all stores look for their largest keys, too.
+        largest: bool,
+    },
+    /// The log and metrics of one node. → [`NodeReport`](super::report::NodeReport)
+    NodeReport { store: u64 },
+    /// One node asks another for its part of `HotKeys`,
+    NodeKeys { largest: bool },
+    /// for its whole history,
+    NodeHistory,
+    /// and for its own columns that began after this time.
+    NodeColumns { after_ms: u64 },
     /// → `Vec<`[`StoreInfo`]`>`, by id.
     StoreList,
     /// → [`StoreDetail`]
@@ -169,6 +184,12 @@ impl CtlCommand {
         match self {
             Self::Status
             | Self::Overview
+            | Self::Timeline
+            | Self::HotKeys { .. }
+            | Self::NodeReport { .. }
+            | Self::NodeKeys { .. }
+            | Self::NodeHistory
+            | Self::NodeColumns { .. }
             | Self::StoreList
             | Self::StoreShow { .. }
             | Self::StoreCanStop { .. }
@@ -281,6 +302,9 @@ pub struct Status {
     /// Those that are under way.
     #[serde(default)]
     pub restores: Vec<RestoreInfo>,
+    /// How the ranges fall short of what the zones demand, a sentence each.
+    #[serde(default)]
+    pub zone_warnings: Vec<String>,
     /// By id. A removed store is left out after ten minutes.
     pub stores: Vec<StoreInfo>,
 }
@@ -451,6 +475,9 @@ pub struct StoreInfo {
     /// `store`, or `placement node`: it holds range 1 and no data.
     #[serde(default)]
     pub role: String,
+    /// Its failure domain; empty = none was named.
+    #[serde(default)]
+    pub zone: String,
     /// For Raft, admin services and forwarding.
     pub grpc_address: String,
     /// For Redis clients.

@@ -139,6 +139,13 @@ impl Access {
 }
 
 impl Caller {
+    /// Whether the caller has the role `needed`. At an open port everybody has.
+    pub fn has(&self, needed: Role) -> bool {
+        self.principal
+            .as_ref()
+            .is_none_or(|it| it.role.includes(needed))
+    }
+
     /// Refuses `action` unless the caller has the role `needed`.
     pub fn require(&self, needed: Role, action: &str) -> Result<(), Refusal> {
         match &self.principal {

@@ -3,6 +3,7 @@
 use super::files;
 use crate::doors::http::site::Site;
 use crate::doors::redis::info::NodeInfo;
+use crate::doors::redis::sentinel;
 use crate::doors::{dynamo, kv};
 use crate::node::options::NodeOptions;
 use crate::node::running::{Here, Running};
@@ -92,6 +93,7 @@ impl Doors {
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
         site.set_redis(door.clone());
+        tokio::spawn(sentinel::watch(node.clone(), door.clone()));
         let epoch = node.started;
         self.redis = Some(OpenDoor::open("the Redis port", |closing| {
             server::run(listener, door, epoch, places, closing)

@@ -1,11 +1,14 @@
 //! The log, on standard error. A line that can't be written is lost, and the node goes on.
 
+use crate::recent_log::RecentLog;
 use clap::ValueEnum;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::EnvFilter;
 
 /// How to write the log.
@@ -28,8 +31,13 @@ pub fn log(format: LogFormat) {
         .log_internal_errors(false)
         .with_writer(io::stderr);
     match format {
-        LogFormat::Text => builder.with_target(false).init(),
-        LogFormat::Json => builder.json().flatten_event(true).init(),
+        LogFormat::Text => builder.with_target(false).finish().with(RecentLog).init(),
+        LogFormat::Json => builder
+            .json()
+            .flatten_event(true)
+            .finish()
+            .with(RecentLog)
+            .init(),
     }
 }
 

@@ -74,6 +74,7 @@ impl OpenPorts {
             Some(advertised(listener, listen, remote))
         };
         let addresses = Addresses {
+            zone: options.zone.clone(),
             grpc: advertised(&grpc, &options.grpc, remote)?,
             redis: told(&redis, &options.redis)
                 .transpose()?

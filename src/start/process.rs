@@ -14,7 +14,6 @@ use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
-use crate::node::backups;
 use crate::node::credentials::Credentials;
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::membership::{Addresses, Membership};
@@ -25,6 +24,8 @@ use crate::node::prepare::{forever, prepare};
 use crate::node::running::{Here, Running};
 use crate::node::worker::sweep;
 use crate::node::worker::watchdog::Pulse;
+use crate::node::{backups, eviction};
+use crate::operator::history;
 use crate::secure::access::Access;
 use crate::terminal::output;
 use anyhow::Context;
@@ -136,7 +137,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         let config = super::doors::redis_config(&options, replies_bytes);
         doors.open_redis(listener, &node, &site, places, config, password);
     }
-    start_background_work(&node, backup, &mut background)?;
+    start_background_work((&node, &site), &options, backup, &mut background)?;
     announce(&node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
@@ -163,13 +164,20 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
 
 /// Starts what a member does besides serving.
 fn start_background_work(
-    node: &Arc<Running>,
+    (node, site): (&Arc<Running>, &Arc<Site>),
+    options: &NodeOptions,
     backup: Option<Arc<Continuous>>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     background.spawn(forever(dynamo::background_jobs(node.clone())));
     background.spawn(forever(Credentials::run(node.clone())));
     background.spawn(forever(sweep::run(node.clone())));
+    background.spawn(forever(eviction::run(node.clone(), options.memory().cache)));
+    let doors = site.clone();
+    background.spawn(forever(history::keep(node.clone(), move || {
+        doors.answered()
+    })));
+    node.metrics.get_or_init(|| site.gatherer());
     background.spawn(forever(backups::run(node.clone())));
     crate::backup::transfer::jobs::start(node, backup.clone())?;
     match backup {
@@ -336,6 +344,7 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         redis,
         dynamo,
         http,
+        ..
     } = node.membership.addresses();
     tracing::info!(
         node = node.identity.name,

@@ -1,11 +1,16 @@
 //! Settings of a store's worker, with the bounds that safety puts on them.
 
+use crate::timing::Timing;
 use raft::Config as RaftConfig;
 use rangekv_proto::{RangeId, ReplicaId, StoreId};
 
-/// Draws an election timeout for a group of this store, ticks in `[election_ticks, 2 × election_ticks)`.
+/// Draws an election timeout for a group of this store, ticks in `[election_ticks, 2 × election_ticks)`. The worker scales it to the setting.
 /// A replica that has just started waits this long, and later waits are derived from it.
 pub type DrawElectionTicks = Box<dyn FnMut(RangeId) -> usize + Send>;
+
+/// The election timeout of raft-rs, ticks. It can't be changed, so it is above all of ours. A replica sets raft's clock to it when its own
+/// timeout has passed.
+const RAFT_ELECTION_TICKS: usize = 1_000;
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]
@@ -16,14 +21,17 @@ pub struct Config {
     pub boot_id: u64,
     /// Length of a raft tick, ms.
     pub tick_ms: u64,
-    /// Least election timeout, ticks.
+    /// The election timeout until the store hears of another one, ticks. All stores have the same, and all promises are shorter.
     pub election_ticks: usize,
-    /// Ticks between heartbeats.
+    /// The election timeout now. The worker sets it.
+    pub timing: Timing,
+    /// A leader asks its followers not to vote for one part in so many of the election timeout.
+    pub promise_divisor: usize,
+    /// Most ticks between heartbeats.
     pub heartbeat_ticks: usize,
     /// Time without a request after which a leader lets its lease run out and its group quiesces, ms.
     pub idle_ms: u64,
-    /// Interval of keepalives to each store that shares a range with this one, ms. Well below the
-    /// least election timeout.
+    /// Longest interval of keepalives to each store that shares a range with this one, ms.
     pub keepalive_ms: u64,
     /// Overlay memory per range beyond which writes are refused, bytes.
     pub overlay_bytes_max: usize,
@@ -64,6 +72,8 @@ impl Config {
             boot_id,
             tick_ms: 50,
             election_ticks: 20,
+            timing: Timing::steady(20),
+            promise_divisor: 4,
             heartbeat_ticks: 2,
             idle_ms: 3_000,
             keepalive_ms: 300,
@@ -89,26 +99,49 @@ impl Config {
         self.idle_ms * 1_000_000
     }
 
-    /// Least election timeout, ns.
+    /// The time for which a leader waits for answers, ticks. A short election timeout does not shorten it.
+    pub fn answer_ticks(&self) -> usize {
+        self.timing.timeout.max(self.election_ticks)
+    }
+
+    /// [`answer_ticks`](Self::answer_ticks), ns.
     pub fn election_ns(&self) -> u64 {
-        self.election_ticks as u64 * self.tick_ms * 1_000_000
+        self.answer_ticks() as u64 * self.tick_ms * 1_000_000
     }
 
-    /// How long a replica that has heard a leader votes for no other, ns: T − 1 tick, where T is
-    /// the least election timeout.
+    /// A [drawn](DrawElectionTicks) timeout, in proportion to the present one.
+    pub fn scaled(&self, drawn: usize) -> usize {
+        drawn * self.timing.timeout / self.election_ticks
+    }
+
+    /// Ticks between heartbeats.
+    pub fn heartbeat_every(&self) -> usize {
+        (self.timing.shortest / 4).clamp(1, self.heartbeat_ticks)
+    }
+
+    /// Ticks between keepalives.
+    pub fn keepalive_every(&self) -> u64 {
+        (self.keepalive_ms / self.tick_ms)
+            .min(self.timing.shortest as u64 / 3)
+            .max(1)
+    }
+
+    /// For how long this store's leaders ask their followers to vote for no other, ticks.
+    pub fn promise_ticks(&self) -> usize {
+        let timeout = self.timing.shortest;
+        (timeout / self.promise_divisor)
+            .max(2)
+            .min(timeout.min(self.election_ticks) - 1)
+    }
+
+    /// The longest promise, ns. Leaders of versions without the setting rely on it.
+    pub fn longest_promise_ns(&self) -> u64 {
+        (self.election_ticks as u64 - 1) * self.tick_ms * 1_000_000
+    }
+
+    /// [`promise_ticks`](Self::promise_ticks), ns.
     pub fn promise_ns(&self) -> u64 {
-        self.election_ns() - self.tick_ms * 1_000_000
-    }
-
-    /// Length of a leader lease, ns: 0.8 × (T − 1 tick), where T is the least election timeout.
-    ///
-    /// A follower votes no sooner than T − 1 tick of *its* clock after the message that renewed the lease:
-    /// a tick may fall right after the message. The factor covers clocks whose rates differ by up to 25 %.
-    pub fn lease_ns(&self) -> u64 {
-        if crate::bugs::active(crate::bugs::Bug::LeaseTooLong) {
-            return self.election_ns() * 4;
-        }
-        (self.election_ns() - self.tick_ms * 1_000_000) * 8 / 10
+        self.promise_ticks() as u64 * self.tick_ms * 1_000_000
     }
 
     /// How long the leader of an absorbing range waits until all replicas of the other range are
@@ -122,12 +155,12 @@ impl Config {
         let config = RaftConfig {
             id: id.0,
             applied,
-            election_tick: self.election_ticks,
+            election_tick: RAFT_ELECTION_TICKS,
             heartbeat_tick: self.heartbeat_ticks,
             // Never reached: the replica decides when it campaigns ([`crate::replica`], `election`).
             // The interval has one value, or raft-rs would draw from the thread's generator.
-            min_election_tick: 2 * self.election_ticks,
-            max_election_tick: 2 * self.election_ticks + 1,
+            min_election_tick: 2 * RAFT_ELECTION_TICKS,
+            max_election_tick: 2 * RAFT_ELECTION_TICKS + 1,
             max_size_per_msg: 1 << 20,
             max_inflight_msgs: 128,
             check_quorum: true,

@@ -80,6 +80,10 @@ pub enum Event {
     },
     /// Messages to this store get lost.
     Unreachable(StoreId),
+    /// The connection to this store has ended, as it does when a process dies.
+    Disconnected(StoreId),
+    /// The cluster's `election-timeout`, ms.
+    ElectionTimeout(u64),
     /// The ranges that this store has in a new cluster.
     Initialise(Vec<RangeDescriptor>),
     /// Whether the disk is almost full, so that only writes that free disk space are allowed.

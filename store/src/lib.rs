@@ -8,12 +8,14 @@
 //! Comments name invariants such as `applied-before-advertised`. `docs/design/invariants.md` states
 //! each of them.
 
+pub mod activity;
 pub mod admin;
 pub mod backlog;
 pub mod bugs;
 pub mod clocks;
 pub mod codec;
 pub mod config;
+pub mod counted;
 pub mod engine;
 pub mod event;
 pub mod load;
@@ -34,6 +36,7 @@ pub mod shared;
 pub mod size;
 pub mod storage;
 mod sync;
+pub mod timing;
 pub mod trace;
 pub mod watch;
 pub mod wire;

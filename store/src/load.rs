@@ -27,6 +27,13 @@ const KEPT_MIN: usize = 32;
 /// Each half must get at least one part in this many of the load.
 const PART: usize = 4;
 
+/// Whether the request with this number is sampled. Its place in each run of [`SAMPLED`] moves on. Otherwise a client that takes turns
+/// with two keys would show only one.
+#[inline]
+pub fn is_sampled(number: u64) -> bool {
+    (number ^ (number / SAMPLED)).is_multiple_of(SAMPLED)
+}
+
 /// The newest sampled requests of one range.
 #[derive(Debug, Default)]
 pub struct Samples {

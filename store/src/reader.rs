@@ -72,7 +72,13 @@ impl LocalReader {
             evaluator,
             now,
             |context, model, view, cell| {
-                evaluate(context, command, (model, subscriptions), view, cell)
+                evaluate(
+                    context,
+                    command,
+                    (model, subscriptions),
+                    view,
+                    (cell, &self.shared),
+                )
             },
         )?;
         read_only.then_some(PendingRead {
@@ -132,7 +138,7 @@ fn evaluate(
     command: &Bytes,
     (model, subscriptions): (&dyn Evaluator, u32),
     view: &Moment<'_>,
-    cell: &RangeCell,
+    (cell, shared): (&RangeCell, &StoreShared),
 ) -> Option<(Bytes, bool, Lookups)> {
     let first = FirstKey::of(view);
     let txn = if cell.is_sampled() {
@@ -149,6 +155,10 @@ fn evaluate(
     drop(txn);
     if let Some(key) = first.into_key() {
         cell.samples.add(key);
+        shared
+            .metrics
+            .activity
+            .sample(model, command, reply.len(), false);
     }
     Some((reply, read_only, lookups))
 }

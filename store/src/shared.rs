@@ -6,8 +6,9 @@
 //! Invariant lease-ends-first (I8): the worker clears a lease *before* any message leaves that may end it.
 
 use crate::clocks;
+use crate::counted::CountedSpans;
 use crate::event::Now;
-use crate::load::{Samples, SAMPLED};
+use crate::load::{self, Samples};
 use crate::meter::TransactionCounters;
 use crate::metrics::Metrics;
 use crate::moment::Marks;
@@ -18,7 +19,7 @@ use rangekv_model::footprint::Footprint;
 use rangekv_proto::{
     ClusterVersion, LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -150,7 +151,7 @@ impl RangeCell {
 
     /// Whether the key of the next request is to be sampled.
     pub fn is_sampled(&self) -> bool {
-        (self.reads() + self.writes.load(Ordering::Relaxed)).is_multiple_of(SAMPLED)
+        load::is_sampled(self.reads() + self.writes.load(Ordering::Relaxed))
     }
 
     /// All reads since the start, by the worker and on other threads.
@@ -190,6 +191,17 @@ impl RangeCell {
     }
 }
 
+/// How another store is, by its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It was heard within an election timeout.
+    Heard,
+    /// It is heard, and about to stop.
+    Leaving,
+    /// It shares a range with this store, and has fallen silent.
+    Silent,
+}
+
 /// State that all threads of a store share with its worker.
 #[derive(Debug, Default)]
 pub struct StoreShared {
@@ -204,8 +216,9 @@ pub struct StoreShared {
     time: AtomicI64,
     /// How far this store's clock is ahead of the majority's, ms.
     own_clock_ahead: AtomicI64,
-    /// Stores that are heard, and are not about to stop.
-    takers: RwLock<BTreeSet<StoreId>>,
+    presence: RwLock<BTreeMap<StoreId, Presence>>,
+    /// The spans whose bytes somebody counts.
+    pub counted: CountedSpans,
     /// Show readers that the worker has written in between.
     pub marks: Arc<Marks>,
     /// Counters and measurements of the store.
@@ -284,15 +297,20 @@ impl StoreShared {
         })
     }
 
-    /// Publishes the other stores that may be handed a leadership.
-    pub fn set_takers(&self, takers: BTreeSet<StoreId>) {
-        *self.takers.write() = takers;
+    /// Publishes how the other stores are.
+    pub fn set_presence(&self, presence: BTreeMap<StoreId, Presence>) {
+        *self.presence.write() = presence;
+    }
+
+    /// How `store` is; `None` = it has not spoken, and need not.
+    pub fn presence(&self, store: StoreId) -> Option<Presence> {
+        self.presence.read().get(&store).copied()
     }
 
     /// Whether `store` may be handed a leadership: it was heard within an election timeout, and has
     /// not announced that it is about to stop.
     pub fn is_taker(&self, store: StoreId) -> bool {
-        self.takers.read().contains(&store)
+        self.presence(store) == Some(Presence::Heard)
     }
 
     /// Publishes the time by a majority's clocks, ms ahead of the monotonic clock, and how far this store's clock is

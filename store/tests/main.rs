@@ -24,5 +24,7 @@ mod storage_support;
 mod support;
 
 // `threads` includes files of `src/`, which look for these modules in `crate`.
-use rangekv_store::{bugs, clocks, engine, event, load, meta, meter, metrics, notices, worker};
+use rangekv_store::{
+    bugs, clocks, counted, engine, event, load, meta, meter, metrics, notices, worker,
+};
 use threads::{moment, reader, shared, sync};

@@ -31,11 +31,14 @@ mod gathering;
 
 mod steering;
 
+mod production;
 mod recovering;
 
 mod backups;
 
 mod transfers;
+
+mod failover;
 
 mod acceptance;
 

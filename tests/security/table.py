@@ -170,6 +170,9 @@ def check_tools():
     node.ctl("status --secure certs --token-file certs/token.reader.monitor")
     assert "needs the role operator" in node.ctl("config set leader-balance off --secure certs --client reader", 1)
     node.ctl("config set leader-balance off", RANGEKV_SECURE="certs", RANGEKV_TOKEN=secret("token.operator.operator"))
+    for client, has_names in ("reader", False), ("admin", True):
+        assert json.loads(node.ctl(f"hot-keys --json --secure certs --client {client}"))["has_names"] == has_names
+        assert json.loads(node.http("status", "GET /hot-keys", context(f"certs/client.{client}"))[1])["has_names"] == has_names
     # The image's health check has no arguments.
     rangekv("probe", RANGEKV_ADDRESS_FILE="address")
     # As a browser sends a token, and with the oldest TLS.

@@ -88,6 +88,13 @@ impl Call<'_, '_> {
 
     /// The value at a record key, if it exists now. Removes it if it has expired.
     pub fn read(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
+        let value = self.inspect(key)?;
+        crate::cache::touch(key, self.writes, self.context.seed);
+        Some(value)
+    }
+
+    /// As [`read`](Self::read), but it is no use of the key that would keep it from being evicted.
+    pub fn inspect(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
         if !self.contains(key) {
             return None;
         }

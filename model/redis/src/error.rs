@@ -107,6 +107,9 @@ pub enum CommandError {
     /// The named command, `XCLAIM` or `XNACK`, has no such option.
     #[error("ERR Unrecognized {0} option '{1}'")]
     UnknownOption(&'static str, String),
+    /// The data exceeds `maxmemory`, and nothing can be evicted.
+    #[error("OOM command not allowed when used memory > 'maxmemory'.")]
+    MemoryExceeded,
     /// `OBJECT FREQ`: how often a key is used is not recorded.
     #[error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \

@@ -53,13 +53,15 @@ impl Classes {
     pub const SORTED_SET: Classes = Classes(1 << 7);
     /// `x`: keys that have expired.
     pub const EXPIRED: Classes = Classes(1 << 8);
+    /// `e`: keys that were evicted.
+    pub const EVICTED: Classes = Classes(1 << 9);
     /// `t`: streams.
     pub const STREAM: Classes = Classes(1 << 10);
     /// `m`: reads of keys that do not exist.
     pub const MISS: Classes = Classes(1 << 11);
     /// `n`: new keys.
     pub const NEW: Classes = Classes(1 << 14);
-    /// `A`: all but `m` and `n`. No event has the classes `e` (eviction) and `d` (modules).
+    /// `A`: all but `m` and `n`. No event has the class `d` (modules).
     const ALL: Classes = Classes(0b10_0111_1111_1100);
 
     /// Letters in the order in which `CONFIG GET` answers them.
@@ -71,7 +73,7 @@ impl Classes {
         (b'h', Classes::HASH.0),
         (b'z', Classes::SORTED_SET.0),
         (b'x', Classes::EXPIRED.0),
-        (b'e', 1 << 9),
+        (b'e', Classes::EVICTED.0),
         (b't', Classes::STREAM.0),
         (b'd', 1 << 13),
         (b'n', Classes::NEW.0),
@@ -184,6 +186,7 @@ impl Call<'_, '_> {
     /// Emits the events of a key whose own record is about to be set.
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
+        crate::cache::touch(key, true, self.context.seed);
         if self.is_subscribed(Classes(Classes::NEW.0 | Classes::EXPIRED.0)) && !self.overwrites(key)
         {
             self.notify_key(Classes::NEW, "new", key);

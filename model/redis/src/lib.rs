@@ -18,12 +18,11 @@
 //! - A [transaction](exec) is one evaluation: all of it takes effect, or nothing.
 //! - Deleting or replacing a collection or large string is one write. [`sweep`](internal::sweep) removes its other records
 //!   later.
-//!
-//! Left out on purpose: memory limits and eviction, and recording when a key was last used.
 
 pub mod acl;
 pub mod answer;
 pub mod blocking;
+pub mod cache;
 mod call;
 pub mod closed;
 pub mod codec;
@@ -92,6 +91,25 @@ impl Evaluator for RedisModel {
     fn named(&self, command: &Bytes) -> Vec<Bytes> {
         let command = codec::decode_command(command);
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
+    }
+
+    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+        let Ok(command) = codec::decode_command(command) else {
+            return Vec::new();
+        };
+        let commands = match Internal::parse(&command.args[0]) {
+            Some(Internal::Exec | Internal::Look) => {
+                exec::commands(&command.args).unwrap_or_default()
+            }
+            _ => vec![command],
+        };
+        let of_one = |command: &codec::Command| {
+            let writes = writes && !spec::lookup(&command.args[0]).is_some_and(Spec::is_readonly);
+            record_keys(command.db, &command.args)
+                .into_iter()
+                .map(move |key| (key, writes))
+        };
+        commands.iter().flat_map(of_one).collect()
     }
 
     fn scans_keyspace(&self, command: &Bytes) -> bool {
@@ -195,6 +213,10 @@ enum Ran {
 }
 
 fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
+    if cache::refuses(&command.args) {
+        txn.refuse();
+        return Ran::Done(CommandError::MemoryExceeded.to_reply());
+    }
     let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
     let outcome = dispatch(&mut call);
     if call.outside {

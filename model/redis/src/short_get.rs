@@ -100,6 +100,9 @@ pub(super) fn evaluate(context: &Context<'_>, encoded: &[u8], txn: &Txn<'_>) -> 
         });
         let missed = u32::from(found.is_none());
         let reply = found.unwrap_or_else(|| Some(reply::nil(protocol)))?;
+        if missed == 0 {
+            crate::cache::touch(key, false, context.seed);
+        }
         txn.spend(1 + (bytes / BYTES_PER_STEP) as u64);
         txn.count(Lookups {
             all: 1,

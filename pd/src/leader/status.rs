@@ -192,6 +192,11 @@ impl Leader {
             range: Some(range),
             text,
         }));
+        reasons.extend(cluster.explain_zones(view).into_iter().map(|text| Reason {
+            scheduler: Scheduler::SpreadZones,
+            range: Some(range),
+            text,
+        }));
         if !has_own {
             reasons.extend(self.reasons.iter().filter(|r| r.range.is_none()).cloned());
         }

@@ -12,6 +12,7 @@
 //! Placement nodes take no part. A range that is gathered keeps the replica of its leader.
 
 use super::members::Chooser;
+use super::spread_zones::moved;
 use super::Verdict;
 use crate::config::ReplicationFactor;
 use crate::operator::{Goal, Proposal, Scheduler};
@@ -73,9 +74,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         };
         let Move { range, from, to } = best;
         let weight = weight(&view, range);
-        let mut voters = range.expected_voters();
-        voters.remove(&from);
-        voters.insert(to);
+        let voters = moved(&range.expected_voters(), from, to);
         let proposal = Proposal {
             range: range.range.id,
             goal: Goal::Place {
@@ -175,6 +174,7 @@ fn best_move<'a>(
                     && r.home != Some(from)
                     && gap >= weight(view, r) * 5 / 4
                     && chooser.refusal(r, &voters, to).is_none()
+                    && view.fits_as_well(r, &moved(&voters, from, to))
             };
             let best = view.ranges.iter().filter(fits).min_by_key(|r| {
                 let leads = r.expected_leader() == Some(from);

@@ -44,7 +44,8 @@ pub(super) fn move_off(
             continue;
         }
         let free = view.can_lead().filter(|s| range.obstacle(*s).is_none());
-        match free.min_by_key(|s| (leaders[s], *s)) {
+        let is_outside = |store: &StoreId| view.can_lead_in_zone().all(|it| it != *store);
+        match free.min_by_key(|s| (is_outside(s), leaders[s], *s)) {
             Some(to) => {
                 *leaders.get_mut(&to).expect("a target") += 1;
                 verdict.proposals.push(Proposal {

@@ -154,7 +154,7 @@ impl Round {
             let new: Vec<StoreId> = voters.difference(&now).copied().collect();
             let is_taken = |store: &StoreId| chooser.refusal(range, &now, *store).is_none();
             // The repair of a range comes first, also of the one whose stores these are.
-            let is_whole = voters.len() == view.target(range);
+            let is_whole = voters.len() == view.target(range) && view.fits_as_well(range, &voters);
             if now != voters && is_whole && is_ready(view, range) && new.iter().all(is_taken) {
                 new.iter().for_each(|store| chooser.take(range, *store));
                 let goal = Goal::Place {

@@ -88,8 +88,8 @@ impl<'a> Chooser<'a> {
         }
     }
 
-    /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. A store
-    /// with a learner comes first, then the store with the fewest replicas. The error gives the
+    /// Chooses a store for another voter of `range`, in addition to the stores in `taken`. The zones
+    /// come first, then a store with a learner, then the store with the fewest replicas. The error gives the
     /// reason for each store.
     pub fn choose(
         &self,
@@ -104,8 +104,23 @@ impl<'a> Chooser<'a> {
             }
             refusal.is_none()
         });
-        let best = free.min_by_key(|s| (!has_learner(range, *s), self.replicas[s], *s));
+        let view = self.view;
+        let stays = |s: &&StoreId| {
+            !view.is_lost(**s) && !view.is_draining(**s) && view.belongs(range.range.id, **s)
+        };
+        let misfit = |s: &StoreId| {
+            view.misfit(
+                range,
+                &taken.iter().filter(stays).chain([s]).copied().collect(),
+            )
+        };
+        let best = free.min_by_key(|s| (misfit(s), !has_learner(range, *s), self.replicas[s], *s));
         best.ok_or(refusals)
+    }
+
+    /// How many replicas `store` has, or is about to.
+    pub fn replicas(&self, store: StoreId) -> u64 {
+        self.replicas.get(&store).copied().unwrap_or(0)
     }
 
     /// Counts a replica of `range` that will be created on `store`.
@@ -132,14 +147,30 @@ impl<'a> Chooser<'a> {
     }
 
     /// Sort key for removing voters of `range`: the store with the greatest key goes first.
-    fn dispensable(&self, range: &RangeView, store: StoreId) -> impl Ord {
+    fn dispensable(
+        &self,
+        range: &RangeView,
+        voters: &BTreeSet<StoreId>,
+        store: StoreId,
+    ) -> impl Ord {
         let lost = self.view.is_lost(store);
         let draining = self.view.is_draining(store);
         let silent = !self.view.store(store).is_some_and(|s| s.live);
         let lagging = !range.is_healthy(&self.view.stores, store);
         let leads = range.expected_leader() == Some(store);
-        let held = self.replicas.get(&store).copied().unwrap_or(0);
-        (lost, silent, draining, lagging, !leads, held, store)
+        let left = self
+            .view
+            .misfit(range, &(voters - &BTreeSet::from([store])));
+        (
+            lost,
+            silent,
+            draining,
+            lagging,
+            std::cmp::Reverse(left),
+            !leads,
+            self.replicas(store),
+            store,
+        )
     }
 
     /// Removes voters until at most `most` are left.
@@ -150,7 +181,9 @@ impl<'a> Chooser<'a> {
         most: usize,
     ) -> BTreeSet<StoreId> {
         while voters.len() > most.max(1) {
-            let worst = voters.iter().max_by_key(|s| self.dispensable(range, **s));
+            let worst = voters
+                .iter()
+                .max_by_key(|s| self.dispensable(range, &voters, **s));
             let worst = *worst.expect("more than one");
             voters.remove(&worst);
         }

@@ -40,6 +40,11 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         left.range.end == right.range.start
             && is_ready(view, left)
             && is_ready(view, right)
+            && view.fits_as_well(right, &left.expected_voters())
+            && (left
+                .leader
+                .is_some_and(|it| view.can_lead_data().any(|able| able == it))
+                || view.config.leader_zone.is_empty())
             && left.size_bytes + right.size_bytes < view.config.range_merge_bytes
     };
     let Some((left, right)) = pairs.into_iter().find(fit) else {

@@ -41,6 +41,7 @@ impl Cluster {
             placement: false,
             slow: None,
             is_slow_too: false,
+            zone: String::new(),
         };
         self.paces.keys().map(view).collect()
     }

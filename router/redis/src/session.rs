@@ -41,6 +41,7 @@ pub use commands::clients::{Client, Clients, HangUp};
 pub use commands::cluster::{Metaraft, NodeRequest};
 pub use commands::info::{human_bytes, Lookups};
 pub use commands::migrate::Migration;
+pub use commands::sentinel::SentinelView;
 pub use commands::slots::{node_id, ClusterView, StoreView};
 pub use door::{ClusterMode, Config, Door, Node};
 pub use rates::SAMPLE_EVERY_MS;

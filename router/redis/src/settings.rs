@@ -6,7 +6,7 @@
 use crate::users::{self, Records};
 use bytes::Bytes;
 use rangekv_model_redis::events::Classes;
-use rangekv_model_redis::{number, reply};
+use rangekv_model_redis::{cache, number, reply};
 use std::collections::BTreeMap;
 
 const PREFIX: &str = "config/";
@@ -29,6 +29,12 @@ enum Kind {
     Number(i64, i64),
     /// The letters of [`Classes`].
     Events,
+    /// Bytes, with Redis's units.
+    Memory,
+    /// One of these words.
+    Word(&'static [&'static str]),
+    /// Names with commas between them.
+    Names,
 }
 
 /// `acllog-max-len`.
@@ -53,6 +59,30 @@ pub const CLIENTS_MAX: Parameter = Parameter {
     default: "10000",
     help: "Redis: connections that each node takes, if its limit of open files allows so many",
     kind: Kind::Number(1, u32::MAX as i64),
+};
+
+/// `maxmemory`.
+pub const MEMORY_MAX: Parameter = Parameter {
+    name: "maxmemory",
+    default: "0",
+    help: "Redis: bytes of keys and values in the whole cluster, each counted once, such as 4gb; 0 = as many as the disks hold",
+    kind: Kind::Memory,
+};
+
+/// `maxmemory-policy`.
+pub const POLICY: Parameter = Parameter {
+    name: "maxmemory-policy",
+    default: "noeviction",
+    help: "Redis: which keys are evicted beyond maxmemory, such as allkeys-lru; noeviction = writes are refused",
+    kind: Kind::Word(&cache::POLICIES),
+};
+
+/// `sentinel-master-name`.
+pub const MASTER_NAMES: Parameter = Parameter {
+    name: "sentinel-master-name",
+    default: "mymaster",
+    help: "Redis: the name for which clients ask the nodes as sentinels; several names have commas between them",
+    kind: Kind::Names,
 };
 
 /// `notify-keyspace-events`.
@@ -97,11 +127,14 @@ pub const TRACKED_KEYS_MAX: Parameter = Parameter {
 };
 
 /// All parameters, sorted by name.
-pub const PARAMETERS: [&Parameter; 8] = [
+pub const PARAMETERS: [&Parameter; 11] = [
     &REFUSALS_MAX,
     &LATENCY,
     &CLIENTS_MAX,
+    &MEMORY_MAX,
+    &POLICY,
     &EVENTS,
+    &MASTER_NAMES,
     &SLOWER_THAN,
     &SLOW_MAX_LEN,
     &TIMEOUT,
@@ -124,6 +157,30 @@ impl Parameter {
                     "argument must be between {min} and {max} inclusive"
                 )),
             },
+            Kind::Memory => memory(typed)
+                .map(|bytes| bytes.to_string())
+                .ok_or_else(|| "argument must be a memory value".into()),
+            Kind::Word(words) => match words
+                .iter()
+                .find(|word| typed.eq_ignore_ascii_case(word.as_bytes()))
+            {
+                Some(word) => Ok((*word).into()),
+                None => Err(format!(
+                    "argument(s) must be one of the following: {}",
+                    words.join(", ")
+                )),
+            },
+            Kind::Names => {
+                let is_name = |name: &[u8]| {
+                    (1..=128).contains(&name.len()) && name.iter().all(u8::is_ascii_graphic)
+                };
+                let are_names = typed.split(|byte| *byte == b',').all(is_name);
+                are_names
+                    .then(|| String::from_utf8_lossy(typed).into())
+                    .ok_or_else(|| {
+                        "argument must be names without spaces, with commas between them".into()
+                    })
+            }
             Kind::Events if Classes::parse(typed).is_none() => {
                 Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
             }
@@ -144,6 +201,26 @@ impl Parameter {
     pub fn record_name(&self) -> String {
         format!("{PREFIX}{}", self.name)
     }
+}
+
+/// A number of bytes as Redis reads it: `1k` is 1000 and `1kb` is 1024. The units of other settings, such as `KiB`, count too.
+fn memory(typed: &[u8]) -> Option<i64> {
+    let (digits, unit) = typed.split_at(typed.iter().take_while(|it| it.is_ascii_digit()).count());
+    let scale = match &unit.to_ascii_lowercase()[..] {
+        b"" | b"b" => 1,
+        b"k" => 1_000,
+        b"m" => 1_000_000,
+        b"g" => 1_000_000_000,
+        b"kb" | b"kib" => 1 << 10,
+        b"mb" | b"mib" => 1 << 20,
+        b"gb" | b"gib" => 1 << 30,
+        _ => return None,
+    };
+    std::str::from_utf8(digits)
+        .ok()?
+        .parse::<i64>()
+        .ok()?
+        .checked_mul(scale)
 }
 
 /// Valid values of some parameters. The others have their defaults.
@@ -182,8 +259,8 @@ impl Values {
         value.map_or(parameter.default, String::as_str)
     }
 
-    /// The value of any parameter but [`EVENTS`].
-    pub(crate) fn number(&self, parameter: &Parameter) -> i64 {
+    /// The value of a parameter that is a number.
+    pub fn number(&self, parameter: &Parameter) -> i64 {
         self.text(parameter).parse().expect("a checked number")
     }
 

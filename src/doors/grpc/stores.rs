@@ -15,7 +15,6 @@ use crate::node::running::{Here, Running};
 use crate::operator::failure::Failure;
 use crate::operator::forward::PASSED_ON;
 use crate::operator::wire::LEADER_HINT;
-use crate::operator::Cluster;
 use crate::secure::access::Caller;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
@@ -110,7 +109,7 @@ impl Service {
             sink: replies.clone(),
         };
         let ended = tokio::select! {
-            ended = link::run(link, &worker, Reader::default(), move |frame| taker.take(frame)) => ended.to_string(),
+            ended = link::run(link, &worker, Reader::default(), move |frame| taker.take(frame), || false) => ended.to_string(),
             why = self.here.membership.dialer().revoked(visitor.principal.clone()) => why,
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
@@ -229,8 +228,12 @@ impl Internal for Service {
 
     async fn ctl(&self, request: Request<CtlRequest>) -> Result<Response<CtlReply>, Status> {
         let passed_on = request.metadata().contains_key(PASSED_ON);
-        let cluster = Cluster::asked_by(self.here.running()?, passed_on);
-        let answer = ctl::answer(cluster, &caller(&request)?, &request.get_ref().json).await?;
+        let answer = ctl::answer(
+            (self.here.running()?, passed_on),
+            &caller(&request)?,
+            &request.get_ref().json,
+        )
+        .await?;
         let (json, error, outcome_unknown) = match answer {
             Ok(json) => (json, String::new(), false),
             Err(Failure::Unavailable(why)) => return Err(self.unavailable(why)),

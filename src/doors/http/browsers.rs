@@ -109,6 +109,7 @@ mod tests {
     /// The status of the refusal; 200 if the request is accepted.
     fn asked(method: Method, host: &str, more: &[(&'static str, &str)]) -> u16 {
         let own = Addresses {
+            zone: String::new(),
             grpc: "n1.db.example.com:50051".into(),
             redis: "10.0.0.11:6379".into(),
             dynamo: String::new(),

@@ -129,9 +129,19 @@ pub fn health(vitals: &Vitals) -> Answer {
     with_reasons(&why, &vitals.body("healthy", "unhealthy", &why))
 }
 
-/// `/ready`
-pub fn ready(vitals: &Vitals) -> Answer {
-    let why = vitals.obstacles();
+/// `/ready`. With `strictly`, it is `/ready?strict=1` of that node, for load balancers. A node that is cut off or drained then fails.
+pub fn ready(vitals: &Vitals, strictly: Option<&Running>) -> Answer {
+    let mut why = vitals.obstacles();
+    if let Some(node) = strictly {
+        why.extend(
+            node.is_cut_off()
+                .then(|| "it is cut off from the other stores".into()),
+        );
+        why.extend(
+            node.is_draining(node.identity.store_id())
+                .then(|| "it is draining".into()),
+        );
+    }
     with_reasons(&why, &vitals.body("ready", "not ready", &why))
 }
 
@@ -320,7 +330,7 @@ mod tests {
         ] {
             let code = |good| if good { 200 } else { 503 };
             assert_eq!(status(health(&vitals)), code(healthy), "{vitals:?}");
-            assert_eq!(status(ready(&vitals)), code(is_ready), "{vitals:?}");
+            assert_eq!(status(ready(&vitals, None)), code(is_ready), "{vitals:?}");
         }
     }
 

@@ -9,11 +9,12 @@ use super::placement::SetConfig;
 use super::query::Query;
 use super::snapshot::{Snapshot, Snapshots};
 use super::{browsers, events, guard, health, membership, metrics, page, placement, raft};
+use crate::node::activity::history::Answered;
 use crate::node::identity::membership::Membership;
 use crate::node::identity::peers::Introduction;
-use crate::node::running::{Here, Running};
+use crate::node::running::{Here, Metrics, Running};
 use crate::operator::failure::Failure as OperatorFailure;
-use crate::operator::Cluster;
+use crate::operator::{hot_keys, Cluster};
 use crate::secure::access::{Access, Caller};
 use axum::body::{Body, Bytes};
 use axum::extract::{MatchedPath, Path, Request, State};
@@ -22,6 +23,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
+use rangekv_net::tls::Role;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::Door;
 use serde_json::json;
@@ -38,6 +40,8 @@ const PATHS: &[&str] = &[
     "/",
     "/assets/{name}",
     "/events",
+    "/timeline",
+    "/hot-keys",
     "/health",
     "/health/detailed",
     "/ready",
@@ -109,6 +113,39 @@ impl Site {
         self.running.get()
     }
 
+    /// What the Redis and DynamoDB doors have answered so far.
+    pub fn answered(&self) -> Answered {
+        let mut sum = Answered::default();
+        for figures in self
+            .redis()
+            .map(|door| door.metrics.figures())
+            .into_iter()
+            .chain([self.dynamo.metrics.figures()])
+        {
+            sum.add(&Answered {
+                errors: figures.errors.iter().map(|it| it.1).sum(),
+                latencies: figures.latency_buckets,
+            });
+        }
+        sum
+    }
+
+    /// Gathers the text of `/metrics`, or else says why it can't.
+    pub fn gatherer(self: &Arc<Self>) -> Metrics {
+        let site = self.clone();
+        Box::new(move || {
+            let site = site.clone();
+            Box::pin(async move {
+                let families = metrics::gather(&site)
+                    .await
+                    .map_err(|error| error.to_string());
+                let text =
+                    families.and_then(|it| metrics::text(it).map_err(|error| error.to_string()));
+                text.unwrap_or_else(|why| format!("# {why}\n"))
+            })
+        })
+    }
+
     /// Time since the process started.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
@@ -152,8 +189,10 @@ pub fn routes(site: Arc<Site>) -> Router {
         .route("/", get(page::index))
         .route("/assets/{name}", get(page::asset))
         .route("/events", get(events::follow))
+        .route("/timeline", get(timeline))
+        .route("/hot-keys", get(get_hot_keys))
         .route("/health", of_store(|site| health::health(&site.vitals())))
-        .route("/ready", of_store(|site| health::ready(&site.vitals())))
+        .route("/ready", get(ready))
         .route(
             "/identity",
             of_store(|site| Answer::json(&Introduction::of(&site.membership))),
@@ -223,6 +262,45 @@ async fn answer(
         Ok(answer) => answer.response(method, headers),
         Err(failure) => failure.response(),
     }
+}
+
+async fn ready(State(site): Shared, method: Method, uri: Uri, headers: HeaderMap) -> Response {
+    answer(&method, &headers, async {
+        let is_strict = Query::parse(uri.query()).number("strict", 1)? == Some(1);
+        Ok(health::ready(
+            &site.vitals(),
+            site.running().filter(|_| is_strict).map(|it| &**it),
+        ))
+    })
+    .await
+}
+
+async fn timeline(State(site): Shared, method: Method, uri: Uri, headers: HeaderMap) -> Response {
+    answer(&method, &headers, async {
+        let since_ms = Query::parse(uri.query()).number("since_ms", u64::MAX)?;
+        Ok(Answer::json(&json!(
+            Cluster::of(site.node()?)
+                .timeline(since_ms.unwrap_or(0))
+                .await
+        )))
+    })
+    .await
+}
+
+async fn get_hot_keys(
+    State(site): Shared,
+    Extension(caller): Extension<Caller>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    answer(&method, &headers, async {
+        let largest = Query::parse(uri.query()).number("largest", 1)? == Some(1);
+        Ok(Answer::json(&json!(
+            hot_keys::of_cluster(site.node()?, largest, caller.has(Role::Kv)).await
+        )))
+    })
+    .await
 }
 
 async fn health_detailed(State(site): Shared, method: Method, headers: HeaderMap) -> Response {

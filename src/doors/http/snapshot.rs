@@ -173,6 +173,7 @@ impl Snapshot {
                 "moves": status.moves,
                 "backup": status.backup,
                 "restores": status.restores,
+                "zone_warnings": status.zone_warnings,
                 "catalog_version": status.catalog_version,
                 "ranges_without_leader": status.ranges_without_leader,
                 "ranges_under_replicated": status.ranges_under_replicated,
@@ -279,6 +280,7 @@ pub mod tests {
     /// placement driver's, and two that meet at slot 8192.
     pub fn example() -> Snapshot {
         let store = |id: u64, state: &str| StoreInfo {
+            zone: String::new(),
             id,
             name: format!("n{id}"),
             state: state.into(),
@@ -325,6 +327,7 @@ pub mod tests {
         };
         let overview = Overview {
             status: Status {
+                zone_warnings: Vec::new(),
                 cluster: "00000000000000ab".into(),
                 cluster_version: 2,
                 moves: None,

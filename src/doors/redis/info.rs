@@ -8,8 +8,9 @@ use bytes::Bytes;
 use rand::Rng;
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
-    human_bytes, ClusterView, Lookups, Node, NodeRequest, StoreView,
+    human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView, StoreView,
 };
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -32,6 +33,18 @@ impl Node for NodeInfo {
         cluster_view(&self.node)
     }
 
+    fn sentinel(&self) -> SentinelView {
+        let heartbeats = &self.node.heartbeats;
+        if !heartbeats
+            .standing
+            .has_sentinel_clients
+            .swap(true, Ordering::Relaxed)
+        {
+            heartbeats.state.lock().changed();
+        }
+        super::sentinel::view(&self.node)
+    }
+
     fn cluster_version(&self) -> ClusterVersion {
         self.node.shared.cluster_version()
     }
@@ -44,6 +57,7 @@ impl Node for NodeInfo {
             missed,
             expired: counters.expired.get(),
             expired_fields: counters.expired_fields.get(),
+            evicted: self.node.heartbeats.eviction.evicted_keys(),
         })
     }
 
@@ -126,7 +140,7 @@ impl Node for NodeInfo {
                 line("rangekv_grpc", node.membership.addresses().grpc.clone());
             }
             "memory" => {
-                memory(lines);
+                memory(lines, node.heartbeats.eviction.used_bytes());
             }
             "cpu" => {
                 if let Some(stat) = procfs::stat() {
@@ -173,8 +187,9 @@ impl Node for NodeInfo {
     }
 }
 
-/// There is no allocator's count: what the system has given is what is used.
-fn memory(lines: &mut Vec<(String, String)>) {
+/// There is no allocator's count: what the system has given is what is used. Tools compare `used_memory` with `maxmemory`, though. So
+/// while that is set, it is what that bounds: `data_bytes`.
+fn memory(lines: &mut Vec<(String, String)>, data_bytes: Option<u64>) {
     let mut size = |name: &str, bytes: u64| {
         lines.push((name.to_owned(), bytes.to_string()));
         lines.push((format!("{name}_human"), human_bytes(bytes)));
@@ -187,7 +202,10 @@ fn memory(lines: &mut Vec<(String, String)>) {
     };
     // The system notes a peak a little later than it comes.
     let peak = procfs::peak_memory().unwrap_or(used).max(used);
-    size("used_memory", used);
+    size("used_memory", data_bytes.unwrap_or(used));
+    if let Some(bytes) = data_bytes {
+        size("used_memory_dataset", bytes);
+    }
     size("used_memory_rss", used);
     size("used_memory_peak", peak);
     let share = 100.0 * used as f64 / peak as f64;

@@ -94,6 +94,8 @@ pub async fn answer(
         role: identity.role,
         starts: identity.starts,
         removed_ms: 0,
+        // It names that when it registers.
+        zone: String::new(),
     };
     let register = Kind::RegisterStore(RegisterStore {
         record: Some(record),

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Where others and clients reach this store.
+/// Where this store is, and where others and clients reach it.
 #[derive(Clone, Debug, Default)]
 pub struct Addresses {
     /// Stores and operators.
@@ -33,6 +33,8 @@ pub struct Addresses {
     pub dynamo: String,
     /// Status HTTP; empty = not served.
     pub http: String,
+    /// The failure domain in which it lies; empty = none was named.
+    pub zone: String,
 }
 
 /// What an empty store is about to do; the values of `Identity.founding` on the wire.
@@ -208,6 +210,7 @@ impl Membership {
             role: self.role as u32,
             starts: self.book.starts(),
             removed_ms: 0,
+            zone: self.addresses.zone.clone(),
         }
     }
 

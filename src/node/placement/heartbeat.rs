@@ -7,6 +7,7 @@
 use super::orders::Hands;
 use crate::clock::{mono_ns, now_ms};
 use crate::node::calls::Calls;
+use crate::node::eviction::{self, Eviction};
 use crate::node::identity::book::{AddressBook, StoreEntry};
 use crate::node::identity::membership::Membership;
 use crate::node::identity::Versions;
@@ -33,6 +34,7 @@ use rangekv_proto::{
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_store::engine::StateEngine;
+use rangekv_store::event::Event;
 use rangekv_store::meta::spans;
 use rangekv_store::meter::Meter;
 use rangekv_store::size::approximate_keys;
@@ -79,6 +81,8 @@ pub struct Heartbeats {
     pub started: Instant,
     /// What this store and the placement driver know of each other.
     pub standing: Standing,
+    /// Says how many bytes of Redis's data are here, and hears the sum.
+    pub eviction: Arc<Eviction>,
 }
 
 /// How this process stands with the placement driver. It begins with nothing.
@@ -93,9 +97,15 @@ pub struct Standing {
     /// All replicas have caught up since the process started.
     pub caught_up: AtomicBool,
     /// The process is about to stop.
-    stopping: AtomicBool,
+    pub stopping: AtomicBool,
     /// The placement driver knows that it is about to stop.
     pub stop_is_known: AtomicBool,
+    /// The store to which sentinels send clients, as the placement driver last said; 0 = it has not yet.
+    pub gateway: AtomicU64,
+    /// A client has asked this node or another one as a sentinel.
+    pub has_sentinel_clients: AtomicBool,
+    /// The `election-timeout` that the worker has been told, ms; 0 = none.
+    election_timeout_ms: AtomicU64,
 }
 
 type AllFigures = BTreeMap<RangeId, RangeFigures>;
@@ -125,11 +135,12 @@ impl Heartbeats {
             }
             let registered = self.standing.registered.load(Ordering::Relaxed);
             if registered && self.state.lock().due(now_ms()) {
-                let vitals;
+                let mut vitals;
                 (vitals, figures) = self.clone().gather(figures).await?;
+                let counted = self.add_counts(&mut vitals);
                 let (ticket, heartbeat) = self.state.lock().build(now_ms(), vitals);
                 let this = self.clone();
-                tokio::spawn(async move { this.send(ticket, heartbeat).await });
+                tokio::spawn(async move { this.send(ticket, heartbeat, counted).await });
             }
             tokio::select! {
                 () = tokio::time::sleep(LOOK) => {}
@@ -164,7 +175,20 @@ impl Heartbeats {
         }
     }
 
-    async fn send(&self, ticket: u64, heartbeat: Heartbeat) {
+    /// Adds the bytes of Redis's records, and the evicted keys.
+    fn add_counts(&self, vitals: &mut Vitals) -> eviction::Report {
+        let counted = self.eviction.report();
+        for report in &mut vitals.led {
+            report.redis_bytes = report
+                .range
+                .as_ref()
+                .and_then(|range| counted.bytes(&range.into()));
+        }
+        vitals.evicted_keys = counted.evicted_keys;
+        counted
+    }
+
+    async fn send(&self, ticket: u64, heartbeat: Heartbeat, counted: eviction::Report) {
         let stopping = heartbeat.stopping;
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
@@ -187,6 +211,15 @@ impl Heartbeats {
                     .stop_is_known
                     .fetch_or(stopping, Ordering::Relaxed);
                 self.learn(news, &reply.stores);
+                self.eviction.hear(counted, &reply);
+                self.standing
+                    .has_sentinel_clients
+                    .fetch_or(reply.has_sentinel_clients, Ordering::Relaxed);
+                if reply.gateway != 0 {
+                    self.standing
+                        .gateway
+                        .store(reply.gateway, Ordering::Relaxed);
+                }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
             Err(error) => drop(self.rejected.try_send(error)),
@@ -227,10 +260,40 @@ impl Heartbeats {
             cluster: news.cluster_version,
             sealed: news.seal,
         });
+        if self.stores.shared.cluster_version() >= ClusterVersion::ZONES {
+            self.follow_election_timeout();
+            self.check_zone(stores);
+        }
         news.orders
             .into_iter()
             .for_each(|order| self.carry_out(order));
         news.gone.iter().for_each(|gone| self.remove_replica(gone));
+    }
+
+    fn follow_election_timeout(&self) {
+        let ms = self.state.lock().config().election_timeout_ms;
+        if self
+            .standing
+            .election_timeout_ms
+            .swap(ms, Ordering::Relaxed)
+            != ms
+        {
+            self.stores.mailbox.push(Event::ElectionTimeout(ms));
+        }
+    }
+
+    /// Registers again if the registry has another zone. A founder or an older placement driver has then written the record.
+    fn check_zone(&self, stores: &[StoreRecord]) {
+        let own = self.membership.record(self.stores.me.0);
+        if let Some(known) = stores
+            .iter()
+            .find(|it| it.store == own.store && it.zone != own.zone)
+        {
+            drop(
+                self.rejected
+                    .try_send(format!("it has the zone {:?} for this store", known.zone)),
+            );
+        }
     }
 
     /// New formats are used when the data directory says so, never before.
@@ -353,6 +416,7 @@ impl Heartbeats {
                 missed: self.missed(&d),
                 load_key,
                 divided_percent,
+                redis_bytes: None,
                 is_burden,
             }
         };
@@ -371,6 +435,8 @@ impl Heartbeats {
             stopping: self.standing.stopping.load(Ordering::Relaxed),
             pace: self.pace(),
             busy_percent,
+            evicted_keys: 0,
+            has_sentinel_clients: self.standing.has_sentinel_clients.load(Ordering::Relaxed),
         }
     }
 

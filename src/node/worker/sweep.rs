@@ -10,15 +10,12 @@
 //! absent, and never see garbage.
 
 use crate::clock;
-use crate::node::once::once;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model::eval::UNITS;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
-use rangekv_proto::{
-    Body, EvaluatorId, LaneTag, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
-};
+use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
 use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -81,15 +78,7 @@ pub async fn run(node: Arc<Running>) {
         if std::mem::replace(&mut closed, now_closed) != now_closed {
             swept.clear();
         }
-        let me = node.identity.store_id();
-        let routes = node.shared.routes();
-        let led: Vec<(RangeDescriptor, u64)> = routes
-            .into_iter()
-            .filter_map(|Route { range, leader }| {
-                let hint = leader.filter(|hint| hint.store == me)?;
-                (range.id != PLACEMENT_RANGE).then_some((range, hint.term))
-            })
-            .collect();
+        let led = node.led_data();
         let every_ms = pass_every_ms(node.shared.subscriptions());
         swept.retain(|id, _| led.iter().any(|(range, _)| range.id == *id));
         for (range, term) in led {
@@ -150,7 +139,8 @@ fn pause(page: &Page, took: Duration) -> Duration {
     }
 }
 
-async fn page(
+/// Sweeps one page from `start` on. `None` if the range was split, or is led by another.
+pub async fn page(
     node: &Arc<Running>,
     range: &RangeDescriptor,
     term: u64,
@@ -164,21 +154,7 @@ async fn page(
     if let Some(reply) = tokio::task::spawn_blocking(look).await.ok()? {
         return Page::parse(&reply);
     }
-    let request = Request {
-        range: id,
-        version,
-        term,
-        mark: Mark::NONE,
-        lane: LaneTag::NONE,
-        body: Body::Command {
-            evaluator: redis,
-            read_only: false,
-            command,
-        },
-    };
-    let (sink, response) = once();
-    node.mailbox.request(request, sink, 0);
-    Page::parse(&response.await.ok()?)
+    Page::parse(&node.write_redis(range, term, command).await?)
 }
 
 #[cfg(test)]

@@ -234,6 +234,8 @@ impl LookupCounters {
 /// Figures of one store.
 #[derive(Debug)]
 pub struct Metrics {
+    /// Which keys are used, and waited for.
+    pub activity: crate::activity::Activity,
     /// How long writes take, by stage.
     pub write: WriteStages,
     /// Durations of syncs of the raft log.
@@ -314,6 +316,7 @@ impl Default for Metrics {
     fn default() -> Self {
         let durations = || Histogram::new(DURATIONS_NS);
         Metrics {
+            activity: Default::default(),
             write: WriteStages {
                 queue: durations(),
                 evaluate: durations(),

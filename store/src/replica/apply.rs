@@ -49,7 +49,7 @@ impl Replica {
         if bugs::active(Bug::AppliedIndexApart) {
             let mut apart = WriteBatch::default();
             apart.put(record.0, record.1);
-            ctx.engine.write(&apart);
+            ctx.counted.write(&**ctx.engine, &apart);
         } else {
             round.batch.put(record.0, record.1);
         }
@@ -121,7 +121,7 @@ impl Replica {
                 let waited = ctx.now.mono_ns.saturating_sub(durable_ns);
                 ctx.metrics.write.commit.observe(waited);
             }
-            self.renew_lease(ctx, sent.sent_ns);
+            self.renew_lease(sent.sent_ns);
         }
         ctx.traces
             .committed(self.range, entry.index, ctx.now.mono_ns);

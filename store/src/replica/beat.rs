@@ -10,6 +10,7 @@
 //! raft's own clock goes on: check-quorum and the end of a transfer happen on its ticks.
 
 use super::Replica;
+use crate::config::Config;
 use raft::ProgressState;
 
 /// What a leader's followers have heard lately.
@@ -23,9 +24,9 @@ pub(super) struct Beat {
 
 impl Replica {
     /// Handles one tick of a leader.
-    pub(super) fn tick_leader(&mut self) {
+    pub(super) fn tick_leader(&mut self, config: &Config) {
         let raft = &self.raw.raft;
-        let (last, heartbeat_ticks) = (raft.raft_log.last_index(), raft.heartbeat_timeout());
+        let (last, heartbeat_ticks) = (raft.raft_log.last_index(), config.heartbeat_every());
         let before = self.lead.as_ref().map_or(0, |lead| lead.beat.last_index);
         let reached = last > before && before > 0 && self.all_have(before);
         if let Some(lead) = self.lead.as_mut() {
@@ -40,9 +41,10 @@ impl Replica {
             }
         }
         let raft = &mut self.raw.raft;
-        if raft.election_elapsed + 1 < raft.election_timeout() {
+        if raft.election_elapsed + 1 < config.answer_ticks() {
             raft.election_elapsed += 1;
         } else {
+            raft.election_elapsed = raft.election_timeout();
             self.raw.tick();
         }
     }

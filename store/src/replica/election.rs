@@ -14,9 +14,11 @@
 //! - **A process has just started**, and knows no leader: it waits a whole drawn timeout, as the leader may be alive.
 //!
 //! This module does not decide how long the leader must be silent first. That is the least election timeout, by raft's
-//! own clock or by the store's silence ([`super::quiesce`]).
+//! own clock or by the store's silence ([`super::quiesce`]). If the connection to the leader's store has ended, it is only the promise.
 
 use super::Replica;
+use crate::activity::Change;
+use crate::config::Config;
 use crate::event::Now;
 use raft::StateRole;
 use rangekv_proto::{ReplicaId, ReplicaRole};
@@ -50,6 +52,15 @@ pub(super) struct Campaign {
 }
 
 impl Campaign {
+    /// What it is that this replica has become the leader. In a transfer, and in a new range, it does not wait for its turn.
+    pub(super) fn change(&self) -> Change {
+        if self.turn.failed > 0 {
+            Change::Election
+        } else {
+            Change::Transfer
+        }
+    }
+
     /// That of a process that has just started, and campaigns after `ticks` without a leader.
     pub(super) fn after(ticks: usize) -> Campaign {
         Campaign {
@@ -70,34 +81,59 @@ impl Turn {
 }
 
 /// Ticks until the next attempt after `failed` attempts, for a least timeout of `least` ticks and a
-/// drawn timeout of `drawn` in `[least, 2 × least)`.
-fn retry_ticks(failed: u32, least: usize, drawn: usize) -> usize {
+/// drawn timeout of `drawn` in `[least, 2 × least)`. It grows to at least `longest`, so that replicas which are too far apart for
+/// a short timeout still elect the leader that can change the setting.
+fn retry_ticks(failed: u32, (least, longest): (usize, usize), drawn: usize) -> usize {
     let extra = drawn.saturating_sub(least);
     let ticks = (least / 4).max(1) + extra / 2;
-    (ticks << failed.min(8)).min(drawn)
+    (ticks << failed.min(8)).min(drawn * longest / least)
 }
 
 impl Replica {
-    /// Whether this replica has heard a leader within the least election timeout.
-    pub(super) fn hears_leader(&self) -> bool {
+    /// Handles a tick of a replica that does not lead.
+    pub(super) fn tick_follower(
+        &mut self,
+        now: Now,
+        config: &Config,
+        timeout: usize,
+        draw: &mut dyn FnMut() -> usize,
+    ) {
         let raft = &self.raw.raft;
-        raft.state == StateRole::Follower
+        if raft.state == StateRole::Follower
             && raft.leader_id != 0
-            && raft.election_elapsed < raft.election_timeout()
+            && raft.election_elapsed < timeout
+        {
+            self.campaign.turn = Turn::default();
+            self.raw.tick();
+        } else {
+            self.wait_for_turn(now, config, draw);
+        }
+        // Now raft votes for others.
+        let raft = &mut self.raw.raft;
+        if raft.election_elapsed >= timeout {
+            raft.election_elapsed = raft.election_timeout();
+        }
     }
 
     /// Handles a tick without a leader: campaigns if it is this replica's turn.
-    pub(super) fn wait_for_turn(&mut self, now: Now, draw: &mut dyn FnMut() -> usize) {
+    fn wait_for_turn(&mut self, now: Now, config: &Config, draw: &mut dyn FnMut() -> usize) {
+        let mut retry_ticks = |failed| {
+            retry_ticks(
+                failed,
+                (config.timing.timeout, config.answer_ticks()),
+                draw(),
+            )
+        };
         let left = match self.campaign.turn.in_ticks {
             Some(ticks) => ticks,
             None if self.raw.raft.leader_id != 0 => TURN_TICKS * (1 + self.rank()),
-            None => self.retry_ticks(draw),
+            None => retry_ticks(self.campaign.turn.failed),
         };
         self.campaign.turn.in_ticks = Some(left.saturating_sub(1));
         if left > 1 || self.has_promised(now) {
             return;
         }
-        self.campaign.turn.in_ticks = Some(self.retry_ticks(draw));
+        self.campaign.turn.in_ticks = Some(retry_ticks(self.campaign.turn.failed));
         self.campaign.turn.failed += 1;
         self.campaign.is_first = false;
         self.refuse_unelected();
@@ -111,11 +147,6 @@ impl Replica {
             StateRole::Follower => raft.election_elapsed = raft.election_timeout(),
             _ => self.note_campaign(now),
         }
-    }
-
-    fn retry_ticks(&self, draw: &mut dyn FnMut() -> usize) -> usize {
-        let least = self.raw.raft.election_timeout();
-        retry_ticks(self.campaign.turn.failed, least, draw())
     }
 
     /// The number of voters whose turn comes before this replica's when the leader is lost.
@@ -139,11 +170,17 @@ mod tests {
 
     #[test]
     fn waiting_grows_from_failure_to_failure_up_to_whole_timeouts() {
-        let between = |failed| (retry_ticks(failed, 20, 20), retry_ticks(failed, 20, 39));
+        let between = |failed| {
+            (
+                retry_ticks(failed, (20, 20), 20),
+                retry_ticks(failed, (20, 20), 39),
+            )
+        };
         assert_eq!(between(0), (5, 14));
         assert_eq!(between(1), (10, 28));
         assert_eq!(between(2), (20, 39));
         assert_eq!(between(u32::MAX), (20, 39));
-        assert_eq!(retry_ticks(0, 1, 1), 1);
+        assert_eq!(retry_ticks(0, (1, 1), 1), 1);
+        assert_eq!(retry_ticks(8, (3, 20), 3), 20);
     }
 }

@@ -360,6 +360,9 @@ impl Replica {
             // A plain SET reads nothing.
             let key = first.into_key().or_else(|| writes.keys().next().cloned());
             key.into_iter().for_each(|key| self.cell.samples.add(key));
+            ctx.metrics
+                .activity
+                .sample(&**model, &command, reply.len(), !writes.is_empty());
         }
         // The removal of an expired record is a write like all others (only-the-holder-writes).
         let removes_only = read_only && !writes.is_empty();

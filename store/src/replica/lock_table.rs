@@ -142,6 +142,8 @@ struct Waiting<W> {
     is_slow: bool,
     touched: Touched,
     since_ns: u64,
+    /// The unit that was last in its way; empty = none.
+    behind: Bytes,
 }
 
 /// A span that a transaction has scanned.
@@ -328,6 +330,7 @@ impl<W> LockTable<W> {
             is_slow,
             touched: Touched::default(),
             since_ns: now_ns,
+            behind: Bytes::new(),
         });
         waiting.request = Some(request);
         waiting.is_slow |= is_slow;
@@ -346,7 +349,10 @@ impl<W> LockTable<W> {
         match self.find_obstacle(waiting.who, &waiting.touched, place) {
             None => drop(self.ready.insert(place)),
             // Found again when the unit changes.
-            Some(Obstacle::At(_)) => {}
+            Some(Obstacle::At(unit)) => {
+                let unit = unit.clone();
+                self.waiting.get_mut(&place).expect("just seen").behind = unit;
+            }
             Some(Obstacle::Closed(_)) => drop(self.shut_out.insert(place)),
             Some(Obstacle::Within(unit)) => {
                 let unit = unit.clone();
@@ -409,12 +415,15 @@ impl<W> LockTable<W> {
     }
 
     /// The request at `place` has had its turn. Unless it waits again, it gives up its place. Then the result says when
-    /// it began to wait, monotonic ns.
-    pub fn end_turn(&mut self, place: u64) -> Option<u64> {
-        let over = self.waiting.get(&place).filter(|w| w.request.is_none());
-        let since_ns = over?.since_ns;
+    /// it began to wait, monotonic ns, and for which unit.
+    pub fn end_turn(&mut self, place: u64) -> Option<(u64, Bytes)> {
+        let over = self
+            .waiting
+            .get_mut(&place)
+            .filter(|w| w.request.is_none())?;
+        let wait = (over.since_ns, std::mem::take(&mut over.behind));
         self.leave(place);
-        Some(since_ns)
+        Some(wait)
     }
 
     /// Removes a request from all queues.

@@ -24,6 +24,7 @@ mod lock_table;
 mod outcomes;
 mod parked;
 mod progress;
+mod promise;
 pub mod quiesce;
 pub mod reads;
 pub mod ready;
@@ -34,6 +35,7 @@ mod unwritten;
 
 use crate::admin::merge::{Drive, Merges};
 use crate::config::Config;
+use crate::counted::CountedSpans;
 use crate::engine::StateEngine;
 use crate::event::{Now, Offloaded};
 use crate::meta::Applied;
@@ -47,11 +49,12 @@ use crate::trace::Traces;
 use crate::watch::Memory;
 use crate::worker::Evaluators;
 use bytes::Bytes;
-use election::{Campaign, Turn};
+use election::Campaign;
 use large::Collected;
 use lock_table::LockTable;
 use outcomes::{Outcomes, Refused};
 use parked::Parked;
+use promise::Promises;
 use quiesce::Sleep;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{RawNode, StateRole};
@@ -214,6 +217,8 @@ pub struct Ctx<'a> {
     pub answers: &'a mut Completions,
     /// Marks of units, for readers on other threads.
     pub marks: &'a Arc<Marks>,
+    /// All writes of ranges' records pass it.
+    pub counted: &'a CountedSpans,
     /// Work for other threads.
     pub offloaded: &'a mut Vec<Offloaded>,
     /// Traced requests.
@@ -286,18 +291,15 @@ pub struct Replica {
     /// Role, term and leader, as last seen by [`after_step`](Self::after_step).
     known: (StateRole, u64, u64),
     contact: Contact,
+    promises: Promises,
     campaign: Campaign,
     sleep: Sleep,
 }
 
-/// What a replica has heard from its leader and the other members, and what it has promised.
+/// What a replica has heard from its leader and the other members.
 struct Contact {
     /// When a leader last sent a message, monotonic ns.
     last_ns: u64,
-    /// Until then this replica votes for no other leader, monotonic ns.
-    promised_until_ns: u64,
-    /// How long a promise lasts.
-    promise_ns: u64,
     /// While uninitialised: the newest `conf_version` at which a member sent this replica a message.
     member_at: u64,
 }
@@ -351,10 +353,9 @@ impl Replica {
             known,
             contact: Contact {
                 last_ns: now.mono_ns,
-                promised_until_ns: 0,
-                promise_ns: config.promise_ns(),
                 member_at: 0,
             },
+            promises: Promises::new(config),
             campaign: Campaign::after(election_ticks),
             sleep: Sleep::default(),
         };
@@ -593,6 +594,7 @@ impl Replica {
     /// Hands a message to raft. Messages that raft refuses (a response from an unknown peer) are dropped.
     pub fn step(&mut self, now: Now, message: Message) {
         let (kind, from, term) = (message.get_msg_type(), message.from, message.term);
+        let promise = message.priority;
         if kind == MessageType::MsgRequestVote && message.context[..] == *CAMPAIGN_TRANSFER {
             self.campaign.successor = Some((term, ReplicaId(from)));
         }
@@ -614,23 +616,21 @@ impl Replica {
         ) {
             self.contact.last_ns = now.mono_ns;
             if (self.raw.raft.term, self.raw.raft.leader_id) == (term, from) {
-                self.contact.promised_until_ns = now.mono_ns + self.contact.promise_ns;
+                self.promises.give(now, promise);
             }
         }
         self.after_step(now);
     }
 
-    /// Whether this replica has promised a leader not to vote for another one yet. It promises that
-    /// by acknowledging a message that may renew the leader's lease. raft keeps the promise only
-    /// while it remembers the leader, and forgets it at any message with a higher term, even a late
-    /// refusal of a pre-vote.
-    pub fn has_promised(&self, now: Now) -> bool {
-        now.mono_ns < self.contact.promised_until_ns
-    }
-
-    /// One raft tick. `draw` gives a random election timeout for a replica that has lost its leader
+    /// One raft tick. The leader is taken for lost after `timeout` ticks. `draw` gives a random election timeout for a replica that has lost its leader
     /// (see `election`). A replica does not campaign during its promise to a leader.
-    pub fn tick(&mut self, now: Now, draw: &mut dyn FnMut() -> usize) {
+    pub fn tick(
+        &mut self,
+        now: Now,
+        config: &Config,
+        timeout: usize,
+        draw: &mut dyn FnMut() -> usize,
+    ) {
         assert!(
             !self.sleep.quiesced,
             "range {}: quiesced, and ticked",
@@ -639,12 +639,9 @@ impl Replica {
         self.sleep.awake_ticks += 1;
         self.continue_handover(now);
         if self.is_leader() {
-            self.tick_leader();
-        } else if self.hears_leader() {
-            self.campaign.turn = Turn::default();
-            self.raw.tick();
+            self.tick_leader(config);
         } else {
-            self.wait_for_turn(now, draw);
+            self.tick_follower(now, config, timeout, draw);
         }
         self.after_step(now);
     }
@@ -705,6 +702,9 @@ impl Replica {
                     node = self.store.0,
                     "becoming leader"
                 );
+                self.metrics
+                    .activity
+                    .note(self.range, self.campaign.change());
                 assert!(
                     // overlay-complete (E2)
                     self.overlay.is_empty() && self.pending.is_empty(),

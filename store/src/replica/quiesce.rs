@@ -231,13 +231,14 @@ impl Replica {
 
     /// A planted bug: acknowledgements between stores, which a leader does not see, count as
     /// promises of its group's replicas.
-    pub fn pretend_lease(&mut self, now: Now, config: &Config) {
+    pub fn pretend_lease(&mut self, now: Now) {
         let ready = self
             .lead
             .as_ref()
             .is_some_and(|l| l.ready && !l.lease_forbidden);
         if bugs::active(Bug::LeaseWhileQuiesced) && self.sleep.quiesced && ready {
-            self.cell.extend_lease(now.mono_ns + config.lease_ns());
+            self.cell
+                .extend_lease(now.mono_ns + self.promises.lease_ns(now.mono_ns));
         }
     }
 

@@ -2,8 +2,7 @@
 //!
 //! A lease starts at the moment *before* messages were handed out that a quorum has since
 //! acknowledged: an entry that committed, or the heartbeats of a ReadIndex round. Each follower in
-//! that quorum votes for nobody else until an election timeout after it received them.
-//! [`Config::lease_ns`](crate::config::Config::lease_ns) gives the lease's length.
+//! that quorum votes for nobody else for the time that it has [promised](super::promise).
 //!
 //! A read without a lease is evaluated when it arrives, and answered when a round shows that this replica
 //! led then. If it were evaluated later, it would see writes that its own connection sent after it.
@@ -18,7 +17,7 @@ impl Replica {
     /// Starts a ReadIndex round if reads wait for one, or if the lease needs renewal.
     pub fn start_read_round(&mut self, ctx: &mut Ctx<'_>) {
         let now = ctx.now.mono_ns;
-        let lease_ns = ctx.config.lease_ns();
+        let lease_ns = self.promises.lease_ns(now);
         let frozen = self.is_frozen();
         let Some(lead) = self.lead.as_mut() else {
             return;
@@ -74,7 +73,7 @@ impl Replica {
     }
 
     /// Notes the rounds that a quorum has confirmed.
-    pub(super) fn confirm_rounds(&mut self, ctx: &Ctx<'_>, states: Vec<ReadState>) {
+    pub(super) fn confirm_rounds(&mut self, states: Vec<ReadState>) {
         let Some(lead) = self.lead.as_mut() else {
             return;
         };
@@ -91,7 +90,7 @@ impl Replica {
             }
         }
         if let Some(sent_ns) = renewed {
-            self.renew_lease(ctx, sent_ns);
+            self.renew_lease(sent_ns);
         }
     }
 
@@ -121,7 +120,7 @@ impl Replica {
     }
 
     /// Renews the lease, counted from `sent_ns`.
-    pub(super) fn renew_lease(&mut self, ctx: &Ctx<'_>, sent_ns: u64) {
+    pub(super) fn renew_lease(&mut self, sent_ns: u64) {
         let Some(lead) = self.lead.as_mut() else {
             return;
         };
@@ -133,7 +132,8 @@ impl Replica {
         if !lead.ready {
             lead.lease_from_ns = lead.lease_from_ns.max(sent_ns);
         } else if !lead.lease_forbidden && !self.is_frozen() {
-            self.cell.extend_lease(sent_ns + ctx.config.lease_ns());
+            self.cell
+                .extend_lease(sent_ns + self.promises.lease_ns(sent_ns));
         }
     }
 

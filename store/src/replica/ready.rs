@@ -163,7 +163,7 @@ impl Replica {
             hold = true;
         }
         // 3.
-        self.confirm_rounds(ctx, ready.take_read_states());
+        self.confirm_rounds(ready.take_read_states());
         // 4.
         let committed = ready.take_committed_entries();
         if self.apply(ctx, committed, round) {
@@ -408,6 +408,7 @@ impl Replica {
                 continue;
             };
             let kind = m.get_msg_type();
+            self.promises.ask_in(&mut m);
             // Lowers a commit index that is not applied yet (applied-before-advertised, I1).
             // Committed entries may wait because `max_committed_size_per_ready` limits a Ready,
             // because another thread still syncs them, or for a merge.

@@ -784,9 +784,13 @@ impl Replica {
             } else {
                 self.admit(ctx, Waiter { place, ..request }, false);
             }
-            let since_ns = self.lead.as_mut().and_then(|l| l.table.end_turn(place));
-            if let Some(since_ns) = since_ns.filter(|_| is_participant) {
-                self.count_wait(ctx, ctx.now.mono_ns.saturating_sub(since_ns));
+            if let Some((since_ns, unit)) = self.lead.as_mut().and_then(|l| l.table.end_turn(place))
+            {
+                let waited_ns = ctx.now.mono_ns.saturating_sub(since_ns);
+                ctx.metrics.activity.waited(&unit, waited_ns);
+                if is_participant {
+                    self.count_wait(ctx, waited_ns);
+                }
             }
         }
         self.resume_lanes(ctx);

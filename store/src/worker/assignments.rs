@@ -433,6 +433,7 @@ impl Worker {
             let helper = self.assignments.helpers[number].clone();
             let mut worker = helper.worker.lock();
             worker.full_stores.clone_from(&self.full_stores);
+            worker.config.timing = self.config.timing;
             for (range, assignment) in assignments {
                 self.hand_over(range, &mut worker);
                 self.assignments.assigned.insert(range, assignment);

@@ -194,7 +194,7 @@ impl Worker {
         let initialised = descriptor.is_some();
         let storage = GroupStorage::new(log, applied, descriptor.clone(), self.engine.clone());
         let cell = self.shared.cell_or_insert(range);
-        let ticks = (self.draw)(range);
+        let ticks = self.config.scaled((self.draw)(range));
         let mut replica = Replica::new(
             range,
             id,
@@ -564,6 +564,9 @@ impl Worker {
             .any(|r| r.descriptor.as_ref().is_some_and(|d| d.replicas.len() > 1));
         if promised && !bugs::active(Bug::NoVoteBan) {
             self.vote_ban_until_ns = now.mono_ns + self.config.election_ns();
+            self.replicas
+                .values_mut()
+                .for_each(|r| r.assume_promise(now));
         }
     }
 

@@ -43,6 +43,7 @@ use crate::replica::ready::Round;
 use crate::replica::txn::Orphan;
 use crate::replica::{Completions, Ctx, Replica, Waiter, NEW};
 use crate::shared::StoreShared;
+use crate::timing;
 use crate::trace::Traces;
 use crate::wire::Envelope;
 use parking_lot::Mutex;
@@ -128,6 +129,7 @@ const AT_WORK_TICKS: u64 = 10;
 /// See the module's documentation.
 pub struct Worker {
     config: Config,
+    timeouts: timing::Changes,
     draw: DrawElectionTicks,
     engine: Arc<dyn StateEngine>,
     log: Arc<SharedLog>,
@@ -246,6 +248,7 @@ macro_rules! ctx {
             counter: &mut $self.counter,
             answers: &mut $self.answers,
             marks: &$self.shared.marks,
+            counted: &$self.shared.counted,
             offloaded: &mut $self.offloaded,
             traces: &mut $self.traces,
             notices: $self.shared.notices.get(),
@@ -320,6 +323,11 @@ impl Worker {
                 }
             }
             Event::Unreachable(store) => self.unreachable(store),
+            Event::Disconnected(store) => self.suspect(now, store),
+            Event::ElectionTimeout(ms) => self.timeouts.hear(
+                ms.div_ceil(self.config.tick_ms).max(3) as usize,
+                now.mono_ns,
+            ),
             Event::Initialise(descriptors) => self.initialise(now, descriptors),
             Event::DiskFull(true) => drop(self.full_stores.insert(self.config.store)),
             Event::DiskFull(false) => drop(self.full_stores.remove(&self.config.store)),
@@ -667,6 +675,7 @@ impl Worker {
         self.next_tick_ns = now.mono_ns + self.config.tick_ms * 1_000_000;
         self.ticks += 1;
         self.traces.tick(now.mono_ns);
+        self.follow_setting(now);
         self.tick_neighbours(now);
         self.quiesce_idle(now);
         let mut ctx = ctx!(self, now);
@@ -674,7 +683,11 @@ impl Worker {
             let Some(r) = self.replicas.get_mut(range).filter(|r| !r.is_installing()) else {
                 continue;
             };
-            r.tick(now, &mut || (self.draw)(*range));
+            let config = &self.config;
+            let timeout = quiesce::timeout(&self.neighbours, config, r.leader_store());
+            r.tick(now, config, timeout, &mut || {
+                config.scaled((self.draw)(*range))
+            });
             if r.has_transactions() {
                 let door = |attempt, since_ns| {
                     quiesce::door(&self.neighbours, &self.config, attempt, since_ns)
@@ -704,6 +717,16 @@ impl Worker {
             self.ask_whether_members(now);
         }
         true
+    }
+
+    /// Takes the next step towards the cluster's election timeout.
+    fn follow_setting(&mut self, now: Now) {
+        let timing = self.timeouts.next(self.config.timing, now.mono_ns);
+        if std::mem::replace(&mut self.config.timing, timing) != timing {
+            self.replicas
+                .values_mut()
+                .for_each(|it| it.ask_for_promise(now, &self.config));
+        }
     }
 
     /// The store whose replicas the worker owns.
@@ -824,7 +847,7 @@ fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -
     let wrote = !round.batch.is_empty();
     if wrote {
         let alone = applying.lock();
-        let write = || ctx.engine.write(&round.batch);
+        let write = || ctx.counted.write(&**ctx.engine, &round.batch);
         ctx.marks.during(&mut round.marks, write);
         drop(alone);
         round.batch = WriteBatch::default();

@@ -6,8 +6,11 @@
 //! After an election timeout's worth of ticks a store counts as silent. Ticks never come in bursts,
 //! so a process that was stopped does not take all other stores for dead when it continues.
 //!
-//! Followers that then wake with expired election clocks break no promise. A promise lasts one tick
-//! less than an election timeout after a *heard* message, and the silence began no sooner than that
+//! If the connection to a store ends, its process is probably dead. For the next election timeout, that store and its leaders may then
+//! be silent only for as long as a promise lasts. A wrong guess costs a pre-vote.
+//!
+//! Followers that then wake with expired election clocks break no promise. A promise lasts at least one tick
+//! less than that after a *heard* message, and the silence began no sooner than that
 //! message. (`Replica::tick` asserts this as well, by time.)
 //!
 //! [`crate::replica::quiesce`] says what a replica does.
@@ -21,6 +24,7 @@ use crate::metrics::Wake;
 use crate::replica::quiesce::QuietAt;
 use crate::replica::txn::Door;
 use crate::replica::Replica;
+use crate::shared::Presence;
 use crate::wire::{Envelope, Payload};
 use raft::eraftpb::{Message, MessageType};
 use rangekv_proto::{RangeId, StoreId};
@@ -35,6 +39,10 @@ pub(super) const ASK_EVERY_LOOKS: u64 = 15;
 pub(super) struct Neighbour {
     /// Ticks since the store was last heard.
     silent_ticks: usize,
+    /// For so many more ticks its process is suspected to be dead.
+    suspected_ticks: usize,
+    /// When its connection last ended, monotonic ns; `None` = never.
+    disconnected_ns: Option<u64>,
     /// When the store was last heard, monotonic ns.
     heard_ns: u64,
     /// The store was heard within an election timeout.
@@ -52,6 +60,21 @@ pub(super) type Neighbours = BTreeMap<StoreId, Neighbour>;
 /// Whether the store was heard within an election timeout.
 pub(super) fn is_live(neighbours: &Neighbours, store: StoreId) -> bool {
     neighbours.get(&store).is_some_and(|n| n.live)
+}
+
+/// For how many ticks a store, or a leader on it, may be silent.
+pub(super) fn timeout(neighbours: &Neighbours, config: &Config, store: Option<StoreId>) -> usize {
+    let neighbour = store.and_then(|store| neighbours.get(&store));
+    neighbour.map_or(config.timing.timeout, |it| it.timeout(config))
+}
+
+impl Neighbour {
+    fn timeout(&self, config: &Config) -> usize {
+        match self.suspected_ticks {
+            0 => config.timing.timeout,
+            _ => config.promise_ticks() + 1,
+        }
+    }
 }
 
 /// Whether the store has announced that it is about to stop.
@@ -84,6 +107,11 @@ pub(super) fn door(
     let is_other = n.boot_id.is_some_and(|boot| boot != attempt.boot);
     if is_other && n.told_ns >= since_ns + OVERTAKEN_NS {
         Door::Gone
+    } else if !n.live
+        && n.disconnected_ns
+            .is_some_and(|at| at + OVERTAKEN_OFTEN_NS >= since_ns)
+    {
+        Door::Disconnected
     } else if !n.live || is_other && n.told_ns >= since_ns + OVERTAKEN_OFTEN_NS {
         Door::Silent
     } else {
@@ -98,7 +126,7 @@ impl Worker {
         neighbour.silent_ticks = 0;
         neighbour.heard_ns = now.mono_ns;
         if !std::mem::replace(&mut neighbour.live, true) {
-            self.publish_takers();
+            self.publish_presence();
             self.store_is_back(now, store);
         }
     }
@@ -126,7 +154,7 @@ impl Worker {
         let known = neighbour.boot_id.replace(boot_id);
         neighbour.told_ns = now.mono_ns;
         if std::mem::replace(&mut neighbour.leaving, leaving) != leaving {
-            self.publish_takers();
+            self.publish_presence();
         }
         self.clocks
             .hear(now, store, clock_ms, known != Some(boot_id));
@@ -141,19 +169,32 @@ impl Worker {
         }
     }
 
+    /// The connection to `store` has ended.
+    pub(super) fn suspect(&mut self, now: Now, store: StoreId) {
+        let neighbour = self.neighbours.entry(store).or_default();
+        neighbour.disconnected_ns = Some(now.mono_ns);
+        // A connection that ends after a silence was given up, and says nothing new.
+        if neighbour.silent_ticks <= 2 * self.config.keepalive_every() as usize {
+            neighbour.suspected_ticks = self.config.timing.timeout;
+        }
+    }
+
     /// Counts one tick for all stores, and sends keepalives when they are due.
     pub(super) fn tick_neighbours(&mut self, now: Now) {
-        let timeout = self.config.election_ticks;
         let mut silent = Vec::new();
         for (store, n) in &mut self.neighbours {
             n.silent_ticks += 1;
-            if n.live && n.silent_ticks >= timeout {
+            n.suspected_ticks = n.suspected_ticks.saturating_sub(1);
+            // A quiet store that lives must have had time for a keepalive.
+            let least =
+                (self.config.keepalive_every() as usize + 2).min(self.config.timing.timeout);
+            if n.live && n.silent_ticks >= n.timeout(&self.config).max(least) {
                 n.live = false;
                 silent.push(*store);
             }
         }
         if !silent.is_empty() {
-            self.publish_takers();
+            self.publish_presence();
         }
         for store in silent {
             tracing::info!(
@@ -163,7 +204,7 @@ impl Worker {
             );
             self.store_is_silent(now, store);
         }
-        let every = (self.config.keepalive_ms / self.config.tick_ms).max(1);
+        let every = self.config.keepalive_every();
         if self.ticks % every == 1 % every {
             self.send_keepalives(now);
             self.count_replicas();
@@ -230,11 +271,19 @@ impl Worker {
         self.wake_leaders(now);
     }
 
-    /// Publishes the stores that may be handed a leadership.
-    fn publish_takers(&self) {
-        let takers = self.neighbours.iter().filter(|(_, n)| n.live && !n.leaving);
+    /// Publishes how the other stores are.
+    fn publish_presence(&self) {
+        let sharing = self.sharing();
+        let presence = |(store, n): (&StoreId, &Neighbour)| match (n.live, n.leaving) {
+            (true, false) => Some((*store, Presence::Heard)),
+            (true, true) => Some((*store, Presence::Leaving)),
+            // The others have no reason to speak.
+            (false, _) => sharing
+                .contains(store)
+                .then_some((*store, Presence::Silent)),
+        };
         self.shared
-            .set_takers(takers.map(|(store, _)| *store).collect());
+            .set_presence(self.neighbours.iter().filter_map(presence).collect());
     }
 
     /// Wakes the followers of leaders on `store`, and the leaders that hear no quorum any more.
@@ -414,7 +463,7 @@ impl Worker {
         }
         if bugs::active(Bug::LeaseWhileQuiesced) {
             for r in self.replicas.values_mut() {
-                r.pretend_lease(now, &self.config);
+                r.pretend_lease(now);
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::log::{GroupLog, RaftLog, Recovered, SharedLog};
 use crate::meta::{self, Applied};
 use crate::payload;
 use crate::shared::StoreShared;
+use crate::timing::{Changes, Timing};
 use crate::trace::Traces;
 use bytes::Bytes;
 use raft::eraftpb::HardState;
@@ -70,7 +71,11 @@ impl Worker {
         evaluators: Evaluators,
     ) -> Worker {
         Worker {
-            config,
+            config: Config {
+                timing: Timing::steady(config.election_ticks),
+                ..config
+            },
+            timeouts: Changes::default(),
             draw,
             engine,
             log,

@@ -384,6 +384,8 @@ impl Cluster {
 
     fn config(&self, id: StoreId, boot: u64) -> Config {
         let mut config = Config::new(id, id.0 << 32 | boot);
+        // Scripts need time between two steps of one lease.
+        config.promise_divisor = 1;
         if self.small_log {
             config.log_keep_bytes = 64;
             config.log_max_bytes = 128;

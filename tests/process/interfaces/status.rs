@@ -2,12 +2,17 @@
 
 use crate::browser::Browser;
 use crate::cluster::{rangekv, until, Cluster, Node, TIME_BUDGET};
+use crate::operator::ask;
+use crate::resp::describe;
 use serde_json::{json, Value};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 /// Environment variable that names a directory for screenshots of the page.
 const PICTURES: &str = "RANGEKV_PICTURES";
+
+/// A key that would add an element to the page if it were taken for markup.
+const HOT_KEY: &str = "<img src=x id=injected>&amp;";
 
 /// A response over HTTP.
 pub struct Answer {
@@ -248,7 +253,11 @@ fn a_dead_node_stays_listed_and_the_page_says_so() {
     let profile = cluster.root().join("browser");
     let mut browser = Browser::start(&profile);
     match &mut browser {
-        Some(page) => look_at_the_page(page, &url),
+        Some(page) => {
+            look_at_the_page(page, &url);
+            look_at_the_keys(page, &cluster);
+            look_at_the_timeline(page, &cluster);
+        }
         None => rangekv_testing::record_skip("no Chromium: the page was not looked at"),
     }
 
@@ -312,6 +321,66 @@ fn look_at_the_page(page: &mut Browser, url: &str) {
     page.until("document.querySelector('#range').hidden");
     page.resize(1280, 900, false);
     assert_eq!(page.evaluate("faults"), json!([]));
+}
+
+/// Checks the lists of hot keys and of the largest keys.
+fn look_at_the_keys(page: &mut Browser, cluster: &Cluster) {
+    let mut redis = cluster.nodes[0].door();
+    until("the large key is written", || {
+        match describe(&redis.call(&[b"SET", b"large", &[b'x'; 4096]])).as_str() {
+            "+OK" => Ok(()),
+            other => Err(other.to_owned()),
+        }
+    });
+    // Few requests are sampled, and samples are forgotten, so the load goes on until the key shows.
+    let hottest = refreshed("document.querySelector('#hottest code')?.textContent");
+    until("the hot key is listed first", || {
+        for _ in 0..128 {
+            redis.call(&[b"GET", HOT_KEY.as_bytes()]).ok();
+        }
+        let first = page.evaluate(&hottest);
+        (first == HOT_KEY).then_some(()).ok_or(first.to_string())
+    });
+    page.until("document.querySelector('#injected') === null");
+
+    page.until("document.querySelector('#largest li') === null");
+    page.evaluate("document.querySelector('#find-largest').click()");
+    page.until("document.querySelector('#largest code')?.textContent === 'large'");
+    page.until("document.querySelector('#largest .figure').textContent.endsWith(' KiB')");
+    page.until("!document.querySelector('#find-largest').disabled");
+}
+
+/// Checks that the timeline shows the load of [`look_at_the_keys`], and a split.
+fn look_at_the_timeline(page: &mut Browser, cluster: &Cluster) {
+    until("the split", || {
+        ask(cluster, &["range", "split", "--key", HOT_KEY])
+    });
+    for selector in [
+        "#heat [data-redis] path[d^=M]",
+        "#charts [data-key=requests]:not([data-empty]) path[d^=M]",
+        "#charts .p50[d^=M]",
+        "#charts .p99[d^=M]",
+        "#charts [data-key=errors] path[d^=M]",
+        "#events [data-key=split] i",
+    ] {
+        page.until(&refreshed(&format!(
+            "document.querySelector('{selector}') !== null"
+        )));
+    }
+    page.evaluate(
+        "document.querySelector('#events [data-key=split] i') \
+         .dispatchEvent(new PointerEvent('pointermove', { bubbles: true }))",
+    );
+    page.until("document.querySelector('#tooltip').innerText.includes('Splits: range')");
+    page.resize(390, 844, true);
+    page.until("document.documentElement.scrollWidth <= 390");
+    page.resize(1280, 900, false);
+    assert_eq!(page.evaluate("faults"), json!([]));
+}
+
+/// An expression that also makes the page poll at once, as it does when its tab becomes visible.
+fn refreshed(expression: &str) -> String {
+    format!("document.dispatchEvent(new Event('visibilitychange')), {expression}")
 }
 
 /// Writes a screenshot of the page if [`PICTURES`] is set.

@@ -19,6 +19,7 @@ use crate::history::History;
 use crate::node::{Node, Tuning};
 use crate::placement::NO_CONNECTION;
 use crate::snapshots::Transfers;
+use crate::timing::{Timeouts, TimingEvent};
 use crate::workloads::cross_range::CrossRange;
 use crate::workloads::groups::Groups;
 use crate::workloads::queues::Queues;
@@ -34,7 +35,9 @@ use rand::Rng;
 use rangekv_pd::bootstrap::{Bootstrap, Member, FIRST_ALLOCATED_ID};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_proto::{Request, Response, Route, StoreId};
+use rangekv_router::retry::Policy;
 use rangekv_router_redis::session::Config as DoorConfig;
+use rangekv_store::config::Config as StoreConfig;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,6 +144,8 @@ pub(crate) enum Event {
     Snapshot { id: u64 },
     /// Something happens for the backup.
     Backup(BackupEvent),
+    /// A link ends, or the election timeout changes.
+    Timing(TimingEvent),
     /// A fault begins or ends.
     Trouble(crate::nemesis::Trouble),
     /// The regular repair after the faults have ended.
@@ -182,6 +187,10 @@ pub struct Counts {
     pub partitions: u64,
     /// Processes that stood still for a while.
     pub pauses: u64,
+    /// How often a store was told that a link had ended.
+    pub disconnects: u64,
+    /// How often a store was told the election timeout.
+    pub timeouts_heard: u64,
     /// Splits that were acknowledged.
     pub splits: u64,
     /// Merges that were acknowledged.
@@ -294,6 +303,7 @@ pub struct Cluster {
     /// Clients start no more operations.
     pub(crate) clients_stopped: bool,
     pub(crate) tuning: Tuning,
+    pub(crate) timeouts: Timeouts,
     /// If waits are measured: when each command through a front door was answered, and how long that took. No
     /// command may fail then.
     pub(crate) waits: Option<Vec<(Time, Time)>>,
@@ -310,6 +320,46 @@ pub struct Cluster {
     pub(crate) heartbeats_due: Vec<(usize, u64, Bytes)>,
     /// The same of transactions for homes.
     pub(crate) forwarded_due: Vec<(usize, u64, Bytes)>,
+}
+
+/// The product's defaults for stores and retries, with the times of this run.
+fn timing_of(faults: &Faults) -> (StoreConfig, Policy) {
+    let (mut store, mut policy) = (StoreConfig::new(StoreId(1), 0), Policy::default());
+    if faults.real_timing.is_none() {
+        // The documented seeds were found with these values.
+        (store.tick_ms, store.election_ticks, store.promise_divisor) = (100, 10, 1);
+        policy.backoff_max_ms = 250;
+    }
+    (store, policy)
+}
+
+fn draw_tuning(
+    seed: u64,
+    store: &StoreConfig,
+    faults: &Faults,
+    workload: &Workload,
+    rng: &mut SmallRng,
+) -> Tuning {
+    let small = faults.small_logs;
+    Tuning {
+        tick_ms: store.tick_ms,
+        election_ticks: store.election_ticks,
+        promise_divisor: store.promise_divisor,
+        idle_ms: faults.idle / MS,
+        log_keep_bytes: if small { 1 << 10 } else { 64 << 10 },
+        log_max_bytes: if small { 4 << 10 } else { 1 << 20 },
+        syncs_later: [0.0, 0.7, 1.0][rng.random_range(0..3)],
+        chunk_records_max: [1_000, 2, 1][rng.random_range(0..3)],
+        evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
+        segment_bytes: if small { 8 << 10 } else { 256 << 10 },
+        collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
+        // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
+        reserved_ms: match workload.cross_range {
+            Some(_) if seed.is_multiple_of(5) => 0,
+            _ => 6_000,
+        },
+        helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
+    }
 }
 
 /// The front door's settings. In one seed of three, even the shortest values are treated as large.
@@ -349,27 +399,10 @@ impl Cluster {
         trace: bool,
     ) -> Result<Cluster, String> {
         let mut rng = stream(seed, "cluster");
-        let small = faults.small_logs;
-        let tuning = Tuning {
-            tick_ms: 100,
-            election_ticks: 10,
-            idle_ms: faults.idle / MS,
-            log_keep_bytes: if small { 1 << 10 } else { 64 << 10 },
-            log_max_bytes: if small { 4 << 10 } else { 1 << 20 },
-            syncs_later: [0.0, 0.7, 1.0][rng.random_range(0..3)],
-            chunk_records_max: [1_000, 2, 1][rng.random_range(0..3)],
-            evaluation_steps_max: [4_000, 12, 3, 1][rng.random_range(0..4)],
-            segment_bytes: if small { 8 << 10 } else { 256 << 10 },
-            collected_bytes_max: [1 << 20, 16 << 10, 0][(seed % 3) as usize],
-            // Leaders forget steps only when doors stand still for seconds. Some runs make that frequent.
-            reserved_ms: match workload.cross_range {
-                Some(_) if seed.is_multiple_of(5) => 0,
-                _ => 6_000,
-            },
-            helpers: [1, 0, 3, 0][(seed / 7 % 4) as usize],
-        };
+        let (store, policy) = timing_of(&faults);
+        let tuning = draw_tuning(seed, &store, &faults, &workload, &mut rng);
         let clients = (0..workload.clients)
-            .map(|n| Client::new(n as u32, stream_of(seed, "client", n as u64)))
+            .map(|n| Client::new(n as u32, policy, stream_of(seed, "client", n as u64)))
             .collect();
         let connections = (0..workload.connections)
             .map(|n| {
@@ -384,6 +417,7 @@ impl Cluster {
         let door_config = DoorConfig {
             deadline_ms: rng.random_range(700..4_000),
             orders_pipelines: !seed.is_multiple_of(5),
+            policy,
             ..draw_door(seed)
         };
         let mut cluster = Cluster {
@@ -415,6 +449,7 @@ impl Cluster {
             lull_until: 0,
             clients_stopped: false,
             tuning,
+            timeouts: Timeouts::new(seed),
             waits: None,
             keeps_pace: false,
             counts: Counts::default(),
@@ -440,6 +475,7 @@ impl Cluster {
             cluster.begin_placement();
         }
         cluster.begin_trouble();
+        cluster.begin_timing();
         for client in 0..cluster.clients.len() {
             let pause = rng.random_range(0..500 * MS);
             cluster.wake(client, pause);
@@ -496,14 +532,15 @@ impl Cluster {
                 grpc_address: format!("n{n}:1"),
             })
             .collect();
-        let factor = if self.nodes.len() == 5 && rng.random_bool(0.4) {
+        let has_zones = !self.faults.zones.is_empty();
+        let factor = if self.nodes.len() == 5 && !has_zones && rng.random_bool(0.4) {
             5
         } else {
             3
         };
         let plan = Bootstrap::plan(
             &members,
-            rng.random_range(1..6),
+            if has_zones { 5 } else { rng.random_range(1..6) },
             ReplicationFactor::Fixed(factor),
         )
         .map_err(|e| e.to_string())?;
@@ -619,6 +656,7 @@ impl Cluster {
                 self.nodes[node].flushing = false;
             }
             Event::Snapshot { id } => self.snapshot(id)?,
+            Event::Timing(event) => self.timing_event(event),
             Event::Trouble(trouble) => self.trouble(trouble)?,
             Event::Backup(event) => self.backup_event(event),
             Event::Ending => self.repair(),

@@ -78,6 +78,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             self.nodes[node].sync_mean = self.faults.sync_mean;
             self.disk_free(node);
+            self.announce_timeout(node);
             // A paused process continues at its planned time, because its events were postponed until then.
             if self.nodes[node].process.is_none() && !self.nodes[node].wiped {
                 self.start_node(node)?;

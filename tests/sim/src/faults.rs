@@ -3,6 +3,7 @@
 //!
 //! All values are drawn even if their class is off, so switching a class off changes nothing else.
 
+use crate::timing::RealTiming;
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
@@ -210,6 +211,10 @@ pub struct Faults {
     pub lull_max: Time,
     /// Time without requests after which a group may quiesce.
     pub idle: Time,
+    /// `None` = the stores have the simulation's own timing.
+    pub real_timing: Option<RealTiming>,
+    /// The zone of each store; empty = no zones.
+    pub zones: &'static [&'static str],
 }
 
 impl Faults {
@@ -220,8 +225,16 @@ impl Faults {
 
     /// The faults of `seed`, without the classes in `without`.
     pub fn draw(seed: u64, without: &[Class]) -> Faults {
+        Faults::draw_with(seed, &[], without)
+    }
+
+    /// Like [`draw`](Self::draw), but the classes in `with` are on unless they are in `without`.
+    pub fn draw_with(seed: u64, with: &[Class], without: &[Class]) -> Faults {
         let mut rng = stream(seed, "faults");
         let mut classes = Faults::draw_classes(seed, &mut rng);
+        classes.extend(with);
+        classes.sort_unstable();
+        classes.dedup();
         classes.retain(|class| !without.contains(class));
         let on = |class| classes.contains(&class);
         let every = |on: bool, time: Time| if on { time } else { 0 };
@@ -305,6 +318,8 @@ impl Faults {
                 on(Class::Drain) && on(Class::Placement),
                 time(2 * SEC, 8 * SEC),
             ),
+            real_timing: None,
+            zones: &[],
             classes,
         }
     }

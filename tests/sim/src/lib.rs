@@ -6,7 +6,8 @@
 //!
 //! In reading order:
 //! - [`cluster`] is the event loop; [`stores`] and [`requests`] handle most of its events. [`node`] is one machine.
-//! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults.
+//! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults. [`timing`] adds those of the
+//!   product's real timing.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tables` is a DynamoDB table with indexes, and `backups` a continuous backup.
@@ -15,7 +16,7 @@
 //!   [`checker`] show whether clients got correct replies.
 //! - [`failover`](measures::failover) measures how soon a lost leader is replaced, [`reshape`](measures::reshape) how long clients wait while ranges change,
 //!   and [`limp`](measures::limp) how soon a slow store leads no data. [`narrow`](measures::narrow) gives snapshots little bandwidth. [`gather`](measures::gather) shows that
-//!   the placement comes to rest, with transactions across ranges and without.
+//!   the placement comes to rest, with transactions across ranges and without. [`zones`](measures::zones) loses whole zones.
 //! - [`run`] runs seeds, and reduces failing ones.
 //!
 //! Threads, sockets and RocksDB are left out. Tests with real processes cover them.
@@ -42,6 +43,7 @@ pub mod run;
 pub mod snapshots;
 pub mod stores;
 mod tables;
+pub mod timing;
 pub mod versions;
 pub mod workloads;
 pub mod world;

@@ -62,6 +62,9 @@ struct Args {
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
+    /// Use the product's ticks, promises and retries; end links, and change the election timeout again and again.
+    #[arg(long)]
+    real_timing: bool,
     /// Switch off a class of faults; may be repeated.
     #[arg(long)]
     without: Vec<Class>,
@@ -91,6 +94,7 @@ impl Args {
             queues: self.queues,
             tables: self.tables,
             backup: self.backup,
+            real_timing: self.real_timing,
             without: self.without.clone(),
             duration: self.millis.map(|ms| ms * 1_000_000),
             trace: self.trace,

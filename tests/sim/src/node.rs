@@ -48,6 +48,8 @@ pub struct Tuning {
     pub tick_ms: u64,
     /// Minimum election timeout, in ticks.
     pub election_ticks: usize,
+    /// A promise lasts for one part in so many of the election timeout.
+    pub promise_divisor: usize,
     /// Time without requests after which a group may quiesce, in ms.
     pub idle_ms: u64,
     /// Log kept per range, bytes.
@@ -211,6 +213,7 @@ impl Node {
         Config {
             tick_ms: self.tuning.tick_ms,
             election_ticks: self.tuning.election_ticks,
+            promise_divisor: self.tuning.promise_divisor,
             idle_ms: self.tuning.idle_ms,
             overlay_bytes_max: 64 << 10,
             waiting_max: 64,

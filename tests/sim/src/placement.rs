@@ -186,7 +186,7 @@ impl Cluster {
     }
 
     /// Sends a command to range 1 from some running store. It may be lost.
-    fn administrate(&mut self, kind: Kind) {
+    pub(crate) fn administrate(&mut self, kind: Kind) {
         let up = (0..self.nodes.len()).find(|n| self.nodes[*n].process.is_some());
         if let Some(node) = up {
             self.placement_call(node, Purpose::Command, placement_request(kind), 60 * SEC);
@@ -217,6 +217,7 @@ impl Cluster {
                     name: format!("n{node}"),
                     incarnation: incarnation(store),
                     grpc_address: format!("n{node}:1"),
+                    zone: self.zone_of(store).into(),
                     ..StoreRecord::default()
                 };
                 let register = RegisterStore {
@@ -272,6 +273,8 @@ impl Cluster {
         }
         self.nodes[node].process().placement.meters = measured;
         Vitals {
+            evicted_keys: 0,
+            has_sentinel_clients: false,
             led,
             followed,
             disk_used_bytes: 1 << 30,

@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
+use crate::timing::RealTiming;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, SEC};
 use std::any::Any;
@@ -24,6 +25,8 @@ pub struct Run {
     pub tables: bool,
     /// A continuous backup runs beside the clients.
     pub backup: bool,
+    /// The stores have the product's [real timing](crate::timing).
+    pub real_timing: bool,
     /// Classes of faults that are off, whatever the seed draws.
     pub without: Vec<Class>,
     /// The faults end after this time, unless the seed ends them sooner.
@@ -42,6 +45,7 @@ impl Run {
             queues: false,
             tables: false,
             backup: false,
+            real_timing: false,
             without: Vec::new(),
             duration: None,
             trace: false,
@@ -94,6 +98,14 @@ impl Run {
         }
     }
 
+    /// The run of `seed` with the real timing.
+    pub fn of_real_timing(seed: u64) -> Run {
+        Run {
+            real_timing: true,
+            ..Run::of(seed)
+        }
+    }
+
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
@@ -101,7 +113,14 @@ impl Run {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
-        let mut faults = Faults::draw(self.seed, &without);
+        // A lease is in danger only if its leader is cut off.
+        let with: &[Class] = if self.real_timing {
+            &[Class::Partition, Class::Clock]
+        } else {
+            &[]
+        };
+        let mut faults = Faults::draw_with(self.seed, with, &without);
+        faults.real_timing = self.real_timing.then(|| RealTiming::draw(self.seed));
         if self.tables && !without.contains(&Class::Split) {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
@@ -127,6 +146,9 @@ impl Run {
         }
         if self.backup {
             command += " --backup";
+        }
+        if self.real_timing {
+            command += " --real-timing";
         }
         for class in &self.without {
             command += &format!(" --without {class}");

@@ -26,6 +26,7 @@ impl Cluster {
         );
         let incarnation = self.nodes[node].incarnation;
         self.note(3, node, incarnation);
+        self.announce_timeout(node);
         self.arm(node);
         self.look(node, incarnation)
     }
@@ -385,6 +386,9 @@ impl Cluster {
         self.checks.crashed(node);
         self.end_connections(node);
         self.break_streams_of(node);
+        if !power_cut {
+            self.close_links_of(node);
+        }
         for (token, (caller, read_only)) in std::mem::take(&mut self.open_requests[node]) {
             // These callers learn of it in another way: their stream broke, or they belonged to this process.
             if matches!(caller, Caller::Door(_) | Caller::Order(..)) {

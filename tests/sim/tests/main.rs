@@ -2,11 +2,14 @@
 //!
 //! A failing seed prints the command that repeats it.
 
+use rangekv_sim::cluster::Cluster;
 use rangekv_sim::measures::failover::failover;
 use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
+use rangekv_sim::measures::zones::lose_zones;
 use rangekv_sim::run::{run, Report, Run};
+use rangekv_sim::timing::restart_under_a_long_lease;
 use rangekv_sim::world::schedule::MS;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
@@ -283,6 +286,65 @@ fn a_hundred_seeds_of_queues() {
     ]);
 }
 
+/// No lease outlasts its promises while links end and the election timeout changes.
+#[test]
+fn sixty_seeds_of_the_real_timing() {
+    let sum = sums(60, Run::of_real_timing);
+    at_least(&[
+        ("timeouts heard", sum(|r| r.counts.timeouts_heard), 600),
+        ("links that ended", sum(|r| r.counts.disconnects), 5_000),
+        ("elections", sum(|r| r.elections.0), 800),
+        ("reads under a lease", sum(|r| r.counts.local_reads), 5_000),
+        ("crashes", sum(|r| r.counts.crashes), 50),
+        ("pauses", sum(|r| r.counts.pauses), 50),
+    ]);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn two_thousand_seeds_of_the_real_timing() {
+    let of = Run::of_real_timing;
+    none_failed(&run_all(1..2_001, |seed| run(&of(seed))), of);
+}
+
+/// The control of these runs: a lease is too long if the clocks' rates differ by much more than 25 %.
+#[test]
+fn a_lease_that_outlasts_its_promises_is_found() {
+    let is_found = |seed: &u64| {
+        let mut faults = Run::of_real_timing(*seed).faults();
+        faults.clock_rate = 600;
+        let duration = faults.duration;
+        let outcome = Cluster::new(*seed, faults, false).and_then(|mut it| it.run_until(duration));
+        outcome.is_err_and(|what| what.starts_with("two leases at once"))
+    };
+    println!("seed {}", (1..61).find(is_found).expect("a seed finds it"));
+}
+
+#[test]
+fn a_restarted_store_is_not_elected_under_a_lease() {
+    for seed in 1..11 {
+        restart_under_a_long_lease(seed).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+    }
+}
+
+#[test]
+fn ranges_survive_the_loss_of_each_zone() {
+    let (five, six) = (&["a", "a", "b", "b", "c"], &["a", "a", "b", "b", "c", "c"]);
+    let layouts: [(&[&str], _); 4] = [
+        (five, None),
+        (five, Some("c")),
+        (six, None),
+        (six, Some("b")),
+    ];
+    // Each layout gets a short and a long outage.
+    for seed in 0..8 {
+        let (zones, leader_zone) = layouts[seed as usize / 2];
+        let what = format!("lose_zones({seed}, {zones:?}, {leader_zone:?})");
+        let time = lose_zones(seed, zones, leader_zone).unwrap_or_else(|e| panic!("{what}: {e}"));
+        println!("{what}: all keys were written within {} ms", time / MS);
+    }
+}
+
 #[test]
 fn a_seed_does_the_same_each_time() {
     let once = |seed: u64| match seed {
@@ -292,6 +354,7 @@ fn a_seed_does_the_same_each_time() {
         7.. => run(&Run::of_queues(seed)),
         6 => run(&Run::of_tables(seed)),
         5 => run(&Run::of_backups(seed)),
+        4 => run(&Run::of_real_timing(seed)),
         _ => run(&Run::of(seed)),
     };
     let (first, second) = (run_all(1..13, once), run_all(1..13, once));
@@ -420,6 +483,12 @@ mod planted {
     #[ignore = "long tier"]
     fn those_of_transactions_are_found_with_cross_range_keys() {
         all_are_found(of_transactions(), Run::of_cross_range);
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn a_long_lease_is_found_with_the_real_timing() {
+        all_are_found(vec!["lease_too_long"], Run::of_real_timing);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys;
 use crate::types::stream::follow;
-use crate::{blocking, exec, functions};
+use crate::{blocking, cache, exec, functions};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
@@ -96,6 +96,8 @@ commands! {
     /// Removes the garbage of a page, see [`sweep`].
     Sweep = b"\0SWEEP", 3..=3, Keys::Unnamed, MayGrow::No, sweep::evaluate;
 
+    /// Evicts keys, see [`cache`].
+    Evict = b"\0EVICT", 2..=ANY, Keys::Records(2, 1), MayGrow::No, cache::evict;
     /// Carries a transaction, see [`exec`].
     Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::If(exec::may_grow), exec::evaluate;
     /// Carries one range's share of a read-only transaction, see [`exec`].

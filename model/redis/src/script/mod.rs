@@ -537,6 +537,10 @@ impl Host for InRange<'_, '_> {
         if self.txn.size().1 > super::WRITTEN_BYTES_MAX && super::may_grow(&args) {
             return CommandError::TooMuch.to_reply();
         }
+        // As in Redis, a script that has written goes on.
+        if crate::cache::refuses(&args) && self.txn.size().0 == 0 {
+            return CommandError::MemoryExceeded.to_reply();
+        }
         if !self.txn.has_disk_space() && super::may_grow(&args) {
             self.is_refused = true;
             interpreter::abandon();

@@ -49,6 +49,7 @@ pub enum Local {
     Quit,
     Reset,
     Select,
+    Sentinel,
     Slowlog,
     Time,
 }

@@ -473,6 +473,8 @@ pub(crate) static TABLE: &[Spec] = &[
     in_router("select", 2, ANYTIME_FAST, NONE, Action::Local(Local::Select),
         (Connection, "1.0.0", "Changes the connection's database."))
         .in_scripts(InScript::Select),
+    in_router("sentinel", -2, PARENT, NONE, Action::Local(Local::Sentinel),
+        (Connection, "2.8.4", "A container for commands by which clients find a healthy node.")),
     in_range("set", -3, GROW, one_by_options(MAY_CHANGE, key_specs::of_set), string::set,
         (Str, "1.0.0", "Sets a string, with conditions and an expiry if wanted.")),
     in_range("setbit", 4, GROW, one(CHANGES), bitmap::setbit,

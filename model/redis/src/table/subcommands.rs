@@ -304,6 +304,32 @@ static TABLE: &[Subcommand] = &[
         "Ends the scripts that run for long."),
     of("script|load", 3, Flags::NOSCRIPT.and(Flags::STALE), "2.6.0",
         "Makes a script known on all nodes."),
+    of("sentinel|ckquorum", 3, OWN, "2.8.4",
+        "Answers whether a master can be named."),
+    of("sentinel|failover", 3, OWN, "2.8.4",
+        "Refused: drain the node instead."),
+    of("sentinel|get-master-addr-by-name", 3, OWN, "2.8.4",
+        "Answers the address of the node that clients should use."),
+    of("sentinel|get-primary-addr-by-name", 3, OWN, "2.8.4",
+        "The same as GET-MASTER-ADDR-BY-NAME."),
+    of("sentinel|help", 2, HELP, "2.8.4",
+        "Answers the subcommands."),
+    of("sentinel|master", 3, OWN, "2.8.4",
+        "Describes the node that clients should use."),
+    of("sentinel|masters", 2, OWN, "2.8.4",
+        "Describes that node under each name."),
+    of("sentinel|myid", 2, OWN, "2.8.4",
+        "Answers the id of this node."),
+    of("sentinel|primaries", 2, OWN, "2.8.4",
+        "The same as MASTERS."),
+    of("sentinel|primary", 3, OWN, "2.8.4",
+        "The same as MASTER."),
+    of("sentinel|replicas", 3, OWN, "2.8.4",
+        "Describes all nodes but the one that clients should use."),
+    of("sentinel|sentinels", 3, OWN, "2.8.4",
+        "Describes the other nodes."),
+    of("sentinel|slaves", 3, OWN, "2.8.4",
+        "The same as REPLICAS."),
     of("slowlog|get", -2, LOG, "2.2.12",
         "Answers the latest slow commands."),
     of("slowlog|help", 2, HELP, "6.2.0",
@@ -335,7 +361,7 @@ static TABLE: &[Subcommand] = &[
 ];
 
 /// The longest name in the table, in bytes.
-const NAME_BYTES_MAX: usize = 29;
+const NAME_BYTES_MAX: usize = 33;
 
 impl Subcommand {
     /// Whether it takes `argc` arguments, including both names.

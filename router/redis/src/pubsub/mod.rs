@@ -39,6 +39,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
+/// Clients send their passwords to the address in this channel's messages. So no client's message is delivered there.
+pub(crate) const SWITCH_MASTER: &str = "+switch-master";
+
 /// The subscriptions of one node's connections, and what else doors ask each other for.
 #[derive(Default)]
 pub struct Hub {
@@ -174,10 +177,20 @@ impl Hub {
         }
     }
 
+    /// Tells this node's subscribers of a new master.
+    pub(crate) fn switch_master(&self, payload: &Bytes) {
+        self.deliver(
+            false,
+            &Bytes::from_static(SWITCH_MASTER.as_bytes()),
+            payload,
+        );
+    }
+
     /// This node's answer to a question.
     pub fn answer(&self, ask: &Ask) -> Answer {
         let registry = self.registry.read();
         match ask {
+            Ask::Publish { channel, .. } if channel == SWITCH_MASTER => Answer::Count(0),
             Ask::Publish {
                 shard,
                 channel,

@@ -6,6 +6,7 @@ use super::commands::cluster::NodeRequest;
 use super::commands::config::Settings;
 use super::commands::info::{Lookups, Since};
 use super::commands::latency::Latency;
+use super::commands::sentinel::SentinelView;
 use super::commands::slots::ClusterView;
 use super::commands::slowlog::SlowLog;
 use super::jobs::download::Downloading;
@@ -139,6 +140,15 @@ pub trait Node: Send + Sync {
     /// The cluster's stores, as `CLUSTER` shows them. Never blocks.
     fn cluster(&self) -> ClusterView {
         ClusterView::default()
+    }
+
+    /// What to tell a client that asks this node as a sentinel. Never blocks.
+    fn sentinel(&self) -> SentinelView {
+        let cluster = self.cluster();
+        SentinelView {
+            master: Some(cluster.me),
+            cluster,
+        }
     }
 
     /// The version that all nodes understand, as far as this node knows.

@@ -71,6 +71,7 @@ impl Node for TestNode {
             missed: 2,
             expired: 1,
             expired_fields: 3,
+            evicted: 0,
         })
     }
     /// Answers that there are no replicas. The libraries of functions are those of the thread.

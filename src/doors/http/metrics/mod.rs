@@ -7,6 +7,7 @@
 
 mod backups;
 mod doors;
+mod eviction;
 mod imports;
 mod json;
 mod placement;
@@ -44,6 +45,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(store::families(node));
             let holds = &node.backups.holds.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), holds));
+            families.extend(eviction::of(&node.heartbeats.eviction));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.figures()));
             families.extend(transactions::of(&node.transactions.metrics));

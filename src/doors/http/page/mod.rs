@@ -64,6 +64,16 @@ static ASSETS: &[File] = &[
         content: include_str!("assets/range.js"),
     },
     File {
+        name: "timeline.js",
+        content_type: SCRIPT,
+        content: include_str!("assets/timeline.js"),
+    },
+    File {
+        name: "keys.js",
+        content_type: SCRIPT,
+        content: include_str!("assets/keys.js"),
+    },
+    File {
         name: "work.js",
         content_type: SCRIPT,
         content: include_str!("assets/work.js"),

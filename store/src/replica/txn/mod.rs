@@ -310,7 +310,7 @@ impl Replica {
             self.read_locks(ctx);
         }
         if lease_from_ns > 0 {
-            self.renew_lease(ctx, lease_from_ns);
+            self.renew_lease(lease_from_ns);
         }
     }
 

@@ -33,6 +33,8 @@ pub enum Door {
     Alive,
     /// Its store is silent, or seems to run another process.
     Silent,
+    /// Its store is silent, and the connection to it has ended since the attempt began.
+    Disconnected,
     /// Its store runs another process, for certain.
     Gone,
 }
@@ -143,6 +145,7 @@ impl Replica {
             self.drop_steps(attempt);
         }
         for (waiter, unit) in impatient {
+            ctx.metrics.activity.waited(&unit, WAITS_NS);
             if let Body::Txn(_) = waiter.request.body {
                 self.count_wait(ctx, WAITS_NS);
                 self.answer_now(ctx, waiter, Answer::Locked(unit));

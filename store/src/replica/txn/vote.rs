@@ -441,6 +441,15 @@ impl Replica {
             self.drop_steps(attempt);
             return self.refuse(waiter, reason, error);
         }
+        for command in commands
+            .commands
+            .iter()
+            .filter(|_| self.cell.transactions.is_sampled())
+        {
+            ctx.metrics
+                .activity
+                .sample(&*model, command, 0, model.may_grow(command));
+        }
         let lead = self.lead.as_ref().expect("only a leader votes");
         let workspace = lead.txns.workspaces.get(&attempt);
         let task = Task {
@@ -601,9 +610,9 @@ impl Replica {
                 let anchor = prepare.anchor;
                 let anchors = prepare.participants.iter().map(|it| &it.anchor);
                 self.cell.transactions.prepared(anchors);
-                self.cell
-                    .transactions
-                    .waited(prepare.queued_ms.saturating_mul(1_000_000));
+                let queued_ns = prepare.queued_ms.saturating_mul(1_000_000);
+                self.cell.transactions.waited(queued_ns);
+                ctx.metrics.activity.waited(&anchor, queued_ns);
                 if !outcome.notes.is_empty() || outcome.author != 0 {
                     let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
                     workspace.notes.extend(outcome.notes);

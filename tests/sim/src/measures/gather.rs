@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// How many operators the `chosen` schedulers have proposed.
-    fn proposed(&self, chosen: impl Fn(Scheduler) -> bool) -> u64 {
+    pub(super) fn proposed(&self, chosen: impl Fn(Scheduler) -> bool) -> u64 {
         let leader = self.placement_leader();
         let all = leader
             .into_iter()

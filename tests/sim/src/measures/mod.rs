@@ -5,3 +5,4 @@ pub mod gather;
 pub mod limp;
 pub mod narrow;
 pub mod reshape;
+pub mod zones;

@@ -137,7 +137,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
 /// the key does not expire, -2 if there is no such key. Seconds are rounded to the nearest.
 pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcome {
     let key = call.key(1);
-    let Some(value) = call.read(&key) else {
+    let Some(value) = call.inspect(&key) else {
         return Ok(reply::int(-2));
     };
     let Some(at) = value.expires_at_ms else {

@@ -39,7 +39,7 @@ pub(crate) fn exists(call: &mut Call<'_, '_>) -> Outcome {
 pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
     let key = call.key(1);
     Ok(reply::simple(
-        call.read(&key).map_or("none", |value| value.kind.name()),
+        call.inspect(&key).map_or("none", |value| value.kind.name()),
     ))
 }
 

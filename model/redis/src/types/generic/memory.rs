@@ -63,7 +63,7 @@ fn usage(call: &mut Call<'_, '_>) -> Outcome {
         };
     }
     let key = call.key(2);
-    let Some(value) = call.read(&key) else {
+    let Some(value) = call.inspect(&key) else {
         return Ok(reply::nil(call.protocol));
     };
     let own = (key.len() + value.record_len()) as u64;

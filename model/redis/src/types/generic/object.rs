@@ -1,9 +1,10 @@
 //! `OBJECT`, and `DEBUG OBJECT`: how a value is stored.
 //!
 //! Redis answers from its memory. Here the answers follow from the value alone, and say how Redis would have
-//! stored it. The time of a key's last use is not recorded, because writing it would turn every read into a write.
+//! stored it. [`cache`] knows the uses of keys.
 
 use super::dump;
+use crate::cache;
 use crate::call::{Call, Outcome};
 use crate::error::{printable, CommandError};
 use crate::layout::value::{Kind, Value};
@@ -37,9 +38,9 @@ const HELP: &[&str] = &[
     "ENCODING <key>",
     "    Answers how the value of a key is represented.",
     "FREQ <key>",
-    "    Answers how often a key is used, which is not recorded.",
+    "    Answers how often a key is used, on a logarithmic scale.",
     "IDLETIME <key>",
-    "    Answers 0, since the time of the last use is not recorded.",
+    "    Answers the seconds since the last use, if maxmemory-policy notes uses, and otherwise 0.",
     "REFCOUNT <key>",
     "    Answers how many references to the value there would be.",
     "HELP",
@@ -67,14 +68,16 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::lines(call.protocol, HELP));
     }
     let key = call.key(2);
-    let Some(value) = call.read(&key) else {
+    let Some(value) = call.inspect(&key) else {
         return Ok(reply::nil(call.protocol));
     };
     match &subcommand[..] {
         b"encoding" => Ok(reply::bulk(encoding(&value).as_bytes())),
         b"refcount" => Ok(reply::int(references(&value))),
-        b"freq" => Err(CommandError::NoFrequency),
-        _ => Ok(reply::int(0)),
+        b"freq" => Ok(reply::int(
+            cache::frequency(&key).ok_or(CommandError::NoFrequency)? as i64,
+        )),
+        _ => Ok(reply::int(cache::idle_seconds(&key) as i64)),
     }
 }
 
@@ -85,7 +88,7 @@ pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
         return Err(CommandError::subcommand_syntax("DEBUG", &call.args[1]));
     }
     let key = call.key(2);
-    let value = call.read(&key).ok_or(CommandError::NoSuchKey)?;
+    let value = call.inspect(&key).ok_or(CommandError::NoSuchKey)?;
     let length = dump::serialized_length(call, &key, value.clone())?;
     let (references, encoding) = (references(&value), encoding(&value));
     let mut reply = Reply::new(call.protocol);

@@ -232,7 +232,7 @@ impl Session {
     }
 
     /// The host under which the client has reached this node.
-    fn here(&self) -> String {
+    pub(super) fn here(&self) -> String {
         let address = &self.client.local_address;
         let host = address.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()

@@ -91,6 +91,11 @@ impl Settings {
         }
     }
 
+    /// The value of a parameter, as it is stored.
+    pub(crate) fn text(&self, parameter: &Parameter) -> String {
+        self.values.lock().text(parameter).to_owned()
+    }
+
     /// Most connections at a time.
     pub fn clients_max(&self) -> usize {
         self.clients_max.load(Relaxed) as usize
@@ -148,9 +153,6 @@ impl Door {
 /// Why a parameter can't be changed.
 fn why_not(name: &str) -> &'static str {
     match name {
-        "maxmemory" | "maxmemory-policy" => {
-            "data lies on disk, and nothing is evicted: the policy is noeviction, without a limit"
-        }
         "appendonly" | "appendfsync" => "every write is on disk before it is answered",
         "acl-pubsub-default" => "a new user has no channels; give it the rule allchannels",
         name if BOUNDS.iter().any(|(bound, _)| *bound == name) => {
@@ -267,9 +269,7 @@ impl Session {
                 if is_cluster { "yes" } else { "no" }.to_owned(),
             ),
             ("databases", keys::DATABASES.to_string()),
-            ("maxmemory", "0".to_owned()),
             ("maxmemory-clients", config.clients_bytes_max().to_string()),
-            ("maxmemory-policy", "noeviction".to_owned()),
             ("proto-max-bulk-len", bulk_max.to_string()),
             // Only hashes of passwords are kept.
             ("requirepass", String::new()),

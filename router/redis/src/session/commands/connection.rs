@@ -96,6 +96,7 @@ impl Session {
             Local::Command => Ok(command_docs::command(args, self.state.protocol)),
             Local::Info => Ok(self.info(args)),
             Local::Config => self.config_command(args, &Values::default()),
+            Local::Sentinel => self.sentinel_command(args),
             Local::Slowlog => self.slowlog_command(args),
             Local::Latency => self.latency_command(args),
             Local::Acl => self.acl_command(args),

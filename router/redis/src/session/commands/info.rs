@@ -4,6 +4,7 @@
 
 use crate::metrics::{DoorFigures, Outcomes, OTHER};
 use crate::session::{Door, Session};
+use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::Reply;
@@ -58,6 +59,8 @@ pub struct Lookups {
     pub expired: u64,
     /// Fields of hashes that were removed because they had expired.
     pub expired_fields: u64,
+    /// Keys that the running processes of the whole cluster have evicted.
+    pub evicted: u64,
 }
 
 impl Door {
@@ -176,11 +179,15 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
     match section {
         "server" => server(door),
         "clients" => clients(door),
-        "memory" => lines([
-            ("maxmemory", "0".into()),
-            ("maxmemory_human", human_bytes(0)),
-            ("maxmemory_policy", "noeviction".into()),
-        ]),
+        "memory" => {
+            let bytes = door.settings.text(&MEMORY_MAX);
+            let human = human_bytes(bytes.parse().expect("a checked number"));
+            lines([
+                ("maxmemory", bytes),
+                ("maxmemory_human", human),
+                ("maxmemory_policy", door.settings.text(&POLICY)),
+            ])
+        }
         "persistence" => {
             let mut all = lines([
                 ("loading", u8::from(door.node.is_loading()).to_string()),
@@ -292,8 +299,12 @@ fn stats(door: &Door) -> Vec<(String, String)> {
         ("instantaneous_input_kbps", kib(in_rate)),
         ("instantaneous_output_kbps", kib(out_rate)),
         ("rejected_connections", refused.to_string()),
-        // The policy is `noeviction`.
-        ("evicted_keys", "0".into()),
+        (
+            "evicted_keys",
+            lookups
+                .map_or(0, |it| it.evicted.saturating_sub(since.lookups.evicted))
+                .to_string(),
+        ),
         ("evicted_clients", evicted.to_string()),
         ("evicted_scripts", evicted_scripts.to_string()),
         ("total_error_replies", errors.sum::<u64>().to_string()),

@@ -15,6 +15,7 @@ pub(crate) mod monitor;
 pub(crate) mod pause;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
+pub(crate) mod sentinel;
 pub(crate) mod slots;
 pub(crate) mod slowlog;
 pub(crate) mod tracking;

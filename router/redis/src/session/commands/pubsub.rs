@@ -237,6 +237,11 @@ impl Session {
         let hub = &self.pubsub.hub.clone();
         let mut others = stores.others();
         let (ask, shape) = match action {
+            Broadcast::Publish(_) if args[1] == crate::pubsub::SWITCH_MASTER => {
+                return Ok(reply::error(
+                    "ERR only sentinels publish to '+switch-master'",
+                ));
+            }
             Broadcast::Publish(space) => {
                 let shard = space == Space::Shard;
                 let (channel, payload) = (args[1].clone(), args[2].clone());

@@ -240,7 +240,7 @@ impl SlotMap {
         text.push_str(&format!(
             "{} {}:{port}@{bus} {} {master} 0 0 {} {link}",
             self.view.node_id(store.id),
-            host(store, here),
+            store.host(here),
             flags.join(","),
             self.view.epoch
         ));
@@ -261,7 +261,7 @@ impl SlotMap {
             reply.array(3 + replicas.len());
             reply.int(i64::from(run.first)).int(i64::from(run.last));
             for store in std::iter::once(owner).chain(replicas) {
-                reply.array(4).bulk(host(store, here).as_bytes());
+                reply.array(4).bulk(store.host(here).as_bytes());
                 reply.int(i64::from(store.port));
                 reply.bulk(self.view.node_id(store.id).as_bytes()).map(0);
             }
@@ -295,7 +295,7 @@ impl SlotMap {
             let members: Vec<_> = members.filter_map(|id| self.view.store(*id)).collect();
             reply.bulk(b"nodes").array(members.len());
             for store in members {
-                let host = host(store, here);
+                let host = store.host(here);
                 let role = if Some(store.id) == owner {
                     "master"
                 } else {
@@ -350,11 +350,14 @@ impl Run {
     }
 }
 
-fn host<'a>(store: &'a StoreView, here: &'a str) -> &'a str {
-    if store.host.is_empty() {
-        here
-    } else {
-        &store.host
+impl StoreView {
+    /// The store's host. `here` is the one under which the client has reached this node.
+    pub(super) fn host<'a>(&'a self, here: &'a str) -> &'a str {
+        if self.host.is_empty() {
+            here
+        } else {
+            &self.host
+        }
     }
 }
 

@@ -26,6 +26,9 @@ const MODULE_HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
+/// Some clients insist that `ROLE` tells sentinels from masters, which share a port here. They log in to sentinels as this user.
+const SENTINEL_USER: &str = "sentinel";
+
 const NO_BACKUP: &str = "has nowhere to save to. All answered writes are on disk. For restore points, start the nodes with \
                          --backup-to, or run `rangekv backup create`";
 
@@ -51,6 +54,14 @@ impl Session {
                 "Background append only file rewriting started",
             )),
             Upkeep::LastSave => Ok(reply::int((self.door.node.restore_point_ms() / 1_000) as i64)),
+            Upkeep::Role if self.login.user.name == SENTINEL_USER => {
+                let (names, mut reply) = (self.door.master_names(), Reply::new(self.state.protocol));
+                reply.array(2).bulk(b"sentinel").array(names.len());
+                for name in names {
+                    reply.bulk(name.as_bytes());
+                }
+                Ok(reply.finish())
+            }
             Upkeep::Role => {
                 let mut reply = Reply::new(self.state.protocol);
                 reply.array(3).bulk(b"master").int(0).array(0);

@@ -1,4 +1,4 @@
-// Making and updating elements, and how numbers, ages and stores are written.
+// Making and updating elements, polling the store, and how numbers, ages and stores are written.
 //
 // Text is only ever set as text: what a store says can't become markup.
 
@@ -51,6 +51,31 @@ export function sync(parent, items, key, create, update) {
   for (const gone of known.values()) gone.remove();
 }
 
+const POLL_MS = 5000;
+const FETCH_MS_MAX = 20_000;
+
+/** The store's answer to `GET path`. Throws an error with a message for people. */
+export async function fetchJson(path) {
+  const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(FETCH_MS_MAX) }).catch(() => null);
+  if (!response) throw new Error("this store does not answer");
+  const answer = await response.json().catch(() => null);
+  if (!response.ok || !answer) throw new Error(answer?.message ?? `this store answers with status ${response.status}`);
+  return answer;
+}
+
+/** Calls `refresh` now and every few seconds, while the tab is visible. Calls never overlap. */
+export function poll(refresh) {
+  let busy = false;
+  const turn = () => {
+    if (busy || document.hidden) return;
+    busy = true;
+    refresh().finally(() => { busy = false; });
+  };
+  document.addEventListener("visibilitychange", turn);
+  setInterval(turn, POLL_MS);
+  turn();
+}
+
 const whole = new Intl.NumberFormat("en");
 
 /** 12,345 */
@@ -76,6 +101,12 @@ export function bytes(n) {
 }
 
 const trim = (n) => (n >= 100 ? Math.round(n) : n >= 10 ? n.toFixed(1) : n.toFixed(2)).toString().replace(/\.0+$/, "");
+
+/** 200 µs, 5 ms, 1.25 s */
+export function duration(us) {
+  if (us < 1000) return `${Math.ceil(us)} µs`;
+  return us < 1e6 ? `${trim(us / 1e3)} ms` : `${trim(us / 1e6)} s`;
+}
 
 /** 3 s, 5 min, 2 h, 4 d */
 export function age(ms) {

@@ -6,6 +6,8 @@
 import { age, bytes, count, make, name, number, say, set, short, sync } from "./dom.js";
 import { drawStores } from "./stores.js";
 import { drawKeyspace, drawTable } from "./keyspace.js";
+import { followKeys } from "./keys.js";
+import { followTimeline } from "./timeline.js";
 import { focusRange, showRange } from "./range.js";
 import { drawAttention, drawWork, examine } from "./work.js";
 
@@ -127,9 +129,9 @@ function drawFacts() {
   const facts = [
     { key: "ranges", label: "Ranges", text: number(cluster.ranges.length) },
     { key: "size", label: "Data, one copy", text: known(bytes(sum("size_bytes"))) },
-    { key: "reads", label: "Reads per second", text: known(short(sum("reads"))), line: history.reads },
-    { key: "writes", label: "Writes per second", text: known(short(sum("writes"))), line: history.writes },
-    { key: "across", label: "Requests across ranges", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
+    { key: "reads", label: "Reads/s", text: known(short(sum("reads"))), line: history.reads },
+    { key: "writes", label: "Writes/s", text: known(short(sum("writes"))), line: history.writes },
+    { key: "across", label: "Cross-range", text: known(`${cluster.cross_range_per_10_000 / 100} %`) },
     { key: "leader", label: "Placement leader", text: cluster.leader ? name(cluster, cluster.leader.store) : "none" },
     { key: "version", label: "Catalog version", text: number(cluster.catalog_version) },
     { key: "backup", label: "Restore point", text: cluster.backup?.newest_ms ? `${age(cluster.backup.age_ms)} old` : "none" },
@@ -233,3 +235,5 @@ function drawLive() {
 setInterval(drawLive, 1000);
 chooseByAddress();
 follow();
+followTimeline();
+followKeys(open);

@@ -1,4 +1,4 @@
-// The stores: liveness, what they lead and hold, load, disk.
+// The stores: zone, liveness, what they lead and hold, load, disk.
 
 import { age, bytes, colour, make, number, say, set, short, sync } from "./dom.js";
 
@@ -27,7 +27,7 @@ function create() {
   const meter = (which) => make("div", { class: "meter", "data-meter": which }, make("i"), make("i"));
   const row = (label, which) => [make("dt", {}, label), make("dd", { "data-figure": which })];
   return make("li", { class: "store" },
-    make("header", {}, make("h3"), make("span", { class: "chip" })),
+    make("header", {}, make("h3"), make("span", { class: "zone" }), make("span", { class: "chip" })),
     make("p", { class: "id" }),
     make("dl", { class: "figures" },
       row("ranges led", "leads"), row("replicas", "holds"),
@@ -44,6 +44,7 @@ function update(card, cluster, store, most) {
   set(card, "data-state", store.state);
   say(card.querySelector("h3"), store.name);
   say(card.querySelector(".id"), `store ${store.id}${store.id === cluster.leader?.store ? " · leads placement" : ""}`);
+  say(card.querySelector(".zone"), store.zone ? `zone ${store.zone}` : "");
   const chip = card.querySelector(".chip");
   set(chip, "data-tone", tone);
   say(chip, word);
@@ -72,7 +73,7 @@ function update(card, cluster, store, most) {
   set(page, "href", store.http_address && store.state !== "removed" ? `//${store.http_address}/` : null);
   say(page, store.redis_address);
   set(page, "title", `Redis at ${store.redis_address}, gRPC at ${store.grpc_address}`);
-  set(card, "aria-label", `${store.name}, ${word}, leads ${number(store.leaders)}`);
+  set(card, "aria-label", `${store.name}${store.zone ? ` in zone ${store.zone}` : ""}, ${word}, leads ${number(store.leaders)}`);
 }
 
 function bars(meter, shares, tone) {

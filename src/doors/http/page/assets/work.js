@@ -48,6 +48,7 @@ export function drawAttention(cluster, open) {
   }
   const items = [...causes.values()].slice(0, LISTED_MAX);
   if (causes.size > LISTED_MAX) items.push({ key: "more", tone: "warn", text: `and ${count(causes.size - LISTED_MAX, "more kind", "more kinds")} of trouble`, ranges: [] });
+  for (const warning of cluster.zone_warnings) items.push({ key: warning, tone: "warn", text: `Zones: ${warning}.`, ranges: [] });
   if (items.length === 0) items.push({ key: "none", tone: "good", text: "Every range has a leader, and every replica keeps up.", ranges: [] });
   sync(document.getElementById("attention"), items, (item) => item.key,
     () => make("li", {}, make("div", {}, make("span"), make("span", { class: "quiet" }))),

@@ -1,0 +1,80 @@
+//! Moves the leaders of data into `leader-zone`, each to the voter there whose store leads least.
+//!
+//! The other schedulers move no leader of data out of that zone while one of its stores can lead ([`ClusterView::can_lead_data`]).
+
+use super::{Obstacle, Verdict};
+use crate::operator::{Goal, Proposal, Scheduler};
+use crate::view::ClusterView;
+use rangekv_proto::PLACEMENT_RANGE;
+
+const ME: Scheduler = Scheduler::PreferZone;
+
+/// Keeps at most `leader-transfers-max` transfers running.
+pub fn schedule(view: &ClusterView) -> Verdict {
+    let (zone, stores) = (
+        &view.config.leader_zone,
+        Vec::from_iter(view.can_lead_in_zone()),
+    );
+    if zone.is_empty() {
+        return Verdict::quiet(ME, "leader-zone is not set");
+    }
+    if stores.is_empty() {
+        return Verdict::quiet(ME, format!("no store of zone {zone} can lead now"));
+    }
+    let (mut verdict, mut leaders, mut outside) = (Verdict::default(), view.leaders(), 0);
+    let proposals_max = view.transfers_left() as usize;
+    for range in view
+        .ranges
+        .iter()
+        .filter(|it| it.range.id != PLACEMENT_RANGE)
+    {
+        let leader = range.expected_leader().and_then(|it| view.store(it));
+        if leader.is_none_or(|it| view.is_in_leader_zone(it)) {
+            continue;
+        }
+        outside += 1;
+        let (id, obstacle) = (range.range.id, |store| range.obstacle(store));
+        let best = stores.iter().min_by_key(|it| {
+            (
+                obstacle(**it).map(|it| (it == Obstacle::NoVoter, it)),
+                range.home != Some(**it),
+                leaders[it],
+            )
+        });
+        let to = *best.expect("there are some");
+        match obstacle(to) {
+            _ if range.held || range.led_by_hand => verdict.because_of(
+                ME,
+                id,
+                "its leader stays for a while where a person has put it",
+            ),
+            Some(obstacle) => verdict.because_of(
+                ME,
+                id,
+                format!("its leader can't move to zone {zone}: {obstacle}"),
+            ),
+            None if verdict.proposals.len() < proposals_max => {
+                *leaders.get_mut(&to).expect("a store") += 1;
+                let reason = format!("leader-zone is {zone}");
+                verdict.proposals.push(Proposal {
+                    range: id,
+                    goal: Goal::Lead(to),
+                    scheduler: ME,
+                    reason,
+                });
+            }
+            None => {}
+        }
+    }
+    match outside {
+        0 => verdict.because(ME, format!("zone {zone} leads all data")),
+        n => verdict.because(
+            ME,
+            format!(
+                "{n} ranges are led outside zone {zone}; {} begun now",
+                verdict.proposals.len()
+            ),
+        ),
+    }
+    verdict
+}

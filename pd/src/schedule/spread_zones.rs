@@ -1,0 +1,116 @@
+//! Moves voters so that each range survives the loss of a [zone](crate::zones), and has a voter in `leader-zone`.
+//!
+//! One voter of a range moves at a time, and each move lessens its [`Misfit`]. No other scheduler raises that, except to repair or to
+//! drain. So the moves end. With two zones, the voters are spread as evenly as can be.
+
+use super::members::{is_free, Chooser};
+use super::Verdict;
+use crate::operator::{Goal, Proposal, Scheduler};
+use crate::view::{ClusterView, RangeView};
+use crate::zones::Misfit;
+use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+const ME: Scheduler = Scheduler::SpreadZones;
+
+/// Proposes as many moves as `store-snapshots-max` allows each store to receive.
+pub fn schedule(view: &ClusterView) -> Verdict {
+    if !view.has_zones() {
+        return Verdict::quiet(ME, "no store has a zone");
+    }
+    let (mut verdict, mut chooser, mut affected) = (Verdict::default(), Chooser::new(view), 0);
+    for range in &view.ranges {
+        let (id, voters) = (range.range.id, range.expected_voters());
+        let misfit = view.misfit(range, &voters);
+        if misfit == Misfit::default() {
+            continue;
+        }
+        affected += 1;
+        if range.held || id == PLACEMENT_RANGE && view.config.placement_replicas.is_none() {
+            verdict.because_of(ME, id, "its voters stay where a person has put them");
+            continue;
+        }
+        if !is_free(range)
+            || range.goal.is_some()
+            || range.range.is_joint()
+            || voters.len() != view.target(range)
+        {
+            continue;
+        }
+        let Some((from, to)) = best_move(view, &chooser, range, misfit) else {
+            verdict.because_of(
+                ME,
+                id,
+                "no store that can take a replica now would spread it better",
+            );
+            continue;
+        };
+        chooser.take(range, to);
+        let reason = match misfit.crowded {
+            0 => format!(
+                "no voter lies in the leader-zone {}",
+                view.config.leader_zone
+            ),
+            _ => "too many voters lie in one zone".into(),
+        };
+        let goal = Goal::Place {
+            voters: moved(&voters, from, to),
+            learners: BTreeSet::new(),
+        };
+        verdict.proposals.push(Proposal {
+            range: id,
+            goal,
+            scheduler: ME,
+            reason,
+        });
+    }
+    match affected {
+        0 => verdict.because(ME, "every range is spread over the zones"),
+        n => verdict.because(
+            ME,
+            format!(
+                "{n} ranges are not spread as the zones demand; {} begun now",
+                verdict.proposals.len()
+            ),
+        ),
+    }
+    verdict
+}
+
+/// `voters` with `to` in place of `from`.
+pub(super) fn moved(voters: &BTreeSet<StoreId>, from: StoreId, to: StoreId) -> BTreeSet<StoreId> {
+    voters
+        .iter()
+        .map(|it| if *it == from { to } else { *it })
+        .collect()
+}
+
+/// The move that lessens `misfit` most. It keeps the leader if it can, and goes from a store with many replicas to one with few.
+fn best_move(
+    view: &ClusterView,
+    chooser: &Chooser<'_>,
+    range: &RangeView,
+    misfit: Misfit,
+) -> Option<(StoreId, StoreId)> {
+    let voters = range.expected_voters();
+    let targets = view
+        .stores
+        .iter()
+        .map(|it| it.id)
+        .filter(|to| chooser.refusal(range, &voters, *to).is_none());
+    let moves = targets.flat_map(|to| voters.iter().map(move |from| (*from, to)));
+    let judge = |(from, to)| {
+        let after = view.misfit(range, &moved(&voters, from, to));
+        (
+            after,
+            range.leader == Some(from),
+            chooser.replicas(to),
+            Reverse(chooser.replicas(from)),
+            from,
+            to,
+        )
+    };
+    let (after, .., from, to) = moves.map(judge).min()?;
+    (after < misfit).then_some((from, to))
+}

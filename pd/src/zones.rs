@@ -1,0 +1,190 @@
+//! Zones: the failure domains of stores, such as racks or data centres.
+//!
+//! A range survives the loss of a zone if less than half of its voters lie there. A store without a zone counts as a zone of its own. So a
+//! cluster without zones is never [crowded](Misfit::crowded).
+
+use crate::view::{ClusterView, RangeView, StoreView};
+use rangekv_proto::{StoreId, PLACEMENT_RANGE};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The longest name, bytes, as for a label of Kubernetes.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Returns `typed` if it is the name of a zone, or empty. The error quotes it.
+pub fn check_name(typed: &str) -> Result<String, String> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+    if typed.len() > NAME_BYTES_MAX || !typed.chars().all(is_allowed) || typed == "default" {
+        return Err(format!(
+            "the name of a zone has up to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', and is not \"default\"; it can't be {typed:?}"
+        ));
+    }
+    Ok(typed.to_owned())
+}
+
+/// How badly some voters lie. Less is better, and the default is as good as can be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Misfit {
+    /// Voters that would have to leave their zones, so that the range survives the loss of any zone.
+    pub crowded: usize,
+    /// None of them lies in `leader-zone`.
+    pub lacks_leader_zone: bool,
+}
+
+/// The most voters, of so many, that one zone should have.
+fn share_max(voters: usize) -> usize {
+    (voters.saturating_sub(1) / 2).max(1)
+}
+
+impl ClusterView {
+    /// Whether any store has a zone.
+    pub fn has_zones(&self) -> bool {
+        self.stores.iter().any(|store| !store.zone.is_empty())
+    }
+
+    /// Whether `store` lies in `leader-zone`. False if that is not set.
+    pub fn is_in_leader_zone(&self, store: &StoreView) -> bool {
+        !store.zone.is_empty() && store.zone == self.config.leader_zone
+    }
+
+    /// The stores of `leader-zone` to which leaders of data may move.
+    pub fn can_lead_in_zone(&self) -> impl Iterator<Item = StoreId> + '_ {
+        let able = self
+            .data_stores()
+            .filter(|it| it.can_lead() && self.is_in_leader_zone(it));
+        able.map(|it| it.id)
+    }
+
+    /// How many of `stores` each zone has.
+    fn by_zone(&self, stores: &BTreeSet<StoreId>) -> BTreeMap<&str, usize> {
+        let mut counts = BTreeMap::new();
+        for store in stores
+            .iter()
+            .filter_map(|it| self.store(*it))
+            .filter(|it| !it.zone.is_empty())
+        {
+            *counts.entry(&store.zone[..]).or_default() += 1;
+        }
+        counts
+    }
+
+    /// How badly `range` would lie on `voters`, which may be fewer or more than it is to have.
+    pub fn misfit(&self, range: &RangeView, voters: &BTreeSet<StoreId>) -> Misfit {
+        let (counts, zone) = (self.by_zone(voters), &self.config.leader_zone[..]);
+        if counts.is_empty() && zone.is_empty() {
+            return Misfit::default();
+        }
+        let most = share_max(self.target(range));
+        Misfit {
+            crowded: counts
+                .values()
+                .map(|count| count.saturating_sub(most))
+                .sum(),
+            lacks_leader_zone: range.range.id != PLACEMENT_RANGE
+                && !zone.is_empty()
+                && !counts.contains_key(zone),
+        }
+    }
+
+    /// Whether `range` would lie at least as well on `voters` as it does.
+    pub fn fits_as_well(&self, range: &RangeView, voters: &BTreeSet<StoreId>) -> bool {
+        self.misfit(range, voters) <= self.misfit(range, &range.expected_voters())
+    }
+
+    /// The zone whose loss would take the majority of `range`, if there is one.
+    fn vital_zone(&self, range: &RangeView) -> Option<&str> {
+        let voters = BTreeSet::from_iter(range.voters().map(|it| it.store));
+        let mut counts = self.by_zone(&voters).into_iter();
+        counts
+            .find(|(_, count)| 2 * count >= voters.len())
+            .map(|(zone, _)| zone)
+    }
+
+    /// A sentence for each way in which the ranges don't lie as the zones demand.
+    pub fn zone_warnings(&self) -> Vec<String> {
+        let mut at_risk = BTreeMap::<_, usize>::new();
+        for zone in self
+            .ranges
+            .iter()
+            .filter_map(|range| self.vital_zone(range))
+        {
+            *at_risk.entry(zone).or_default() += 1;
+        }
+        let all = self.ranges.len();
+        let risk = |(zone, count)| {
+            format!(
+                "the loss of zone {zone} would stop {count} of {all} ranges{}",
+                self.remedy()
+            )
+        };
+        let mut warnings = Vec::from_iter(at_risk.into_iter().map(risk));
+        let unzoned = Vec::from_iter(
+            self.stores
+                .iter()
+                .filter(|it| it.zone.is_empty())
+                .map(|it| &it.name[..]),
+        );
+        if self.has_zones() && !unzoned.is_empty() {
+            warnings.push(format!(
+                "without --zone, and taken for zones of their own: {}",
+                unzoned.join(", ")
+            ));
+        }
+        let zone = &self.config.leader_zone;
+        if !zone.is_empty() && self.can_lead_in_zone().next().is_none() {
+            warnings.push(format!("no store of the leader-zone {zone} can lead now"));
+        }
+        warnings
+    }
+
+    /// What would let the data survive the loss of any zone, as the end of a sentence.
+    fn remedy(&self) -> &'static str {
+        let stores =
+            BTreeSet::from_iter(self.data_stores().filter(|it| !it.draining).map(|it| it.id));
+        let counts = self.by_zone(&stores);
+        let unzoned = stores.len() - counts.values().sum::<usize>();
+        let has_places = |voters| {
+            unzoned
+                + counts
+                    .values()
+                    .map(|it| share_max(voters).min(*it))
+                    .sum::<usize>()
+                >= voters
+        };
+        match self.config.replication_factor.replicas(stores.len()) {
+            _ if !has_places(3) => ": it takes three zones to survive the loss of one",
+            1 => ": replication-factor 3 would survive it",
+            voters if !has_places(voters) => ": replication-factor and placement-replicas 3 would survive it, or more stores in the other zones",
+            _ => "; `rangekv ctl why` says what a range waits for",
+        }
+    }
+
+    /// Sentences about the zones of the voters and the leader of `range`. None if there are no zones.
+    pub fn explain_zones(&self, range: &RangeView) -> Vec<String> {
+        if !self.has_zones() {
+            return Vec::new();
+        }
+        let place = |store: StoreId| match self.store(store).map_or("", |it| &it.zone) {
+            "" => format!("{} in no zone", self.name(store)),
+            zone => format!("{} in {zone}", self.name(store)),
+        };
+        let voters = Vec::from_iter(range.voters().map(|it| place(it.store))).join(", ");
+        let mut all = vec![match self.vital_zone(range) {
+            Some(zone) => format!(
+                "its voters are {voters}. The loss of zone {zone} would stop it{}",
+                self.remedy()
+            ),
+            None => format!("its voters are {voters}. It survives the loss of any one zone"),
+        }];
+        let zone = &self.config.leader_zone;
+        if let Some(leader) = range
+            .leader
+            .filter(|_| !zone.is_empty() && range.range.id != PLACEMENT_RANGE)
+        {
+            all.push(format!(
+                "its leader is {}, and leader-zone is {zone}",
+                place(leader)
+            ));
+        }
+        all
+    }
+}

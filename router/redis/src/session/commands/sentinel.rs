@@ -1,0 +1,222 @@
+//! `SENTINEL`: every node answers as a sentinel, on its usual port, so that clients fail over without a load balancer.
+//!
+//! The *master* is the node that clients should use, and all others are its replicas. Every node takes writes, so sentinels that disagree
+//! do no harm, and they need no vote. A node that is cut off names no master. Its clients then ask the next sentinel.
+
+use super::connection::{help, unknown_subcommand};
+use super::slots::{ClusterView, StoreView};
+use crate::session::{Door, Session};
+use crate::settings::MASTER_NAMES;
+use bytes::Bytes;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_proto::StoreId;
+
+const HELP: &[&str] = &[
+    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CKQUORUM <name>",
+    "    Answers whether this node can name a master.",
+    "GET-MASTER-ADDR-BY-NAME <name>",
+    "    Answers the host and port of the node that clients should use.",
+    "MASTER <name>",
+    "    Describes that node.",
+    "MASTERS",
+    "    Describes it under each name of sentinel-master-name.",
+    "MYID",
+    "    Answers the id of this node.",
+    "REPLICAS <name>",
+    "    Describes all nodes but that one. They take writes, too.",
+    "SENTINELS <name>",
+    "    Describes all nodes but this one.",
+    "HELP",
+    "    Prints this help.",
+];
+
+/// What a node says as a sentinel.
+#[derive(Clone, Debug, Default)]
+pub struct SentinelView {
+    /// The stores. One counts as up if clients may use it.
+    pub cluster: ClusterView,
+    /// The store that clients should use; `None` = this node is cut off.
+    pub master: Option<StoreId>,
+}
+
+/// The fields of one node.
+type Fields = Vec<(&'static str, String)>;
+
+impl SentinelView {
+    /// The store that clients should use.
+    pub fn master(&self) -> Option<&StoreView> {
+        self.cluster
+            .stores
+            .iter()
+            .find(|it| Some(it.id) == self.master)
+    }
+
+    fn all_but(&self, store: Option<StoreId>) -> impl Iterator<Item = &StoreView> {
+        self.cluster
+            .stores
+            .iter()
+            .filter(move |it| Some(it.id) != store)
+    }
+
+    /// What masters, replicas and sentinels have in common. `here` is the host under which the client has reached this node.
+    fn node(&self, store: &StoreView, here: &str, name: String, flags: &str) -> Fields {
+        let (ip, port, id) = (
+            store.host(here).to_owned(),
+            store.port.to_string(),
+            self.cluster.node_id(store.id),
+        );
+        vec![
+            ("name", name),
+            ("ip", ip),
+            ("port", port),
+            ("runid", id),
+            ("flags", flags.into()),
+        ]
+    }
+
+    fn describe_master(&self, here: &str, name: &str) -> Option<Fields> {
+        let me = self
+            .cluster
+            .stores
+            .iter()
+            .find(|it| it.id == self.cluster.me);
+        let (store, flags) = self
+            .master()
+            .map(|it| (it, "master"))
+            .or(me.map(|it| (it, "s_down,o_down,master")))?;
+        let (mut fields, others) = (
+            self.node(store, here, name.into(), flags),
+            (self.cluster.stores.len() - 1).to_string(),
+        );
+        let quorum = self.cluster.stores.len() / 2 + 1;
+        fields.extend([
+            ("role-reported", "master".into()),
+            ("num-slaves", others.clone()),
+            ("num-other-sentinels", others),
+            ("quorum", quorum.to_string()),
+        ]);
+        Some(fields)
+    }
+
+    fn describe_replica(&self, here: &str, store: &StoreView) -> Fields {
+        let (flags, link) = if store.is_up {
+            ("slave", "ok")
+        } else {
+            ("s_down,slave,disconnected", "err")
+        };
+        let mut fields = self.node(
+            store,
+            here,
+            format!("{}:{}", store.host(here), store.port),
+            flags,
+        );
+        fields.extend([
+            ("role-reported", "slave".into()),
+            ("master-link-status", link.into()),
+        ]);
+        if let Some(master) = self.master() {
+            fields.extend([
+                ("master-host", master.host(here).into()),
+                ("master-port", master.port.to_string()),
+            ]);
+        }
+        fields
+    }
+
+    fn describe_sentinel(&self, here: &str, store: &StoreView) -> Fields {
+        let flags = if store.is_up {
+            "sentinel"
+        } else {
+            "s_down,sentinel,disconnected"
+        };
+        self.node(store, here, self.cluster.node_id(store.id), flags)
+    }
+}
+
+fn put(reply: &mut Reply, fields: &Fields) {
+    reply.map(fields.len());
+    for (name, value) in fields {
+        reply.bulk(name.as_bytes()).bulk(value.as_bytes());
+    }
+}
+
+fn put_all(reply: &mut Reply, all: impl Iterator<Item = Fields>) {
+    let all = Vec::from_iter(all);
+    reply.array(all.len());
+    all.iter().for_each(|fields| put(reply, fields));
+}
+
+impl Door {
+    pub(super) fn master_names(&self) -> Vec<String> {
+        self.settings
+            .text(&MASTER_NAMES)
+            .split(',')
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Publishes `+switch-master` to this node's subscribers.
+    pub fn switch_master(&self, from: &StoreView, to: &StoreView) {
+        const HERE: &str = "127.0.0.1";
+        for name in self.master_names() {
+            let payload = format!(
+                "{name} {} {} {} {}",
+                from.host(HERE),
+                from.port,
+                to.host(HERE),
+                to.port
+            )
+            .into();
+            self.pubsub.switch_master(&payload);
+        }
+    }
+}
+
+impl Session {
+    pub(crate) fn sentinel_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let (view, names, here) = (
+            self.door.node.sentinel(),
+            self.door.master_names(),
+            &self.here(),
+        );
+        let typed = args
+            .get(2)
+            .map_or("".into(), |it| String::from_utf8_lossy(it));
+        let known = names.iter().find(|name| **name == typed);
+        let name = known.ok_or_else(|| {
+            let names = names.join(", ");
+            reply::error(&format!(
+                "ERR No such master with that name: {typed:.100?}. sentinel-master-name is {names}"
+            ))
+        });
+        let mut reply = Reply::new(self.state.protocol);
+        match &args[1].to_ascii_lowercase()[..] {
+            b"masters" | b"primaries" => put_all(&mut reply, names.iter().filter_map(|name| view.describe_master(here, name))),
+            b"master" | b"primary" => {
+                let fields = view.describe_master(here, name?);
+                put(&mut reply, &fields.ok_or_else(|| reply::error("ERR this process is no part of a cluster"))?);
+            }
+            b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
+let Some(master) = known.and(view.master()) else { return Ok(reply::nil_array(self.state.protocol)); };
+reply.array(2).bulk(master.host(here).as_bytes()).bulk(master.port.to_string().as_bytes());
+}
+            b"replicas" | b"slaves" => put_all(&mut reply, name.map(|_| view.all_but(view.master))?.map(|it| view.describe_replica(here, it))),
+            b"sentinels" => put_all(&mut reply, name.map(|_| view.all_but(Some(view.cluster.me)))?.map(|it| view.describe_sentinel(here, it))),
+            b"ckquorum" => {
+                let usable = name.map(|_| view.all_but(None))?.filter(|it| it.is_up).count();
+                return match view.master {
+                    Some(_) => Ok(format!("+OK {usable} usable Sentinels. This node can name a master\r\n").into()),
+                    None => Err(reply::error(&format!("NOQUORUM {usable} usable Sentinels. This node is cut off from the majority"))),
+                };
+            }
+            b"myid" => return Ok(reply::bulk(view.cluster.node_id(view.cluster.me).as_bytes())),
+            b"failover" => {
+                return Err(reply::error("ERR SENTINEL FAILOVER is not supported. Clients leave a node that is stopped, or after `rangekv ctl store drain`"))
+            }
+            b"help" => return Ok(help(HELP, self.state.protocol)),
+            _ => return Err(unknown_subcommand("SENTINEL", &args[1])),
+        }
+        Ok(reply.finish())
+    }
+}

@@ -1,0 +1,204 @@
+//! The history of the cluster's load: a column for each ten seconds of the last hour, and for each five minutes of the last twelve.
+//!
+//! Each node makes columns of its own work, and adds those of all others to its history. So the history outlives any node.
+
+use crate::hex::hex;
+use rangekv_model::keyspace::TABLE_TAG;
+use rangekv_model::slots;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The length of a new column, ms.
+pub const COLUMN_MS: u64 = 10_000;
+
+/// Columns that are older than an hour are joined to this length, and dropped after twelve hours.
+const HOUR_MS: u64 = 3_600_000;
+const COARSE_MS: u64 = 300_000;
+const KEPT_MS: u64 = 12 * HOUR_MS;
+
+/// A column keeps so many of its busiest bands, and so many ranges for each kind of event. So a history fits into one message.
+const BANDS_MAX: usize = 128;
+const RANGES_MAX: usize = 32;
+
+/// Reads, writes, bytes of requests and replies, and µs of waits for locks.
+pub type Heat = [u64; 4];
+
+pub fn add_heat(sums: &mut Heat, more: Heat) {
+    sums.iter_mut()
+        .zip(more)
+        .for_each(|(sum, more)| *sum += more);
+}
+
+/// The row of the heat map for a key, as the first key of that row in hex: 256 Redis slots, or a quarter of a table or an index.
+pub fn band_of(key: &[u8]) -> Option<String> {
+    match *key {
+        [slots::TAG, high, ..] if u16::from(high) < slots::SLOTS >> 8 => Some(hex(&key[..2])),
+        [TABLE_TAG, a, b, c, d, hash, ..] => Some(hex(&[TABLE_TAG, a, b, c, d, hash & 0xC0])),
+        _ => None,
+    }
+}
+
+/// What clients were answered.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Answered {
+    pub errors: u64,
+    /// The answers in each bucket of [`LATENCY_BOUNDS_US`](rangekv_router_redis::metrics::LATENCY_BOUNDS_US).
+    pub latencies: Vec<u64>,
+}
+
+impl Answered {
+    pub fn add(&mut self, other: &Answered) {
+        self.errors += other.errors;
+        self.latencies
+            .resize(self.latencies.len().max(other.latencies.len()), 0);
+        self.latencies
+            .iter_mut()
+            .zip(&other.latencies)
+            .for_each(|(sum, more)| *sum += more);
+    }
+
+    /// What was added since `earlier`.
+    pub fn since(&self, earlier: &Answered) -> Answered {
+        let before = earlier.latencies.iter().chain(std::iter::repeat(&0));
+        Answered {
+            errors: self.errors - earlier.errors,
+            latencies: self
+                .latencies
+                .iter()
+                .zip(before)
+                .map(|(now, before)| now - before)
+                .collect(),
+        }
+    }
+}
+
+/// What has happened to a range.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "kebab-case")]
+pub enum Happening {
+    Election,
+    /// Its leader has handed over.
+    Transfer,
+    Split,
+    Merge,
+    /// Its members have changed.
+    Move,
+}
+
+/// The sums of a stretch of time.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Column {
+    /// Since the Unix epoch.
+    pub start_ms: u64,
+    pub length_ms: u64,
+    pub answered: Answered,
+    /// By [`band_of`]. All but the waits follow from samples.
+    pub heat: BTreeMap<String, Heat>,
+    /// The ids of ranges.
+    pub events: BTreeMap<Happening, BTreeSet<u64>>,
+}
+
+impl Column {
+    pub fn add_heat(&mut self, band: String, heat: Heat) {
+        add_heat(self.heat.entry(band).or_default(), heat);
+    }
+
+    pub fn add_event(&mut self, what: Happening, range: u64) {
+        let ranges = self.events.entry(what).or_default();
+        if ranges.len() < RANGES_MAX {
+            ranges.insert(range);
+        }
+    }
+
+    fn add(&mut self, other: Column) {
+        self.answered.add(&other.answered);
+        other
+            .heat
+            .into_iter()
+            .for_each(|(band, heat)| self.add_heat(band, heat));
+        for (what, ranges) in other.events {
+            ranges
+                .into_iter()
+                .for_each(|range| self.add_event(what, range));
+        }
+        if self.heat.len() > BANDS_MAX {
+            let mut bands = Vec::from_iter(std::mem::take(&mut self.heat));
+            bands.sort_by_key(|(_, [reads, writes, ..])| std::cmp::Reverse(reads + writes));
+            self.heat.extend(bands.into_iter().take(BANDS_MAX));
+        }
+    }
+}
+
+/// See the module's documentation.
+#[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// By their starts.
+    pub columns: BTreeMap<u64, Column>,
+    /// The start of each store's last column that was added.
+    pub added_ms: BTreeMap<u64, u64>,
+}
+
+impl History {
+    /// Adds a column that `store` has made, unless it has that already.
+    pub fn add(&mut self, store: u64, column: Column) {
+        let (added_ms, now_ms) = (self.added_ms.entry(store).or_default(), column.start_ms);
+        if now_ms <= *added_ms {
+            return;
+        }
+        *added_ms = now_ms;
+        self.join(column, COLUMN_MS);
+        let recent = self
+            .columns
+            .split_off(&(now_ms.saturating_sub(HOUR_MS) / COARSE_MS * COARSE_MS));
+        let old = std::mem::replace(&mut self.columns, recent).into_values();
+        old.filter(|it| it.start_ms + KEPT_MS > now_ms)
+            .for_each(|it| self.join(it, COARSE_MS));
+    }
+
+    fn join(&mut self, column: Column, length_ms: u64) {
+        let start_ms = column.start_ms / length_ms * length_ms;
+        self.columns
+            .entry(start_ms)
+            .or_insert_with(|| Column {
+                start_ms,
+                length_ms,
+                ..Column::default()
+            })
+            .add(column);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_column_counts_once_and_old_ones_are_joined_and_dropped() {
+        let mut history = History::default();
+        for start_ms in (1..=13 * HOUR_MS / COLUMN_MS).map(|n| n * COLUMN_MS) {
+            for store in [1, 2, 2] {
+                let heat = [("2000".into(), [1, 0, 0, 0])].into();
+                history.add(
+                    store,
+                    Column {
+                        start_ms,
+                        length_ms: COLUMN_MS,
+                        heat,
+                        ..Column::default()
+                    },
+                );
+            }
+        }
+        let columns = Vec::from_iter(history.columns.values());
+        assert!(columns
+            .windows(2)
+            .all(|two| two[0].start_ms + two[0].length_ms == two[1].start_ms));
+        assert!(columns
+            .iter()
+            .all(|it| it.heat["2000"][0] == 2 * it.length_ms / COLUMN_MS));
+        assert_eq!(
+            (columns[0].start_ms, columns.len()),
+            (HOUR_MS + COARSE_MS, 131 + 361)
+        );
+    }
+}

@@ -1,0 +1,100 @@
+//! What a store's leaders have lately done, for the heat map and the lists of hot keys. The process takes it every second.
+//!
+//! Requests are those that are [sampled](crate::load) for splits by load, so the others pay nothing more.
+
+use crate::load::SAMPLED;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::eval::{Evaluator, SEED_STEP};
+use rangekv_proto::RangeId;
+
+/// So many notes wait at most. Later ones are dropped.
+const NOTES_MAX: usize = 1 << 15;
+
+/// Of a request with many uses of keys, about so many are noted. Each stands for several then.
+const USES_MAX: usize = 32;
+
+/// Longer units are cut off after so many bytes.
+const UNIT_BYTES_MAX: usize = 512;
+
+/// What has happened to a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Its leader was lost, and this store has won.
+    Election,
+    /// This store was told to lead it.
+    Transfer,
+}
+
+/// One thing that has happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// A sampled request has used a unit.
+    Use {
+        /// As [`Evaluator::unit`].
+        unit: Bytes,
+        /// The request has written.
+        writes: bool,
+        /// For how many uses it stands.
+        weight: u64,
+        /// One use's part of the request and its reply.
+        bytes: u64,
+    },
+    /// A request has waited for a unit, for so many ns.
+    Wait(Bytes, u64),
+    /// This store has become the leader.
+    Led(RangeId, Change),
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub struct Activity(Mutex<Vec<Note>>);
+
+/// A copy, so that no request's buffer is kept.
+fn copy_of(unit: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&unit[..unit.len().min(UNIT_BYTES_MAX)])
+}
+
+impl Activity {
+    fn add(&self, note: Note) {
+        let mut notes = self.0.lock();
+        if notes.len() < NOTES_MAX {
+            notes.push(note);
+        }
+    }
+
+    /// Notes a sampled command, whose reply has `reply_bytes`.
+    #[cold]
+    pub fn sample(&self, model: &dyn Evaluator, command: &Bytes, reply_bytes: usize, writes: bool) {
+        let uses = model.uses(command, writes);
+        let bytes = ((command.len() + reply_bytes) / uses.len().max(1)) as u64;
+        let every = uses.len().div_ceil(USES_MAX) as u64;
+        // Not at equal distances: a pipeline may repeat a pattern.
+        let is_noted = |at: u64| (at.wrapping_mul(SEED_STEP) >> 32) * every < 1 << 32;
+        for (_, (unit, writes)) in (0..).zip(uses).filter(|(at, _)| is_noted(*at)) {
+            self.add(Note::Use {
+                unit: copy_of(&unit),
+                writes,
+                weight: every * SAMPLED,
+                bytes,
+            });
+        }
+    }
+
+    /// Notes that a request has waited for `unit`.
+    pub fn waited(&self, unit: &[u8], ns: u64) {
+        if ns > 0 {
+            self.add(Note::Wait(copy_of(unit), ns));
+        }
+    }
+
+    /// Notes that this store has become the leader of `range`.
+    pub fn note(&self, range: RangeId, change: Change) {
+        self.add(Note::Led(range, change));
+    }
+
+    /// The notes since the last call, oldest first.
+    pub fn take(&self) -> Vec<Note> {
+        std::mem::take(&mut self.0.lock())
+    }
+}

@@ -1,0 +1,76 @@
+//! Clients leave a node that fails, through Sentinel or HAProxy. The script starts its own nodes.
+
+use crate::cluster::{until, Cluster, Node};
+use crate::interfaces::security::check;
+use ::redis::sentinel::{SentinelClient, SentinelServerType};
+use ::redis::{cmd, Connection, ConnectionAddr};
+
+#[test]
+fn applications_go_on_when_their_node_is_drained_stopped_killed_or_cut_off() {
+    check("../production/failover.py");
+}
+
+#[test]
+fn redis_rs_finds_another_node_when_its_node_is_killed() {
+    let mut cluster = Cluster::serving(3);
+    let operator = ::redis::Client::open(format!("redis://{}", cluster.nodes[0].redis)).unwrap();
+    let rules = [
+        "SETUSER",
+        "sentinel",
+        "on",
+        ">word",
+        "+@connection",
+        "+sentinel",
+        "+role",
+    ];
+    until("the user is made", || {
+        let made = operator
+            .get_connection()
+            .and_then(|mut it| cmd("ACL").arg(&rules).exec(&mut it));
+        made.map_err(|e| e.to_string())
+    });
+    let sentinels: Vec<String> = cluster.nodes.iter().map(sentinel_url).collect();
+    let mut sentinels =
+        SentinelClient::build(sentinels, "mymaster", None, SentinelServerType::Master).unwrap();
+    let (first, mut connection) = connect(&mut sentinels);
+
+    let mut acknowledged = Vec::new();
+    for job in 0..200_u32 {
+        let mut push = cmd("RPUSH");
+        push.arg("jobs").arg(job);
+        if job == 100 {
+            let is_used = |node: &&mut Node| node.redis.to_string() == first;
+            cluster.nodes.iter_mut().find(is_used).unwrap().kill();
+        }
+        until("a job is added", || {
+            push.exec(&mut connection).map_err(|error| {
+                connection = connect(&mut sentinels).1;
+                error.to_string()
+            })
+        });
+        acknowledged.push(job);
+    }
+
+    let mut stored: Vec<u32> = until("the jobs are read", || {
+        let mut read = cmd("LRANGE");
+        read.arg("jobs").arg(0).arg(-1);
+        read.query(&mut connection).map_err(|e| e.to_string())
+    });
+    // A job whose reply was lost has been added again.
+    stored.dedup();
+    assert_eq!(stored, acknowledged);
+}
+
+fn sentinel_url(node: &Node) -> String {
+    format!("redis://sentinel:word@{}", node.redis)
+}
+
+/// The address of the master, and a connection to it.
+fn connect(sentinels: &mut SentinelClient) -> (String, Connection) {
+    until("the sentinels name a master", || {
+        let client = sentinels.get_client().map_err(|e| e.to_string())?;
+        let address: &ConnectionAddr = client.get_connection_info().addr();
+        let connection = client.get_connection().map_err(|e| e.to_string())?;
+        Ok((address.to_string(), connection))
+    })
+}

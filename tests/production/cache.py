@@ -1,0 +1,159 @@
+"""`maxmemory` and its policies, on a cluster whose three stores each lead a range."""
+
+import sys
+import time
+from pathlib import Path
+
+import redis
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
+
+from clusters import Cluster, create_table, items, put, refused, run, until  # noqa: E402
+
+LIMIT, VALUE = 2 << 20, "x" * 1000
+
+
+def fill(client, prefix, count, **options):
+    for first in range(0, count, 100):
+        with client.pipeline(transaction=False) as batch:
+            for n in range(first, min(first + 100, count)):
+                batch.set(f"{prefix}{n}", VALUE, **options)
+            batch.execute()
+
+
+def left(client, prefix, count):
+    return client.exists(*(f"{prefix}{n}" for n in range(count)))
+
+
+def used(client):
+    return client.info("memory").get("used_memory_dataset")
+
+
+def settled(cluster, limit=LIMIT):
+    """Waits until all stores have heard the same sum, within the limit."""
+    def agreed():
+        sums = {used(cluster.redis(n)) for n in range(3)}
+        return len(sums) == 1 and None not in sums and max(sums) <= limit and sums
+    return max(until("the data is within the limit", agreed))
+
+
+def is_full(client):
+    try:
+        client.set("one more", 1)
+    except redis.OutOfMemoryError:
+        return True
+    return False
+
+
+def begin(cluster, policy):
+    client = cluster.redis()
+    client.flushall()
+    client.config_set("maxmemory-policy", policy)
+    settled(cluster, 0)
+    return client
+
+
+def settings(cluster):
+    client = cluster.redis()
+    assert client.config_get("maxmemory*") | {"maxmemory": "0", "maxmemory-policy": "noeviction"} == client.config_get("maxmemory*")
+    refused("memory value", client.config_set, "maxmemory", "1 ton")
+    refused("allkeys-lru", client.config_set, "maxmemory", "1gb", "maxmemory-policy", "lru")
+    assert '"1tb"' in cluster.ask("ctl config set maxmemory 1tb", 1)
+    assert client.config_get("maxmemory") == {"maxmemory": "0"} and used(client) is None
+    assert cluster.ask("ctl config set maxmemory 2mb")["value"] == str(LIMIT)
+    assert cluster.redis(1).info("memory")["maxmemory"] == LIMIT
+
+
+def counting(cluster):
+    """The count is exact, whatever replaces what, and a new leader arrives at the same."""
+    client = begin(cluster, "noeviction")
+    for _ in range(3):
+        fill(client, "k", 500)
+    client.delete(*(f"k{n}" for n in range(100, 500)))
+    expected = sum(len(f"k{n}") + len(VALUE) + 8 for n in range(100))
+    until("all is counted", lambda: settled(cluster) == expected)
+    for it in cluster.ask("ctl range list")[1:]:
+        until("the transfer", lambda: cluster.ask(f"ctl range transfer-leader {it['id']} {it['leader'] % 3 + 1}"))
+    client.delete("k0")
+    until("all is counted again", lambda: settled(cluster) == expected - len("k0") - len(VALUE) - 8)
+
+
+def noeviction(cluster):
+    client = begin(cluster, "noeviction")
+    refused("OutOfMemoryError", fill, client, "k", 100_000)
+    until("all ranges refuse", lambda: all(used(cluster.redis(n)) > LIMIT for n in range(3)))
+    refused("OutOfMemoryError", client.eval, "redis.call('set', KEYS[1], 1)", 1, "new")
+    refused("OutOfMemoryError", client.mset, {f"new{n}": 1 for n in range(20)})
+    refused("OutOfMemoryError", client.set, "new", "x" * 1_000_000)
+    assert client.eval("return redis.call('strlen', KEYS[1])", 1, "k0") == len(VALUE)
+    assert left(client, "k", 2000) == 2000 and not client.keys("new*") and client.info("stats")["evicted_keys"] == 0
+    client.delete(*client.keys("k*"))
+    until("there is room", lambda: not is_full(client))
+
+
+def lru(cluster):
+    client, dynamo = begin(cluster, "allkeys-lru"), cluster.dynamo()
+    create_table(dynamo, "orders")
+    for n in range(20):
+        put(dynamo, "orders", n, n)
+    client.config_set("notify-keyspace-events", "Ee")
+    events = cluster.redis(2).pubsub(ignore_subscribe_messages=True)
+    events.subscribe("__keyevent@0__:evicted")
+    client.rpush("list", *[VALUE] * 300)
+    client.set("large", "x" * 300_000)
+    fill(client, "hot", 50)
+    for turn in range(20):
+        fill(client, f"cold{turn}:", 300)
+        # Longer than a tick of the clock of uses.
+        time.sleep(0.15)
+        client.mget([f"hot{n}" for n in range(50)])
+        settled(cluster, LIMIT * 1.1)
+    assert settled(cluster) > LIMIT * 0.7
+    assert left(client, "hot", 50) == 50 and left(client, "cold0:", 300) < 30 and not client.exists("list", "large")
+    assert client.object("idletime", "hot0") < 3600 and len(items(dynamo, "orders")) == 20
+    evicted = 6052 - client.dbsize()
+    until("evicted_keys says so", lambda: all(cluster.redis(n).info("stats")["evicted_keys"] == evicted for n in range(3)))
+    gone = until("an event comes", lambda: events.get_message(timeout=1))["data"]
+    assert not client.exists(gone)
+    client.config_set("notify-keyspace-events", "")
+
+    # A lower limit takes effect without writes, also when a store has gone.
+    cluster.nodes[2].process.kill()
+    client.config_set("maxmemory", LIMIT // 4)
+    until("the data shrinks", lambda: client.dbsize() < LIMIT // 4 // len(VALUE) and used(client) <= LIMIT // 4)
+    cluster.start(cluster.nodes[2])
+    client.config_set("maxmemory", LIMIT)
+
+
+def lfu(cluster):
+    client = begin(cluster, "allkeys-lfu")
+    fill(client, "often", 50)
+    for _ in range(200):
+        client.mget([f"often{n}" for n in range(50)])
+    fill(client, "once", 5000)
+    settled(cluster)
+    assert left(client, "often", 50) == 50 and client.object("freq", "often0") > 7
+
+
+def volatile(cluster):
+    client = begin(cluster, "volatile-ttl")
+    fill(client, "kept", 1000)
+    fill(client, "late", 100, ex=100_000)
+    fill(client, "soon", 1500, ex=1_000)
+    settled(cluster)
+    assert left(client, "kept", 1000) == 1000 and left(client, "late", 100) == 100
+    # Then nothing is left to evict.
+    refused("OutOfMemoryError", fill, client, "more", 100_000)
+    assert left(client, "kept", 1000) == 1000
+    client.config_set("maxmemory", 0)
+    until("there is no limit", lambda: not is_full(client))
+
+
+def main():
+    cluster = Cluster("n", 3)
+    for part in settings, counting, noeviction, lru, lfu, volatile:
+        print(part.__name__)
+        part(cluster)
+
+
+run(main)

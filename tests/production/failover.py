@@ -1,0 +1,392 @@
+"""Applications work through Sentinel and HAProxy while their node is drained, stopped, killed and cut off.
+
+A second cluster has TLS and passwords. With `plain` or `secure` after the binary, only that cluster runs.
+"""
+
+import base64
+import contextlib
+import csv
+import http.client
+import itertools
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import redis
+
+HERE = Path(__file__).resolve().parent
+sys.path.append(str(HERE.parent / "backup"))
+
+from clusters import ROOT, Clients, Cluster, Node, create_table, rangekv, refused, run, until  # noqa: E402
+from lab import CA, context, secret  # noqa: E402
+
+# The environment with Celery and BullMQ is beside this one.
+PYTHON = [Path(sys.prefix).parent / "applications/bin/python3", "-B", HERE / "failover_app.py"]
+PHP = ["php", "-d", f"openssl.cafile={CA}", HERE / "failover_app.php"]
+RUBY = HERE / "failover_app.rb"
+BACKLOG_MAX = 4
+PAUSE_S = 0.1
+
+
+class Application:
+    """A producer and a worker. The number of their database tells their connections from all others."""
+
+    def __init__(self, name, db, producer, worker):
+        self.name, self.db, self.commands, self.processes = name, db, {"produce": producer, "work": worker}, {}
+
+    def start(self, site):
+        self.site, self.granted = site, 0
+        for role in self.commands:
+            Path(f"{self.name}-{role}.txt").write_text("")
+            self.spawn(role)
+
+    def spawn(self, role):
+        site = self.site
+        settings = {"sentinels": site.sentinels, "db": self.db, "password": site.password, "ca": site.password and CA}
+        with open(f"{self.name}-{role}.log", "a") as log, open(f"{self.name}-{role}.txt", "a") as report:
+            environment = os.environ | {"FAILOVER": json.dumps(settings), "REPORT": str(report.fileno())}
+            self.processes[role] = subprocess.Popen(self.commands[role], stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment,
+                                                    pass_fds=[report.fileno()], bufsize=0)
+
+    def supervise(self):
+        """Celery's worker exits at any error reply. Such replies are right only while the cluster has no majority."""
+        if self.processes["work"].poll() is not None:
+            assert self.name == "Celery" and self.site.has_lost_majority, f"the worker of {self.name} has exited"
+            print("Celery's worker has exited, and is started again")
+            self.spawn("work")
+
+    def pace(self):
+        """Lets the producer add a job, unless the worker is behind. So a slow machine builds up no backlog."""
+        acknowledged, done = self.reported("produce"), max(self.reported("work"), default=0)
+        if self.granted < len(acknowledged) and sum(number > done for number in acknowledged) < BACKLOG_MAX:
+            self.granted += self.processes["produce"].stdin.write(b"\n")
+
+    def end(self):
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+
+    def reported(self, role):
+        return {int(line) for line in Path(f"{self.name}-{role}.txt").read_text().split("\n")[:-1]}
+
+    def newest(self):
+        return max(self.reported("produce"), default=0)
+
+    def wait_for_job_after(self, number):
+        until(f"{self.name} does a new job", lambda: max(self.reported("work"), default=0) > number + 1)
+
+    def check(self, _fault):
+        acknowledged = self.reported("produce")
+        until(f"{self.name} does all acknowledged jobs", lambda: acknowledged <= self.reported("work"))
+        return f"{self.name} {len(acknowledged)}"
+
+
+class Popping(Application):
+    """Its worker takes jobs with BRPOP. A job is gone if the reply to that does not arrive, with any server.
+
+    So the producer adds each job to a second queue without a worker, and that queue must be complete.
+    """
+
+    def __init__(self, *arguments, unread, number_of, lost_by_closing):
+        super().__init__(*arguments)
+        self.unread, self.number_of, self.lost_by_closing, self.lost_max = unread, number_of, lost_by_closing, 0
+
+    def check(self, fault):
+        # A worker has one pop under way. While no node answers, it may give up on some more.
+        self.lost_max += {kill: 1, cut_off: 3}.get(fault, self.lost_by_closing)
+        acknowledged, client = self.reported("produce"), self.site.redis(self.site.nodes[0], db=self.db)
+        stored = {self.number_of(json.loads(job)) for job in until("a queue is read", lambda: client.lrange(self.unread, 0, -1))}
+        assert acknowledged <= stored, (self.name, acknowledged - stored)
+
+        def lost():
+            # Celery delivers the jobs in `unacked` again after its visibility timeout.
+            held = {self.number_of(json.loads(job)[0]) for job in client.hvals("unacked")}
+            return acknowledged - held - self.reported("work")
+
+        def few_are_lost():
+            assert len(missing := lost()) <= self.lost_max, sorted(missing)
+            return True
+
+        self.wait_for_job_after(max(acknowledged))
+        until(f"{self.name} does the acknowledged jobs", few_are_lost)
+        return f"{self.name} {len(acknowledged)} ({len(lost())} popped and not done)"
+
+
+def applications():
+    def python(name):
+        return [*PYTHON, name, "produce"], [*PYTHON, name, "work"]
+
+    return [
+        Application("redis-py", 1, *python("redis-py")),
+        Application("BullMQ", 2, *python("BullMQ")),
+        Application("phpredis", 3, [*PHP, "produce"], [*PHP, "work"]),
+        # Celery writes a popped job to `unacked` before it works on it, and drops the job if that connection is closed.
+        Popping("Celery", 4, *python("Celery"), unread="unread", lost_by_closing=1,
+                number_of=lambda job: json.loads(base64.b64decode(job["body"]))[0][0]),
+        Popping("Sidekiq", 5, ["ruby", RUBY], ["sidekiq", "--require", RUBY, "--concurrency", "1"],
+                unread="queue:unread", lost_by_closing=0, number_of=lambda job: job["args"][0]),
+    ]
+
+
+class Site(Cluster):
+    """A cluster, with or without `--secure`, and its clients' settings."""
+
+    def __init__(self, name, size, is_secure):
+        self.nodes = [Node(f"{name}{n + 1}") for n in range(size)]
+        self.proxy = Node(f"{name}-haproxy")
+        self.sentinels = [(node.host, node.ports["Redis"]) for node in self.nodes]
+        self.endpoints = ",".join(node.address() for node in self.nodes)
+        self.flags = "--bootstrap-members " + ",".join(f"{node.name}={node.address()}" for node in self.nodes)
+        self.password, self.login, self.has_lost_majority = None, {}, False
+        if is_secure:
+            rangekv("cert create-ca certs")
+            rangekv("cert create-token certs shop --role kv")
+            for node in [*self.nodes, self.proxy]:
+                rangekv(f"cert create-node certs {node.name} {node.host} {self.proxy.host}")
+            self.flags += " --secure certs --open health"
+            self.password = secret("redis-password")
+            self.login = {"password": self.password, "ssl": True, "ssl_ca_certs": CA}
+        for node in self.nodes[1:]:
+            self.start(node)
+        self.start(self.nodes[0], f"--bootstrap --initial-ranges {size}")
+        self.wait_until_whole()
+
+    def redis(self, node, **options):
+        no_retry = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
+        return redis.Redis(node.host, node.ports["Redis"], socket_timeout=30, retry=no_retry, **self.login | options)
+
+    def wait_until_whole(self):
+        for node in self.nodes:
+            until(f"{node.name} is ready", lambda: is_ready(node) and self.redis(node).exists(*range(16)) == 0)
+
+    def master(self, sentinel):
+        """The node that `sentinel` names, or None."""
+        address = self.redis(sentinel).sentinel_get_master_addr_by_name("mymaster", return_responses=True)
+        return address and next(node for node in self.nodes if node.host.encode() == address[0] and node.ports["Redis"] == int(address[1]))
+
+    def databases_at(self, node):
+        return {int(client["db"]) for client in self.redis(node).client_list()} - {0}
+
+
+def is_ready(node):
+    return node.http("status", "GET /ready?strict=1")[0] == 200
+
+
+class Proxy:
+    """HAProxy with the configuration in deploy/, and a writer for each of its ports. The writers repeat no request."""
+
+    def __init__(self, site):
+        self.site, self.node, self.tls = site, site.proxy, site.password and context()
+        text = (ROOT / "deploy/haproxy/haproxy.cfg").read_text()
+        for port, door in {8080: "status", 8000: "DynamoDB", 9080: "key-value", 6379: "Redis"}.items():
+            text = text.replace(f"bind :{port}", f"bind {self.node.address(door)}")
+            for n, node in enumerate(site.nodes):
+                text = text.replace(f"10.0.0.{11 + n}:{port}", node.address(door))
+        Path("haproxy.cfg").write_text(re.sub(r".*10\.0\.0\..*\n", "", text) + f"global\n    stats socket unix@{self.node.name}.sock\n")
+        environment = {}
+        if self.tls:
+            Path("proxy.pem").write_text("\n".join(secret(f"node.{self.node.name}.{it}") for it in ("crt", "key")) + "\n")
+            environment = {"RANGEKV_CA": CA, "RANGEKV_PROXY_PEM": "proxy.pem"}
+        with open(f"{self.node.name}.log", "w") as log:
+            program = shutil.which("haproxy") or "/usr/sbin/haproxy"
+            self.node.process = subprocess.Popen([program, "-db", "-f", "haproxy.cfg"], stdout=log, stderr=log, env=environment)
+        self.wait_until_it_uses(site.nodes)
+        secure = bool(self.tls)
+        self.dynamo, self.redis = self.node.dynamo(tls=secure, key=secure), site.redis(self.node)
+        self.patient = self.node.dynamo(tls=secure, key=secure, attempts=8)
+        create_table(self.patient, "orders")
+        self.numbers, self.items, self.keys, self.counters = itertools.count(), set(), set(), set()
+
+    def wait_until_it_uses(self, nodes):
+        def in_use():
+            with socket.socket(socket.AF_UNIX) as stats:
+                stats.connect(f"{self.node.name}.sock")
+                stats.sendall(b"show stat\n")
+                rows = list(csv.DictReader(stats.makefile()))
+            return {(row["# pxname"], row["svname"]) for row in rows if row["status"].startswith("UP") and row["svname"] != "BACKEND"}
+
+        expected = set(itertools.product(["stores", "dynamodb", "kv", "redis"], [f"n{self.site.nodes.index(it) + 1}" for it in nodes]))
+        until(f"HAProxy uses {[node.name for node in nodes]}", lambda: in_use() == expected)
+
+    def add_item(self):
+        time.sleep(PAUSE_S)
+        n = next(self.numbers)
+        self.dynamo.update_item(TableName="orders", Key={"id": {"N": str(n)}}, UpdateExpression="ADD a :one",
+                                ExpressionAttributeValues={":one": {"N": "1"}})
+        self.items.add(n)
+
+    def set_key(self):
+        time.sleep(PAUSE_S)
+        key, token = f"kv:{next(self.numbers)}", self.tls and secret("token.kv.shop")
+        try:
+            status, _ = self.node.http("key-value", "POST /kv/set", self.tls, token, {"key": key, "value": "1"})
+        except (OSError, http.client.HTTPException) as error:
+            status = error
+        if status != 200:
+            raise redis.ConnectionError(f"/kv/set: {status}")
+        self.keys.add(key)
+
+    def increment(self):
+        time.sleep(PAUSE_S)
+        key = f"counter:{next(self.numbers)}"
+        self.redis.incr(key)
+        self.counters.add(key)
+
+    def check(self):
+        """Each acknowledged write is there, and no request was carried out twice."""
+        pages = self.patient.get_paginator("scan").paginate(TableName="orders", ConsistentRead=True)
+        found = {int(item["id"]["N"]): item["a"]["N"] for page in pages for item in page["Items"]}
+        assert self.items <= set(found) and set(found.values()) == {"1"}, (self.items - set(found), found)
+        assert set(until("the keys are read", lambda: self.redis.mget(self.keys | self.counters))) == {b"1"}
+        return f"DynamoDB {len(self.items)}, /kv {len(self.keys)}, Redis through HAProxy {len(self.counters)}"
+
+
+def drain(site, proxy, node):
+    others = [it for it in site.nodes if it is not node]
+    site.ask(f"ctl store drain {node.name}")
+    proxy.wait_until_it_uses(others)
+    until("no sentinel names the drained node", lambda: all(site.master(it) in others for it in site.nodes))
+    until("the applications leave the drained node", lambda: not site.databases_at(node))
+    assert node.http("status", "GET /ready")[0] == 200
+    yield
+    site.ask(f"ctl store drain {node.name} --undo")
+
+
+def stop(site, proxy, node):
+    node.stop()
+    proxy.wait_until_it_uses([it for it in site.nodes if it is not node])
+    yield
+    site.start(node)
+
+
+def kill(site, proxy, node):
+    node.process.kill()
+    node.process.wait()
+    proxy.wait_until_it_uses([it for it in site.nodes if it is not node])
+    yield
+    site.start(node)
+
+
+def cut_off(site, proxy, node):
+    """Pauses all other nodes. The applications have nowhere to go until these resume."""
+    others, idle = [it for it in site.nodes if it is not node], node.connect("Redis")
+    idle.sendall(b"PING\r\n")
+    assert idle.recv(100) == b"+PONG\r\n"
+    site.has_lost_majority = True
+    for other in others:
+        other.process.send_signal(signal.SIGSTOP)
+    assert idle.recv(100) == b"", "the node closes its connections"
+    assert site.master(node) is None and not is_ready(node)
+    refused("NOQUORUM", site.redis(node).sentinel_ckquorum, "mymaster")
+    refused("MasterNotFound", redis.Sentinel([(node.host, node.ports["Redis"])]).discover_master, "mymaster")
+    proxy.wait_until_it_uses([])
+    for other in others:
+        other.process.send_signal(signal.SIGCONT)
+    yield
+
+
+def check_load(site, faults):
+    """Does each fault to the node with the most applications. `kill` is repeated until it has hit all of them."""
+    apps = applications()
+
+    def pace():
+        time.sleep(PAUSE_S)
+        for app in apps:
+            app.supervise()
+            app.pace()
+
+    def all_go_on():
+        for app, newest in [(app, app.newest()) for app in apps]:
+            app.wait_for_job_after(newest)
+        writers.wait(2)
+
+    with contextlib.ExitStack() as running:
+        for app in apps:
+            running.callback(app.end)
+            app.start(site)
+        proxy = Proxy(site)
+        with Clients(pace, proxy.add_item, proxy.set_key, proxy.increment) as writers:
+            all_go_on()
+            for fault in faults:
+                spared = {app.db for app in apps}
+                while spared:
+                    used = until("the applications are connected",
+                                 lambda: [(it, hit) for it in site.nodes if (hit := site.databases_at(it) & spared)])
+                    node, hit = max(used, key=lambda pair: len(pair[1]))
+                    spared, began = spared - hit if fault is kill else None, time.monotonic()
+                    with contextlib.contextmanager(fault)(site, proxy, node):
+                        all_go_on()
+                    took = time.monotonic() - began
+                    site.wait_until_whole()
+                    proxy.wait_until_it_uses(site.nodes)
+                    done = ", ".join(app.check(fault) for app in apps)
+                    print(f"{fault.__name__} {node.name}: all go on after {took:.1f} s. Jobs: {done}")
+        print(f"Writes: {proxy.check()}; {len(writers.failed)} failed")
+    for node in [*site.nodes, site.proxy]:
+        node.process.kill()
+
+
+def check_answers(site):
+    first = site.nodes[0]
+    for protocol in 2, 3:
+        client = site.redis(first, protocol=protocol)
+        master = client.sentinel_master("mymaster", return_responses=True)
+        assert master["is_master"] and master["num-other-sentinels"] == len(site.nodes) - 1, master
+        assert len(client.sentinel_sentinels("mymaster", return_responses=True)) == len(site.nodes) - 1
+        assert client.sentinel_get_master_addr_by_name("other", return_responses=True) is None
+        refused("No such master with that name", client.sentinel_master, "other")
+        sentinels = redis.Sentinel(site.sentinels, sentinel_kwargs=site.login | {"protocol": protocol}, protocol=protocol, **site.login)
+        until("a write", lambda: sentinels.master_for("mymaster").set("protocol", protocol))
+        assert until("a read", lambda: sentinels.slave_for("mymaster").get("protocol")) == b"%d" % protocol
+        refused("MasterNotFound", sentinels.discover_master, "other")
+    client.config_set("sentinel-master-name", "mymaster,other")
+    another = redis.Sentinel(site.sentinels[-1:], sentinel_kwargs=site.login)
+    until("another node knows the new name", lambda: another.discover_master("other"))
+    client.config_set("sentinel-master-name", "mymaster")
+
+
+def check_announcement(site):
+    """A node that has named the stopped master announces its successor."""
+    def named_by_another():
+        return next(((it, master) for it in site.nodes if (master := site.master(it)) not in (it, None)), None)
+
+    with contextlib.ExitStack() as held:
+        subscribers = {node: held.enter_context(site.redis(node).pubsub()) for node in site.nodes}
+        for subscriber in subscribers.values():
+            subscriber.subscribe("+switch-master")
+            until("the subscription", lambda: subscriber.get_message(timeout=1))
+        sentinel, old = until("a master", named_by_another)
+        old.stop()
+        words = ["mymaster", old.host, str(old.ports["Redis"])]
+        new = until("+switch-master", lambda: (it := subscribers[sentinel].get_message(timeout=1))
+                    and (said := it["data"].decode().split())[:3] == words and (said[3], int(said[4])))
+    assert new in site.sentinels and new[0] != old.host, new
+    site.start(old)
+    site.wait_until_whole()
+
+
+def check_plain():
+    site = Site("n", 4, is_secure=False)
+    check_answers(site)
+    check_load(site, [drain, stop, kill, cut_off])
+
+
+def check_secure():
+    site = Site("s", 3, is_secure=True)
+    check_answers(site)
+    for password in None, "wrong":
+        refused("AuthenticationError", site.redis(site.nodes[0], password=password).sentinel_masters)
+    site.redis(site.nodes[0]).execute_command("ACL SETUSER finder on >hunter2 +sentinel")
+    until("a user who may only ask", lambda: site.redis(site.nodes[1], username="finder", password="hunter2").sentinel_masters())
+    check_announcement(site)
+    check_load(site, [kill])
+
+
+run(lambda: [{"plain": check_plain, "secure": check_secure}[name]() for name in sys.argv[2:] or ["plain", "secure"]])

@@ -6,8 +6,8 @@
 #   ./x test --quick      only those that start no store and no container
 #   ./x test --long       the tests that are too slow for every change: hours
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
-#   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, store, pd, net, router, router-redis,
-#                         router-dynamo, backup, transfer, bench, sim, protocol, tidy, rangekv (unit tests of the
+#   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, model-search, store, pd, net, router,
+#                         router-redis, router-dynamo, backup, transfer, bench, sim, protocol, tidy, rangekv (unit tests of the
 #                         binary), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
@@ -227,7 +227,7 @@ part_flags() {
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
         proto | model | model-dynamo | net | transfer | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
-        model-redis | store | pd | router | router-redis | router-dynamo | backup | sim)
+        model-redis | model-search | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;
         protocol) echo --package rangekv --package "rangekv-$1" --test integration ;;

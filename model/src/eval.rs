@@ -50,6 +50,14 @@ pub trait View {
 
     /// As [`scan`](Self::scan), in descending order.
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: Visitor<'_>);
+
+    /// Says that the evaluation depends on all of `[start, end)`, but reads it from a [journal](crate::journal)'s state. It then waits for
+    /// locks as a scan does. `ahead` gets the keys of the records that this view has and the applied state may not have yet.
+    ///
+    /// A view over another view must pass the call on.
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        let _ = (start, end, ahead);
+    }
 }
 
 /// A view of a map in memory, for tests and for state that was fetched beforehand.
@@ -76,12 +84,24 @@ impl View for BTreeMap<Bytes, Bytes> {
     }
 }
 
-/// `None` if the bounds are in the wrong order, because a map panics at them.
-fn within<'a>(
-    map: &'a BTreeMap<Bytes, Bytes>,
+/// The keys of `map` in `[start, end)`; `end` empty = unbounded.
+pub fn keys_within<'a, T>(
+    map: &'a BTreeMap<Bytes, T>,
     start: &[u8],
     end: &[u8],
-) -> Option<Range<'a, Bytes, Bytes>> {
+) -> impl Iterator<Item = &'a [u8]> {
+    within(map, start, end)
+        .into_iter()
+        .flatten()
+        .map(|(key, _)| &key[..])
+}
+
+/// `None` if the bounds are in the wrong order, because a map panics at them.
+fn within<'a, T>(
+    map: &'a BTreeMap<Bytes, T>,
+    start: &[u8],
+    end: &[u8],
+) -> Option<Range<'a, Bytes, T>> {
     use std::ops::Bound::{Excluded, Included, Unbounded};
     if end.is_empty() {
         return Some(map.range::<[u8], _>((Included(start), Unbounded)));
@@ -739,6 +759,11 @@ impl<'a> Txn<'a> {
 }
 
 impl View for Txn<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        keys_within(&self.writes, start, end).for_each(&mut *ahead);
+        self.view.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         let value = match self.writes.get(key) {
             Some(written) => written.clone(),

@@ -4,6 +4,7 @@
 
 pub mod eval;
 pub mod footprint;
+pub mod journal;
 pub mod keyspace;
 pub mod memory;
 pub mod quarantine;

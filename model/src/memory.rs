@@ -153,6 +153,10 @@ fn count(key: &[u8], value: &[u8], is_scanned: bool) {
 }
 
 impl View for Counted<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        self.0.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         let value = self.0.get(key)?;
         count(key, &value, false);

@@ -36,6 +36,8 @@ impl ClusterVersion {
 
     /// Stores keep zones, and heed `election-timeout` and `maxmemory`.
     pub const ZONES: ClusterVersion = ClusterVersion(11);
+    /// Stores know JSON documents, and answer searches.
+    pub const SEARCH: ClusterVersion = ClusterVersion(11);
 }
 
 impl Default for ClusterVersion {

@@ -159,6 +159,8 @@ impl EvaluatorId {
     pub const DYNAMO: EvaluatorId = EvaluatorId(2);
     /// The commands by which a restore loads records.
     pub const LOAD: EvaluatorId = EvaluatorId(3);
+    /// Searches in Redis's hashes and JSON documents.
+    pub const SEARCH: EvaluatorId = EvaluatorId(4);
 }
 
 /// Identifies a traced request. The mark is drawn at random where the trace begins, and all ids of the trace are

@@ -3,7 +3,7 @@
 //! The usable memory is the machine's, or the limit of the process's control group. Everything that holds data for a
 //! while has a bound that follows it ([`Budget`]): caches, memtables, the Raft log's copy in memory, writes in flight,
 //! waiting requests, and replies that a client has not read. By default the sum is at most five eighths of the usable
-//! memory.
+//! memory, and a quarter more with search indexes.
 //!
 //! Most bounds are per client or per range, and there may be many of both. So [`MemoryWatch`] looks at the process as a
 //! whole. When memory is short, the store refuses clients' requests, before the kernel would end the process.
@@ -54,6 +54,8 @@ pub struct Budget {
     pub replies: u64,
     /// The variables of one script.
     pub script: u64,
+    /// The shards of search indexes. They take nothing unless there are indexes, and give way when memory is short.
+    pub search: u64,
 }
 
 impl Budget {
@@ -73,6 +75,7 @@ impl Budget {
             requests: share(32, 8, 64),
             replies: share(8, 32, 512),
             script: share(16, 16, 256),
+            search: (all / 4).max(64 * MIB),
         };
         let room = usable.map_or(u64::MAX, |usable| {
             let enough = usable / 100 * ENOUGH_PERCENT;

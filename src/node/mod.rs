@@ -14,6 +14,7 @@ pub mod identity;
 
 pub mod worker;
 
+pub mod search;
 pub mod snapshots;
 
 pub mod placement;

@@ -207,6 +207,7 @@ pub async fn prepare(
     let running = Running {
         backups: Backups::new(options, opened.closed, &credentials, mailbox.clone()),
         activity: Default::default(),
+        search: opened.search,
         metrics: Default::default(),
         hub,
         credentials,

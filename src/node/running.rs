@@ -10,6 +10,7 @@ use super::once::once;
 use super::placement::heartbeat::Heartbeats;
 use super::placement::Placement;
 use super::pubsub::Inbound;
+use super::search::Search;
 use super::snapshots::receive::SnapshotReceiver;
 use super::stores::NodeStores;
 use super::worker::mailbox::Mailbox;
@@ -77,6 +78,8 @@ pub struct Running {
     pub pubsub: Inbound,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
+    /// Its part in search.
+    pub search: Search,
     /// Set when the doors are open.
     pub metrics: OnceLock<Metrics>,
     /// Whether the worker moves.

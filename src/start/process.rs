@@ -172,6 +172,7 @@ fn start_background_work(
     background.spawn(forever(dynamo::background_jobs(node.clone())));
     background.spawn(forever(Credentials::run(node.clone())));
     background.spawn(forever(sweep::run(node.clone())));
+    background.spawn(crate::node::search::run(node.clone()));
     background.spawn(forever(eviction::run(node.clone(), options.memory().cache)));
     let doors = site.clone();
     background.spawn(forever(history::keep(node.clone(), move || {

@@ -18,6 +18,7 @@ pub mod config;
 pub mod counted;
 pub mod engine;
 pub mod event;
+pub mod journal;
 pub mod load;
 pub mod locks;
 pub mod log;

@@ -134,6 +134,10 @@ impl<'a> FirstKey<'a> {
 }
 
 impl View for FirstKey<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        self.view.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.note(key);
         self.view.get(key)

@@ -94,6 +94,11 @@ impl Marks {
         }
     }
 
+    /// Whether a unit, or another one with its mark, is held.
+    pub(crate) fn is_held(&self, unit: &[u8]) -> bool {
+        self.look(Marks::of(unit)) & HELD_BITS != 0
+    }
+
     fn look(&self, mark: u16) -> u64 {
         self.marks[usize::from(mark)].load(Ordering::Acquire)
     }
@@ -285,6 +290,13 @@ impl<'a> Moment<'a> {
 }
 
 impl View for Moment<'_> {
+    /// Only the worker knows which units are held.
+    fn bypass(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8])) {
+        if self.marks.holds.load(Ordering::Acquire) & HELD_BITS != 0 {
+            give_up();
+        }
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         if let Some(snapshot) = self.snapshot.get() {
             return snapshot.get(key);

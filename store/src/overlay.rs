@@ -12,7 +12,7 @@
 
 use crate::payload::Writes;
 use bytes::Bytes;
-use rangekv_model::eval::{merge_scan, View, Visitor};
+use rangekv_model::eval::{keys_within, merge_scan, View, Visitor};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -143,6 +143,11 @@ impl<'a> Layer<'a> {
 }
 
 impl View for Layer<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        keys_within(self.writes, start, end).for_each(&mut *ahead);
+        self.below.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.writes.get(key) {
             Some(value) => value.clone(),
@@ -210,6 +215,16 @@ impl View for ProposedView<'_> {
 }
 
 impl View for OverlayView<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        let Overlay {
+            batch, proposed, ..
+        } = self.overlay;
+        keys_within(batch, start, end)
+            .chain(keys_within(proposed, start, end))
+            .for_each(&mut *ahead);
+        self.below.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.overlay.batch.get(key) {
             Some(value) => value.clone(),

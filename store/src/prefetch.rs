@@ -101,6 +101,11 @@ impl InMemory<'_> {
 }
 
 impl View for InMemory<'_> {
+    /// A dry run would not find out what such an evaluation reads.
+    fn bypass(&self, _: &[u8], _: &[u8], _: &mut dyn FnMut(&[u8])) {
+        give_up();
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.go_on_if(self.engine.is_in_memory(key));
         self.view.get(key)

@@ -8,6 +8,7 @@
 use crate::clocks;
 use crate::counted::CountedSpans;
 use crate::event::Now;
+use crate::journal::OpenJournals;
 use crate::load::{self, Samples};
 use crate::meter::TransactionCounters;
 use crate::metrics::Metrics;
@@ -219,6 +220,8 @@ pub struct StoreShared {
     presence: RwLock<BTreeMap<StoreId, Presence>>,
     /// The spans whose bytes somebody counts.
     pub counted: CountedSpans,
+    /// The spans whose written units somebody follows.
+    pub journals: OpenJournals,
     /// Show readers that the worker has written in between.
     pub marks: Arc<Marks>,
     /// Counters and measurements of the store.

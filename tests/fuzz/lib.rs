@@ -10,6 +10,7 @@ pub mod frames;
 pub mod grpc;
 pub mod http;
 pub mod json;
+pub mod jsonpath;
 pub mod lua;
 pub mod rdb;
 pub mod resp;
@@ -66,6 +67,7 @@ fn the_corpora_are_replayed() {
     replay("grpc", grpc::check);
     replay("http", http::check);
     replay("json", json::check);
+    replay("jsonpath", jsonpath::check);
     replay("lua", lua::check);
     replay("rdb", rdb::check);
     replay("resp", resp::check);

@@ -99,7 +99,8 @@ def documented_info():
     r = redis.Redis(host, port, decode_responses=True)
     refused(r.execute_command, "GET")
     r.set("info", 1)
-    told = set(r.info("everything"))
+    # The library collects the lines of `module` in a list, under another name.
+    told = {"module" if name == "modules" else name for name in r.info("everything")}
     assert exact <= told, exact - told
     unknown = {name for name in told if name not in exact and not name.startswith(families)}
     assert not unknown, unknown

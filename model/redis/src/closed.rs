@@ -35,7 +35,7 @@ pub fn evaluate(closed: u32, context: &Context<'_>, command: &Bytes, txn: &mut T
 }
 
 /// The reply to a command on a closed database.
-pub(crate) fn refusal() -> Bytes {
+pub fn refusal() -> Bytes {
     reply::error("LOADING RangeKV is loading the dataset: a restore or an import is under way")
 }
 

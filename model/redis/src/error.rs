@@ -17,6 +17,16 @@ pub enum CommandError {
         /// The first arguments, quoted, at most 128 bytes in all.
         args: String,
     },
+    /// RangeKV leaves out this command of Redis or Valkey on purpose.
+    #[error("ERR unknown {what} '{name}': {reason}")]
+    LeftOut {
+        /// `command` or `subcommand`.
+        what: &'static str,
+        /// As typed, at most 128 bytes.
+        name: String,
+        /// Why it is left out, or what to use instead.
+        reason: &'static str,
+    },
     /// Too few or too many arguments for the named command.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(String),
@@ -158,6 +168,9 @@ pub enum CommandError {
     /// The full text of an error that only one command has.
     #[error("{0}")]
     Of(&'static str),
+    /// The full text of an error that quotes a JSON path or value.
+    #[error("{0}")]
+    Json(String),
     /// The command would write more than one entry of the log may hold.
     #[error("ERR the command would write more than 256 MiB of elements at once; take smaller ranges or counts")]
     TooMuch,
@@ -176,6 +189,9 @@ impl CommandError {
     /// For a command that is not in the table; quotes it as Redis does.
     pub fn unknown_command(args: &[Bytes]) -> Self {
         const QUOTED_BYTES_MAX: usize = 128;
+        if let Some(error) = args.first().and_then(|name| crate::left_out::command(name)) {
+            return error;
+        }
         let name = args.first().map_or(String::new(), |name| printable(name));
         let mut quoted = String::new();
         for arg in args.iter().skip(1) {
@@ -204,7 +220,7 @@ impl CommandError {
 }
 
 /// The part of a user's input that an error message shows: at most 128 bytes.
-pub(crate) fn printable(typed: &[u8]) -> String {
+pub fn printable(typed: &[u8]) -> String {
     const BYTES_MAX: usize = 128;
     String::from_utf8_lossy(&typed[..typed.len().min(BYTES_MAX)]).into_owned()
 }

@@ -21,7 +21,7 @@
 
 use crate::call::Call;
 use crate::layout::keys;
-use crate::layout::value::Value;
+use crate::layout::value::{Kind, Value};
 use bytes::{Buf, Bytes};
 use rangekv_model::eval::{Txn, View};
 use rangekv_proto::varint;
@@ -59,13 +59,19 @@ impl Classes {
     pub const STREAM: Classes = Classes(1 << 10);
     /// `m`: reads of keys that do not exist.
     pub const MISS: Classes = Classes(1 << 11);
+    /// `d`: JSON documents, which are a module in Redis.
+    pub const MODULE: Classes = Classes(1 << 13);
     /// `n`: new keys.
     pub const NEW: Classes = Classes(1 << 14);
-    /// `A`: all but `m` and `n`. No event has the class `d` (modules).
+    /// `o`: keys whose whole value is replaced.
+    pub const OVERWRITTEN: Classes = Classes(1 << 15);
+    /// `c`: keys whose value is replaced by one of another type.
+    pub const TYPE_CHANGED: Classes = Classes(1 << 16);
+    /// `A`: all but `m`, `n`, `o` and `c`.
     const ALL: Classes = Classes(0b10_0111_1111_1100);
 
     /// Letters in the order in which `CONFIG GET` answers them.
-    const LETTERS: [(u8, u32); 14] = [
+    const LETTERS: [(u8, u32); 16] = [
         (b'g', Classes::GENERIC.0),
         (b'$', Classes::STRING.0),
         (b'l', Classes::LIST.0),
@@ -75,8 +81,10 @@ impl Classes {
         (b'x', Classes::EXPIRED.0),
         (b'e', Classes::EVICTED.0),
         (b't', Classes::STREAM.0),
-        (b'd', 1 << 13),
+        (b'd', Classes::MODULE.0),
         (b'n', Classes::NEW.0),
+        (b'o', Classes::OVERWRITTEN.0),
+        (b'c', Classes::TYPE_CHANGED.0),
         (b'K', Classes::BY_KEY.0),
         (b'E', Classes::BY_EVENT.0),
         (b'm', Classes::MISS.0),
@@ -96,10 +104,11 @@ impl Classes {
         Some(all)
     }
 
-    /// The value as `CONFIG GET` answers it. As in Redis, `n` does not show beside `A`.
+    /// The value as `CONFIG GET` answers it. As in Redis, `n`, `o` and `c` do not show beside `A`.
     pub fn text(self) -> String {
         let has_all = self.has(Classes::ALL);
-        let hidden = Classes::ALL.0 | Classes::NEW.0;
+        let hidden =
+            Classes::ALL.0 | Classes::NEW.0 | Classes::OVERWRITTEN.0 | Classes::TYPE_CHANGED.0;
         let shown = Classes::LETTERS.iter().filter(|(_, class)| {
             let is_hidden = has_all && hidden & class != 0;
             self.0 & class != 0 && !is_hidden
@@ -183,6 +192,29 @@ impl Call<'_, '_> {
         Ok(())
     }
 
+    /// The type of a key whose whole value is about to be replaced, for [`notify_overwritten`](Self::notify_overwritten).
+    /// `None` if the key does not exist, or nobody wants these events.
+    pub fn kind_before_overwrite(&mut self, key: &[u8]) -> Option<Kind> {
+        let classes = Classes(Classes::OVERWRITTEN.0 | Classes::TYPE_CHANGED.0);
+        if !self.is_subscribed(classes) || !self.contains(key) {
+            return None;
+        }
+        let value = Value::parse(self.txn.get(key)?);
+        (!value.is_expired(self.context.now_ms)).then_some(value.kind)
+    }
+
+    /// Emits `overwritten` for a key that had a value of the type `before`, and `type_changed` if its type is another one now.
+    pub fn notify_overwritten(&mut self, key: &[u8], before: Option<Kind>) {
+        let Some(before) = before else {
+            return;
+        };
+        self.notify_key(Classes::OVERWRITTEN, "overwritten", key);
+        let now = self.txn.get(key).map(|record| Value::parse(record).kind);
+        if now.is_some_and(|now| now.name() != before.name()) {
+            self.notify_key(Classes::TYPE_CHANGED, "type_changed", key);
+        }
+    }
+
     /// Emits the events of a key whose own record is about to be set.
     #[inline]
     pub(crate) fn before_put(&mut self, key: &[u8]) {
@@ -257,6 +289,8 @@ mod tests {
             ("g$lshzxetd", "A"),
             ("Kg$", "g$K"),
             ("nK", "nK"),
+            ("KEcogn", "gnocKE"),
+            ("Aoc", "A"),
             ("mEK", "KEm"),
             ("ttt", "t"),
         ] {

@@ -110,7 +110,12 @@ pub fn is_about_skipped(error: &str) -> bool {
 
 /// Whether RangeKV has a command of this name that can do all that Redis's does.
 pub fn has_command(name: &[u8]) -> bool {
-    spec::lookup(name).is_some_and(|spec| spec.action != Action::Upkeep(Upkeep::SwapDb))
+    spec::lookup(name).is_some_and(|spec| {
+        !matches!(
+            spec.action,
+            Action::Upkeep(Upkeep::SwapDb) | Action::Node(NodeCommand::Search(_))
+        ) || spec.is_readonly()
+    })
 }
 
 /// The error is the text of the reply. The caller then drops the writes.

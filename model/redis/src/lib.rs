@@ -26,6 +26,7 @@ pub mod cache;
 mod call;
 pub mod closed;
 pub mod codec;
+pub mod documents;
 pub mod error;
 pub mod events;
 pub mod exec;
@@ -38,6 +39,7 @@ mod harness;
 pub mod import;
 pub mod internal;
 pub mod layout;
+mod left_out;
 #[cfg(test)]
 mod memory_tests;
 pub mod number;
@@ -45,6 +47,7 @@ mod random;
 pub mod rdb;
 pub mod reply;
 pub mod script;
+pub mod search;
 pub mod short_get;
 pub mod table;
 pub mod types;
@@ -373,8 +376,9 @@ mod tests {
             .collect();
         assert_eq!(
             shrinking.join(" "),
-            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq expire expireat flushall flushdb getdel getex \
-             hdel hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat lmpop lpop lrem ltrim migrate persist \
+            "blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq expire expireat flushall flushdb ft.aliasdel ft.dropindex getdel getex \
+             hdel hexpire hexpireat hgetdel hgetex hpersist hpexpire hpexpireat json.arrpop json.arrtrim json.clear json.del \
+             json.forget lmpop lpop lrem ltrim migrate persist \
              pexpire pexpireat rpop smove spop srem swapdb unlink xack xackdel xautoclaim xcfgset xclaim xdel xdelex xgroup \
              xnack xreadgroup xtrim zmpop zpopmax zpopmin zrem zremrangebylex zremrangebyrank zremrangebyscore"
         );

@@ -211,7 +211,8 @@ fn commands_of_the_stream_have_their_meanings() {
         ("SELECT 99", Meaning::Select(99)),
         ("FLUSHALL ASYNC", Meaning::FlushAll),
         ("BITOP DIFF a b", Meaning::Keys(words("a b"))),
-        ("JSON.SET a $ 1", Meaning::Unsupported),
+        ("JSON.MSET a $ 1 b $ 2", Meaning::Keys(words("a b"))),
+        ("BF.ADD a 1", Meaning::Unsupported),
         ("CLUSTER SYNCSLOTS x", Meaning::Unsupported),
     ] {
         assert_eq!(import::meaning(&words(line)), expected, "{line}");

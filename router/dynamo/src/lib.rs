@@ -150,8 +150,10 @@ async fn answer_generally<B: Backend>(
     operation: &str,
     body: &[u8],
 ) -> Result<String, DynamoError> {
-    let json: Json = serde_json::from_slice(body)
+    let mut json: Json = serde_json::from_slice(body)
         .map_err(|e| DynamoError::serialization(format!("the body is not JSON: {e}")))?;
+    // A request that is repeated with its members in another order must match its token.
+    json.sort_all_objects();
     let request = Parameters::of(&json)?;
     if let Some(access) = &caller.access {
         access.check_request(&caller.region, operation, &request)?;

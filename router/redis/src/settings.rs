@@ -182,7 +182,14 @@ impl Parameter {
                     })
             }
             Kind::Events if Classes::parse(typed).is_none() => {
-                Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
+                Err(match typed.iter().find(|letter| b"aSTIV".contains(letter)) {
+                    Some(b'a') => "the event class 'a' is not supported: RangeKV has no arrays".into(),
+                    Some(letter) => format!(
+                        "the event class '{}' is not supported: RangeKV publishes no events of single fields",
+                        char::from(*letter)
+                    ),
+                    None => "Invalid event class character. Use 'Ag$lshzxeKEtmdnoc'.".into(),
+                })
             }
             // Not `Classes::text`, which loses an `n` beside `A`.
             Kind::Events => {

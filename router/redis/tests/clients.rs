@@ -97,6 +97,80 @@ fn clients_are_described_and_chosen() {
     }
 }
 
+/// The errors are those of Valkey 9.1.
+#[test]
+fn clients_are_chosen_by_the_filters_of_valkey() {
+    let mut world = World::new(21, 3, Faults::default());
+    let mut other = common::session(&world.door, 2);
+    std::mem::swap(&mut world.session, &mut other);
+    for line in [
+        "CLIENT SETNAME worker",
+        "CLIENT SETINFO lib-name py",
+        "CLIENT SETINFO lib-ver 5",
+        "CLIENT CAPA new redirect",
+        "SELECT 3",
+        "CLIENT NO-EVICT on",
+        "CLIENT NO-TOUCH on",
+    ] {
+        assert_eq!(world.ask(line), "+OK\r\n", "{line}");
+    }
+    assert!(world.ask("CLIENT INFO").contains(" lib-ver=5 capa=r\n"));
+    std::mem::swap(&mut world.session, &mut other);
+    let address = world.door.clients.all()[1].address.clone();
+    let (ip, _) = address.rsplit_once(':').unwrap();
+    for (options, expected) in [
+        ("ID 1 2 9 NOT-ID 1", "2"),
+        ("SKIPME yes", "2"),
+        ("NAME worker", "2"),
+        ("NOT-NAME worker", "1"),
+        ("NAME worker DB 0", ""),
+        ("NAME x NAME worker", "2"),
+        ("LIB-NAME py LIB-VER 5", "2"),
+        ("NOT-LIB-NAME py NOT-LIB-VER 5 NOT-DB 3", "1"),
+        ("FLAGS Te", "2"),
+        ("FLAGS N", "1"),
+        ("NOT-FLAGS ex", "1 2"),
+        ("CAPA r", "2"),
+        ("NOT-CAPA r", "1"),
+        ("USER default NOT-TYPE primary", "1 2"),
+        ("NOT-USER default", ""),
+        (&format!("ADDR {address} IP {ip} ID 2"), "2"),
+        (&format!("NOT-IP {ip} ID 2"), ""),
+        ("IDLE 1000", ""),
+        ("MAXAGE 1000", ""),
+    ] {
+        let list = world.ask(&format!("CLIENT LIST {options}"));
+        assert!(list.starts_with('$'), "{options}: {list}");
+        let ids = list
+            .split_whitespace()
+            .filter_map(|word| word.strip_prefix("id="));
+        assert_eq!(ids.collect::<Vec<_>>().join(" "), expected, "{options}");
+    }
+    for (options, error) in [
+        ("CAPA x", "Unknown capa found in the provided filter: x"),
+        ("FLAGS q", "Unknown flags found in the provided filter: q"),
+        (
+            "NOT-FLAGS q",
+            "Unknown flags found in the NOT-FLAGS filter: q",
+        ),
+        ("NOT-TYPE foo", "Unknown client type 'foo'"),
+        ("NOT-USER foo", "No such user 'foo'"),
+        ("IDLE 0", "idle should be greater than 0"),
+        ("IDLE x", "idle is not an integer or out of range"),
+        ("DB 99", "DB number should be between 0 and 15"),
+        ("NOT-DB x", "NOT-DB is not an integer or out of range"),
+        ("NOT-IDLE 1", "syntax error"),
+        ("NOT-ADDR x NOT-LADDR y foo bar", "syntax error"),
+    ] {
+        for command in ["LIST", "KILL"] {
+            let reply = world.ask(&format!("CLIENT {command} {options}"));
+            assert_eq!(reply, format!("-ERR {error}\r\n"), "{command} {options}");
+        }
+    }
+    assert_eq!(world.ask("CLIENT KILL NOT-NAME worker"), ":0\r\n");
+    assert_eq!(world.ask("CLIENT KILL ID 9 2 1 LIB-NAME py"), ":1\r\n");
+}
+
 #[test]
 fn a_pause_holds_commands_and_nothing_else() {
     let mut world = World::new(22, 3, Faults::default());

@@ -405,7 +405,9 @@ async fn pipelines_meet_subscriber_mode_in_their_order() {
             "HELLO 3",
         ])
         .await;
-    let got = client.until("modules\r\n*0\r\n").await;
+    let got = client
+        .until("ReJSON\r\n$3\r\nver\r\n:80000\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n")
+        .await;
     let expected = format!(
         "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n{refused}*2\r\n$4\r\npong\r\n$0\r\n\r\n+RESET\r\n\
          $2\r\nhi\r\n%7\r\n"

@@ -3,6 +3,7 @@
 use crate::clock;
 use crate::node::identity::membership::Membership;
 use crate::node::memory::Budget;
+use crate::node::search::Search;
 use anyhow::Context;
 use rangekv_backup::closed::{Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
@@ -17,6 +18,7 @@ use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
+use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::shared::StoreShared;
@@ -38,6 +40,8 @@ pub struct Opened {
     pub evaluators: Evaluators,
     /// What they heed of restores. Nothing is closed yet.
     pub closed: Arc<Closed>,
+    /// The indexes over what it has applied.
+    pub search: Search,
     /// Identifies this process to other stores.
     pub boot_id: u64,
     /// It has made its first ranges just now.
@@ -63,6 +67,13 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
     let engine: Arc<dyn StateEngine> = Arc::new(Cached::new(engine, records_bytes, rand::random()));
     let (log, recovered) = SegmentedLog::open(FileDisk::open(&log)?, LogConfig::default())?;
     let closed = Arc::<Closed>::default();
+    let shared = Arc::new(StoreShared::default());
+    let journals = StoreJournals {
+        store: me.store_id(),
+        shared: shared.clone(),
+        engine: engine.clone(),
+    };
+    let search = Search::new(journals, usize::try_from(memory.search)?);
     let evaluators = Evaluators::new([
         (
             EvaluatorId::PLACEMENT,
@@ -71,8 +82,8 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         (EvaluatorId::REDIS, Arc::new(GuardedRedis(closed.clone()))),
         (EvaluatorId::DYNAMO, Arc::new(DynamoModel)),
         (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone()))),
+        (EvaluatorId::SEARCH, Arc::new(search.model(closed.clone()))),
     ]);
-    let shared = Arc::new(StoreShared::default());
     shared.raise_cluster_version(membership.versions().cluster);
     let config = Config {
         log_total_bytes_max: memory.log,
@@ -120,6 +131,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         shared,
         evaluators,
         closed,
+        search,
         boot_id,
         is_new: !initial.is_empty(),
     })

@@ -192,6 +192,7 @@ impl Replica {
         store.applied = applied;
         store.reset(index, term);
         let data = data_of(ready.snapshot());
+        ctx.journals.lose(&meta::spans(&data.descriptor).data);
         self.set_merging(data.merging);
         round.noted.push(self.range);
         self.set_descriptor(data.descriptor);

@@ -219,6 +219,8 @@ pub struct Ctx<'a> {
     pub marks: &'a Arc<Marks>,
     /// All writes of ranges' records pass it.
     pub counted: &'a CountedSpans,
+    /// The spans whose written units somebody follows.
+    pub journals: &'a crate::journal::OpenJournals,
     /// Work for other threads.
     pub offloaded: &'a mut Vec<Offloaded>,
     /// Traced requests.

@@ -83,6 +83,12 @@ pub(super) fn name(model: &dyn Evaluator, command: &Bytes, access: Access, touch
 }
 
 impl View for Touching<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        let span = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+        self.touched.borrow_mut().spans.push(span);
+        self.view.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.note(key);
         self.view.get(key)

@@ -105,6 +105,13 @@ impl UnwrittenView<'_> {
 }
 
 impl View for UnwrittenView<'_> {
+    fn bypass(&self, start: &[u8], end: &[u8], ahead: &mut dyn FnMut(&[u8])) {
+        self.participants
+            .between(start, end)
+            .for_each(|(key, _)| ahead(key));
+        self.below.bypass(start, end, ahead);
+    }
+
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.participants.find(key) {
             Some((_, value)) => value.clone(),

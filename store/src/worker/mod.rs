@@ -249,6 +249,7 @@ macro_rules! ctx {
             answers: &mut $self.answers,
             marks: &$self.shared.marks,
             counted: &$self.shared.counted,
+            journals: &$self.shared.journals,
             offloaded: &mut $self.offloaded,
             traces: &mut $self.traces,
             notices: $self.shared.notices.get(),
@@ -847,7 +848,11 @@ fn write_batch(ctx: &mut Ctx<'_>, round: &mut Round<'_>, applying: &Mutex<()>) -
     let wrote = !round.batch.is_empty();
     if wrote {
         let alone = applying.lock();
-        let write = || ctx.counted.write(&**ctx.engine, &round.batch);
+        let write = || {
+            ctx.journals.during(&round.batch, || {
+                ctx.counted.write(&**ctx.engine, &round.batch)
+            })
+        };
         ctx.marks.during(&mut round.marks, write);
         drop(alone);
         round.batch = WriteBatch::default();

@@ -108,7 +108,19 @@ impl Rights {
 
     /// Whether the user may learn the name of a key. Any right to the key suffices, as it does for `EXISTS`.
     pub fn cover_key(&self, key: &[u8]) -> bool {
-        self.selectors().any(|selector| selector.covers_key(key))
+        self.selectors().any(|selector| selector.allows_key(key, 0))
+    }
+
+    /// Whether a key pattern lets the user learn the key's value.
+    pub fn may_read(&self, key: &[u8]) -> bool {
+        self.selectors()
+            .any(|selector| selector.allows_key(key, needs::READ))
+    }
+
+    /// Whether a key pattern lets the user change the key.
+    pub fn may_write(&self, key: &[u8]) -> bool {
+        self.selectors()
+            .any(|selector| selector.allows_key(key, needs::WRITE))
     }
 
     /// Whether the user may read all keys.

@@ -165,10 +165,12 @@ impl Selector {
         self.all_keys || keys.any(|(pattern, rights)| pattern == b"*" && rights & READ != 0)
     }
 
-    /// Whether the selector gives any right to this key.
-    pub(super) fn covers_key(&self, key: &[u8]) -> bool {
+    /// Whether the selector gives all rights of the bits `needed` to this key. With no bits, any right is enough.
+    pub(super) fn allows_key(&self, key: &[u8], needed: u8) -> bool {
         let mut keys = self.keys.iter();
-        self.all_keys || keys.any(|(pattern, _)| glob::matches(pattern, key))
+        self.all_keys
+            || keys
+                .any(|(pattern, rights)| rights & needed == needed && glob::matches(pattern, key))
     }
 
     /// A pattern is allowed only by a rule with the very same pattern.
@@ -194,12 +196,7 @@ impl Selector {
             return Err((Lack::Command, 0));
         }
         if !self.all_keys {
-            let refused = needs.refused_key(|key, needed| {
-                let mut keys = self.keys.iter();
-                keys.any(|(pattern, rights)| {
-                    rights & needed == needed && glob::matches(pattern, key)
-                })
-            });
+            let refused = needs.refused_key(|key, needed| self.allows_key(key, needed));
             if let Some(at) = refused {
                 return Err((Lack::Key, at));
             }

@@ -1,6 +1,6 @@
 //! The table of internal commands. Users can't type them: their names begin with a zero byte, which the router refuses.
 
-use super::{download, flush, migrate, paging, piece, records, serialized, sweep, upload};
+use super::{download, dry_run, flush, migrate, paging, piece, records, serialized, sweep, upload};
 use crate::call::{Call, Outcome};
 use crate::error::CommandError;
 use crate::layout::keys;
@@ -127,6 +127,8 @@ commands! {
 
     /// A [`piece`] of a command across ranges.
     Piece = b"\0PIECE", 3..=ANY, Keys::Found(piece::record_keys), MayGrow::If(piece::may_grow), piece::evaluate;
+    /// A command without its writes, see [`dry_run`].
+    DryRun = b"\0DRYRUN", 2..=ANY, Keys::Found(dry_run::record_keys), MayGrow::If(dry_run::may_grow), dry_run::evaluate;
     /// The records of keys, for a command that the router evaluates, see [`records`].
     Records = b"\0RECORDS", 2..=ANY, Keys::Unnamed, MayGrow::No, records::evaluate;
     /// The strings and fields that the patterns of a `SORT` name, see [`records`].

@@ -1,4 +1,4 @@
-//! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`.
+//! `\0FLUSH`: removes the keys of one database or of all, for `FLUSHDB` and `FLUSHALL`. As in Redis, search indexes go with them.
 //!
 //! Where much lies ahead, a page [clears](rangekv_model::eval::Txn::clear_span) spans: the rest of the range for `FLUSHALL`, and
 //! for `FLUSHDB` the spans without keys of other databases, or the database's part of each slot. Otherwise it removes key by
@@ -76,7 +76,14 @@ fn delete(
                         resume = Some(seek_database(slot, db, call.db));
                         return ControlFlow::Break(());
                     }
-                    _ if keys::is_metadata(key) => doomed.push(Bytes::copy_from_slice(key)),
+                    found
+                        if keys::is_metadata(key)
+                            || found.is_some_and(|(slot, db)| {
+                                slot == 0 && key == keys::indexes(db)
+                            }) =>
+                    {
+                        doomed.push(Bytes::copy_from_slice(key))
+                    }
                     // Elements are removed in the background, as after `DEL`.
                     _ => {
                         resume = keys::next_user_key_prefix(key);

@@ -3,6 +3,7 @@
 
 mod command;
 pub mod download;
+pub mod dry_run;
 pub(crate) mod flush;
 pub mod migrate;
 pub mod paging;

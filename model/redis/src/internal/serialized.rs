@@ -157,6 +157,7 @@ pub(crate) fn put(call: &mut Call<'_, '_>) -> Outcome {
 /// Stores the value, and emits the event that the plan of the command in the last argument names.
 fn arrive(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
     let plan = spec::lookup(&call.args[3]).map(|spec| spec.plan);
+    let before = call.kind_before_overwrite(key);
     if let Some(Plan::Transfer(transfer)) = plan {
         call.replace(key, |call| unpack(call, key.clone()))?;
         let event = match transfer {
@@ -165,9 +166,11 @@ fn arrive(call: &mut Call<'_, '_>, key: &Bytes) -> Outcome {
             Transfer::Move => "move_to",
         };
         call.notify_key(Classes::GENERIC, event, key);
+        call.notify_overwritten(key, before);
         return Ok(reply::ok());
     }
     unpack(call, key.clone())?;
+    call.notify_overwritten(key, before);
     // A router of a later version may name a command that this one does not know.
     if let Some(store) = plan.and_then(Plan::store) {
         call.notify_key(store.class, store.event, key);

@@ -125,7 +125,10 @@ impl Call<'_, '_> {
         if result.meta.size == 0 {
             self.delete_and_notify(result.key.clone());
         } else {
-            self.save_and_notify(result, event);
+            let before = self.kind_before_overwrite(&result.key);
+            self.save(result);
+            self.notify_overwritten(&result.key, before);
+            self.notify_changed(result, event);
         }
     }
 

@@ -57,6 +57,14 @@ pub use rangekv_model::slots::{hash_tag, slot, slot_at, slot_start, SLOTS, TAG};
 
 /// The key of the record with all libraries of [functions](crate::functions). No keyspace scan meets it.
 pub const FUNCTIONS: &[u8] = b"\x20\xFFfunctions";
+
+/// The key of the record with the definitions of a database's search indexes. It lies among the database's keys, so flushes, backups and
+/// restores treat it as they treat them. It is no user key's record, so no keyspace scan shows it.
+pub fn indexes(db: u8) -> Bytes {
+    [&database_start(0, db)[..], b"\0\x02indexes"]
+        .concat()
+        .into()
+}
 /// Databases that `SELECT` offers: 0 to 15.
 pub const DATABASES: u8 = 16;
 

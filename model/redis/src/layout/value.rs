@@ -10,6 +10,7 @@
 //!   - `02` hash, `03` list, `04` set, `05` sorted set: the payload is in [`meta`](super::meta), and the
 //!     elements are records of their own.
 //!   - `06` stream: the payload is in [`stream`](crate::types::stream).
+//!   - `07` JSON: the payload is the [document](crate::types::json) as compact text.
 //!   - `12`, `14`, `15`: small hash, set or sorted set, whose payload includes the elements.
 //! - Flags: bit 0, there is an expiry; bits 1 and 2, the answer of `OBJECT ENCODING` (for strings [`RAW`]
 //!   and [`TEXT`], for collections see [`meta`](super::meta)); bits 3 to 5, see [`meta`](super::meta); the
@@ -30,6 +31,7 @@ const LIST: u8 = 0x03;
 const SET: u8 = 0x04;
 const SORTED_SET: u8 = 0x05;
 const STREAM: u8 = 0x06;
+const JSON: u8 = 0x07;
 /// Added to the type byte of a collection whose elements stand in this record.
 const PACKED: u8 = 0x10;
 const PACKED_HASH: u8 = PACKED | HASH;
@@ -64,6 +66,8 @@ pub enum Kind {
     SortedSet,
     /// Entries ordered by id.
     Stream,
+    /// A JSON document.
+    Json,
     /// A type byte which this version does not know.
     Unknown,
 }
@@ -78,6 +82,7 @@ impl Kind {
             Kind::Set => "set",
             Kind::SortedSet => "zset",
             Kind::Stream => "stream",
+            Kind::Json => "ReJSON-RL",
             Kind::Unknown => "unknown",
         }
     }
@@ -96,6 +101,7 @@ impl Kind {
             Kind::Set => SET,
             Kind::SortedSet => SORTED_SET,
             Kind::Stream => STREAM,
+            Kind::Json => JSON,
             Kind::Unknown => unreachable!("only records of known types are written"),
         }
     }
@@ -183,6 +189,7 @@ fn parse_header(bytes: &[u8]) -> (Kind, u8, Option<u64>, usize) {
         SET => Kind::Set,
         SORTED_SET => Kind::SortedSet,
         STREAM => Kind::Stream,
+        JSON => Kind::Json,
         PACKED_HASH => Kind::Hash,
         PACKED_SET => Kind::Set,
         PACKED_SORTED_SET => Kind::SortedSet,
@@ -205,6 +212,11 @@ pub(crate) fn large_string(expires_at_ms: Option<u64>, parts: &[&[u8]]) -> Bytes
 /// The own record of a stream.
 pub(crate) fn stream(expires_at_ms: Option<u64>, payload: &[u8]) -> Bytes {
     encode(STREAM, 0, expires_at_ms, &[payload])
+}
+
+/// The record of a JSON document. `text` is compact.
+pub(crate) fn json(expires_at_ms: Option<u64>, text: &[u8]) -> Bytes {
+    encode(JSON, 0, expires_at_ms, &[text])
 }
 
 /// The metadata record of a collection.

@@ -1,7 +1,8 @@
 //! Digests of values that come in pieces. Equal values have equal digests, whichever server has written them.
 //!
 //! A digest leaves out what Redis does not replicate exactly. These are the statistics of streams: their counters, the times of
-//! consumers, consumers without pending entries, and when and how often a pending entry was delivered.
+//! consumers, consumers without pending entries, and when and how often a pending entry was delivered. The order of the
+//! members of a JSON object is left out, too: Redis may change it when it removes one.
 
 use super::file::Piece;
 use super::Content;
@@ -56,6 +57,13 @@ impl Digest {
                 }
             }
             Content::Stream(saved) => saved.add_to(self),
+            Content::Json(text) => {
+                let sorted = crate::types::json::parse(text).map(|mut document| {
+                    document.sort_all_objects();
+                    document.to_string()
+                });
+                self.add_ordered([sorted.as_ref().map_or(&text[..], String::as_bytes)]);
+            }
         }
     }
 

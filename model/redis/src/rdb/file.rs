@@ -12,9 +12,8 @@
 //! Invariant (nothing-skipped): each entry that holds data becomes an [`Entry`], or else the reading fails. Entries come before the
 //! checksum is known, so nobody may rely on them until [`read`] has succeeded.
 
-use super::read::MODULE;
 use super::write::{version_of, Output};
-use super::{checksum, kind, Content, Dialect, Reader, Writer, BAD, VALKEY_VERSION};
+use super::{checksum, kind, module, Content, Dialect, Reader, Writer, BAD, VALKEY_VERSION};
 use crate::error::CommandError;
 use crate::layout::keys;
 use crate::layout::value::Value;
@@ -36,8 +35,7 @@ const DEADLINE_SECONDS: u8 = 0xFD;
 const SELECT: u8 = 0xFE;
 const END: u8 = 0xFF;
 
-/// The type bytes of values that RangeKV can't hold, and that can be passed over.
-const MODULE_VALUE: u8 = 7;
+/// The type byte of values that RangeKV can't hold, and that can be passed over.
 const ARRAY: u8 = 28;
 
 const HEADER_BYTES: usize = 9;
@@ -60,7 +58,7 @@ pub enum Entry {
     Unsupported {
         /// Its key; `None` = it belongs to none, as the indexes of a search module.
         key: Option<Name>,
-        /// What it is, such as `a value of the module ReJSON-RL`.
+        /// What it is, such as `a value of the module vectorset`.
         what: String,
     },
 }
@@ -269,8 +267,10 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                     self.emit(Entry::Library(code))?;
                 }
                 MODULE_DATA => {
-                    let what = format!("data of the module {}", self.pass_module()?);
-                    self.emit(Entry::Unsupported { key: None, what })?;
+                    if let Some(id) = module::pass_keyless(reader, PIECE_BYTES)? {
+                        let what = format!("data of the module {id}");
+                        self.emit(Entry::Unsupported { key: None, what })?;
+                    }
                 }
                 0xF0.. => {
                     return Err(CommandError::Of(
@@ -297,14 +297,26 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                 content,
             })
         };
+        let mut document = None;
         let unsupported = match kind {
-            MODULE_VALUE => Some(format!("a value of the module {}", self.pass_module()?)),
+            kind::MODULE => match module::Id(self.reader.number()?) {
+                id if id.is_document() => {
+                    document = Some(module::read_document(id, &mut self.reader)?);
+                    None
+                }
+                id => {
+                    module::pass(&mut self.reader, Some(PIECE_BYTES))?;
+                    Some(format!("a value of the module {id}"))
+                }
+            },
             ARRAY if !self.is_of_valkey => self.pass_array().map(|()| Some("an array".into()))?,
             _ => None,
         };
         let last = if let Some(what) = unsupported {
             let key = Some(name.clone());
             Some(Entry::Unsupported { key, what })
+        } else if let Some(document) = document {
+            Some(piece(document, true, true))
         } else {
             // A piece waits until it is known whether another one follows.
             let (mut held, mut is_first) = (None, true);
@@ -338,25 +350,6 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
             }
         }
         Ok(())
-    }
-
-    /// Passes over the data of a module, and returns the module's name. Each number or string there has a tag.
-    fn pass_module(&mut self) -> Parsed<String> {
-        const LETTERS: &[u8; 64] =
-            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let id = self.reader.number()?;
-        let letter = |at: u64| char::from(LETTERS[(id >> (58 - 6 * at) & 63) as usize]);
-        loop {
-            self.reader.begin_piece(PIECE_BYTES);
-            match self.reader.number()? {
-                0 => return Ok((0..9).map(letter).collect()),
-                1 | 2 => drop(self.reader.number()?),
-                3 => drop(self.reader.take(4)?),
-                4 => drop(self.reader.take(8)?),
-                5 => self.reader.value(kind::STRING, false, &mut |_| Ok(()))?,
-                _ => return Err(MODULE),
-            }
-        }
     }
 }
 
@@ -500,6 +493,9 @@ impl FileWriter<'_> {
         let version = version_of(kind);
         self.written.version = self.written.version.max(version);
         let needed = match version {
+            _ if kind == kind::MODULE && self.selection.dialect != Dialect::Redis8_8 => {
+                "is a JSON document, which needs Redis 8"
+            }
             _ if self.selection.dialect.reads(version) => return Ok(()),
             10 => "needs Redis 7.0",
             12 => "has fields with deadlines, which need Redis 7.4 or Valkey 9",

@@ -25,6 +25,7 @@ pub mod digest;
 pub mod file;
 mod input;
 mod lzf;
+pub(crate) mod module;
 mod read;
 mod write;
 
@@ -47,6 +48,8 @@ pub(crate) mod kind {
     /// With scores as texts.
     pub const SORTED_SET: u8 = 3;
     pub const HASH: u8 = 4;
+    /// A value of a [module](super::module).
+    pub const MODULE: u8 = 7;
     /// A library of functions.
     pub const LIBRARY: u8 = 0xF5;
 }

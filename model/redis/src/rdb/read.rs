@@ -3,7 +3,7 @@
 //! A value comes in *pieces*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one piece.
 
 use super::input::Input;
-use super::{compact, deadlines, lzf, Field};
+use super::{compact, deadlines, lzf, module, Field};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::value::Kind;
@@ -19,6 +19,8 @@ pub(crate) enum Content {
     Hash(Vec<Field>),
     SortedSet(Vec<(Bytes, f64)>),
     Stream(stream::Saved),
+    /// The text of a whole document, not yet checked.
+    Json(Bytes),
 }
 
 impl Content {
@@ -31,6 +33,7 @@ impl Content {
             Content::Hash(_) => Kind::Hash,
             Content::SortedSet(_) => Kind::SortedSet,
             Content::Stream(_) => Kind::Stream,
+            Content::Json(_) => Kind::Json,
         }
     }
 
@@ -46,7 +49,7 @@ impl Content {
     /// Sorts what has no order, and drops what has expired at `now_ms`. Equal values then have equal contents.
     pub fn normalize(&mut self, now_ms: u64) {
         match self {
-            Content::String(_) | Content::List(_) | Content::Stream(_) => {}
+            Content::String(_) | Content::List(_) | Content::Stream(_) | Content::Json(_) => {}
             Content::Set(members) => members.sort_unstable(),
             Content::SortedSet(members) => members.sort_unstable_by(|a, b| a.0.cmp(&b.0)),
             Content::Hash(fields) => {
@@ -64,9 +67,6 @@ pub(crate) const BAD: CommandError = CommandError::Of("ERR Bad data format");
 const CUT_SHORT: CommandError = CommandError::Of("ERR it is cut short");
 const TOO_LONG: CommandError = CommandError::Of(
     "ERR Bad data format: RangeKV can't hold an element or a name of more than 64 MiB",
-);
-pub(super) const MODULE: CommandError = CommandError::Of(
-    "ERR Bad data format: RangeKV can't hold values of modules, such as JSON and vector sets",
 );
 const ARRAY: CommandError = CommandError::Of("ERR Bad data format: RangeKV can't hold arrays");
 const UNKNOWN: CommandError =
@@ -381,7 +381,8 @@ impl<'a> Reader<'a> {
                 };
                 return self.parts((Content::Hash, emit), field);
             }
-            6 | 7 => return Err(MODULE),
+            6 => return Err(module::UNSUPPORTED),
+            7 => module::read_document(module::Id(self.number()?), self)?,
             9 => hash_of(&self.all_of(compact::zipmap)?)?,
             10 => Content::List(self.all_of(compact::ziplist)?),
             11 => Content::Set(self.all_of(compact::intset)?),

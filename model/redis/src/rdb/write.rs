@@ -21,7 +21,7 @@ pub enum Dialect {
     Redis7_2,
     /// No streams with idempotent ids or released entries.
     Redis7_4,
-    /// All that RangeKV holds.
+    /// All that RangeKV holds. No other dialect has JSON documents.
     #[default]
     Redis8_8,
     /// As Redis 7.4, in a form that Redis does not read.
@@ -48,6 +48,7 @@ pub(super) fn version_of(kind: u8) -> u16 {
     match kind {
         // Redis 2.6, the first with `RESTORE`.
         kind::STRING..=kind::HASH => 6,
+        kind::MODULE => 8,
         stream::KIND_5_0 => 9,
         stream::KIND_7_2 => 11,
         deadlines::KIND => 12,

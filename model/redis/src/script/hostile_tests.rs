@@ -85,7 +85,8 @@ fn a_script_reaches_only_the_functions_of_the_allowlist() {
         return table.concat(found, ' ')";
     let args = ["EVAL", walk, "0"].map(|arg| Bytes::from(arg.to_owned()));
     let reply = Keyspace::new().run_args(&args);
-    let reply = String::from_utf8_lossy(&reply);
+    // The walk meets one table under either of its two names.
+    let reply = String::from_utf8_lossy(&reply).replace("server.", "redis.");
     let reached: BTreeSet<String> = reply.split_whitespace().skip(1).map(Into::into).collect();
     let allowed = allowlist::ALLOWED.iter().flat_map(|(library, _, names)| {
         names

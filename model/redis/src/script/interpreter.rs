@@ -31,7 +31,9 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The version of Redis whose scripts run here.
-pub const VERSION: [u32; 3] = [7, 4, 0];
+pub const VERSION: [u32; 3] = [8, 2, 0];
+/// The version of Valkey whose scripts run here, too.
+const VALKEY_VERSION: [u32; 3] = [9, 1, 0];
 
 /// Most bytes of an interpreter; see [`limit_memory`].
 static MEMORY_MAX: AtomicUsize = AtomicUsize::new(256 << 20);
@@ -690,9 +692,14 @@ fn error_text(error: &Value, title: Option<&str>) -> mlua::Result<String> {
 /// What `prelude.lua` needs of Rust.
 fn natives(lua: &Lua, now: &Rc<Now>, json: &Rc<Cell<json::Settings>>) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
-    let [major, minor, patch] = VERSION;
-    natives.raw_set("version", format!("{major}.{minor}.{patch}"))?;
-    natives.raw_set("version_number", major << 16 | minor << 8 | patch)?;
+    for (server, [major, minor, patch]) in [("redis", VERSION), ("valkey", VALKEY_VERSION)] {
+        let (text, number) = (
+            format!("{major}.{minor}.{patch}"),
+            major << 16 | minor << 8 | patch,
+        );
+        natives.raw_set(format!("{server}_version"), text)?;
+        natives.raw_set(format!("{server}_version_number"), number)?;
+    }
     natives.raw_set("bit", super::bits::library(lua)?)?;
     natives.raw_set("cjson", super::json::library(lua, json)?)?;
     natives.raw_set("cmsgpack", super::msgpack::library(lua)?)?;

@@ -207,8 +207,12 @@ local redis = {
   REPL_SLAVE = 2,
   REPL_REPLICA = 2,
   REPL_ALL = 3,
-  REDIS_VERSION = native.version,
-  REDIS_VERSION_NUM = native.version_number,
+  REDIS_VERSION = native.redis_version,
+  REDIS_VERSION_NUM = native.redis_version_number,
+  -- Only scripts that were written for Valkey read these three.
+  SERVER_NAME = "valkey",
+  VALKEY_VERSION = native.valkey_version,
+  VALKEY_VERSION_NUM = native.valkey_version_number,
 }
 
 -- Rust sets `native.call` for each script. Its stack has no room for all that `unpack` can give. So many arguments come as a
@@ -359,6 +363,8 @@ local libraries = {
 for name, library in pairs(libraries) do
   globals[name] = front(library)
 end
+-- Valkey's name for the same table.
+globals.server = globals.redis
 
 local strings = getmetatable("")
 strings.__metatable = front({ __index = globals.string })
@@ -476,10 +482,14 @@ local loading = setmetatable({
     LOG_WARNING = redis.LOG_WARNING,
     REDIS_VERSION = redis.REDIS_VERSION,
     REDIS_VERSION_NUM = redis.REDIS_VERSION_NUM,
+    SERVER_NAME = redis.SERVER_NAME,
+    VALKEY_VERSION = redis.VALKEY_VERSION,
+    VALKEY_VERSION_NUM = redis.VALKEY_VERSION_NUM,
     log = redis.log,
     register_function = lift(register_function),
   }, missing)),
 }, missing)
+loading.server = loading.redis
 
 -- The globals of libraries. What they see there changes when they are loaded.
 local seen = { __newindex = refuse, __metatable = false }

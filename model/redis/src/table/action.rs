@@ -38,6 +38,7 @@ pub enum Local {
     /// `ASKING`, `READONLY` and `READWRITE`.
     ClusterOption,
     Command,
+    CommandLog,
     Config,
     Echo,
     Hello,
@@ -137,10 +138,28 @@ pub enum NodeCommand {
     Function,
     Migrate,
     Save,
+    Search(Search),
     Shutdown,
     Sync,
     /// `WAIT` and `WAITAOF`.
     Wait,
+}
+
+/// The commands `FT.*`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // A variant has the name of its command.
+pub enum Search {
+    Aggregate,
+    AliasAdd,
+    AliasDel,
+    AliasUpdate,
+    Alter,
+    Create,
+    Cursor,
+    DropIndex,
+    Info,
+    List,
+    Search,
 }
 
 /// Commands about all keys.

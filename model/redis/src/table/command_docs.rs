@@ -137,6 +137,8 @@ pub const CATEGORIES: &[&str] = &[
     "connection",
     "transaction",
     "scripting",
+    "json",
+    "search",
 ];
 
 /// The names of the commands and subcommands in a category.
@@ -331,6 +333,8 @@ fn categories(spec: &Spec, flags: Flags) -> Vec<&'static str> {
         Group::Bitmap => categories.push("bitmap"),
         Group::HyperLogLog => categories.push("hyperloglog"),
         Group::Stream => categories.push("stream"),
+        Group::Json => categories.push("json"),
+        Group::Search => categories.push("search"),
         _ => {}
     }
     categories.push(if has(Flags::FAST) { "fast" } else { "slow" });
@@ -453,8 +457,14 @@ fn list(options: &[Bytes], protocol: Protocol) -> Outcome {
         [] => Named::all().map(|named| named.name()).collect(),
         [filterby, filter, argument] if filterby.eq_ignore_ascii_case(b"filterby") => {
             match &filter.to_ascii_lowercase()[..] {
-                // There are no modules, so no command comes from one.
-                b"module" => Vec::new(),
+                b"module" => {
+                    let module = super::modules::named(argument);
+                    let is_its = |name: &&str| module.is_some_and(|it| name.starts_with(it.prefix));
+                    Named::all()
+                        .map(|named| named.name())
+                        .filter(is_its)
+                        .collect()
+                }
                 b"aclcat" => in_category(argument),
                 b"pattern" => {
                     let pattern = argument.to_ascii_lowercase();

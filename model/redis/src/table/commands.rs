@@ -9,7 +9,8 @@
 //! Invariant: the rows are sorted by name, lower case.
 
 use super::action::{
-    Action, Broadcast, KeyspaceCommand, Local, Multi, NodeCommand, Space, Subscription, Upkeep,
+    Action, Broadcast, KeyspaceCommand, Local, Multi, NodeCommand, Search as Ft, Space,
+    Subscription, Upkeep,
 };
 use super::key_specs::Movable::{
     AfterStreams, Counted, CountedPairs, DatabaseOption, KeysOption, SameInDatabase, SortOptions,
@@ -25,7 +26,7 @@ use super::plan::Transfer::{Copy, Move, Rename, RenameIfAbsent};
 use super::plan::{store, Plan};
 use super::row::{
     after_subcommand, in_range, in_router, movable, one, one_by_options, several, ALL_BUT_LAST,
-    FIRST, MANY, NONE, NOWHERE, PAIRS, TWO,
+    FIRST, MANY, NONE, NOWHERE, PAIRS, TRIPLES, TWO,
 };
 use super::spec::{Channels, Flags, Group, InScript, Spec};
 use crate::events::Classes;
@@ -35,6 +36,8 @@ use crate::types::generic::expire::{Origin, Unit};
 use crate::types::generic::{dump, expire, keyspace, memory, object, scan, sort};
 use crate::types::geo::Search::{self, AroundMember, AroundPlace};
 use crate::types::hash::{self, hash_expiry};
+use crate::types::json::scalars::Arithmetic::{Add, Multiply, Raise};
+use crate::types::json::{self, arrays, inspect, scalars};
 use crate::types::set::set_algebra::SetOperation::{Difference, Intersection, Union};
 use crate::types::set::{self, set_algebra};
 use crate::types::string::{
@@ -46,12 +49,16 @@ use crate::types::zset::{self, zset_algebra, zset_pop, zset_range};
 use crate::types::{geo, hyperloglog, list, stream};
 use crate::{blocking, exec, script};
 use Group::{
-    Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, List, PubSub, Scripting, Server,
-    Set, SortedSet as Zset, Stream, String as Str, Transactions,
+    Bitmap, Cluster, Connection, Generic, Geo, Hash, HyperLogLog, Json, List, PubSub, Scripting,
+    Server, Set, SortedSet as Zset, Stream, String as Str, Transactions,
 };
 use Origin::{Epoch, Now};
 use Subscription::{End, Start};
 use Unit::{Milliseconds, Seconds};
+
+const fn search(command: Ft) -> Action {
+    Action::Node(NodeCommand::Search(command))
+}
 
 const READ: Flags = Flags::READONLY;
 const READ_FAST: Flags = READ.and(Flags::FAST);
@@ -138,6 +145,8 @@ pub(crate) static TABLE: &[Spec] = &[
         (Cluster, "3.0.0", "A container for commands about the cluster.")),
     in_router("command", -1, ANYTIME.and(PARENT).and(Flags::OF_CONNECTION).and(Flags::OWN_FLAGS), NONE, Action::Local(Local::Command),
         (Server, "2.8.13", "Describes the commands.")),
+    in_router("commandlog", -2, PARENT, NONE, Action::Local(Local::CommandLog),
+        (Server, "8.1.0", "A container for Valkey's commands about the slow log.")),
     in_router("config", -2, PARENT, NONE, Action::Local(Local::Config),
         (Server, "2.0.0", "A container for commands about this node's settings.")),
     in_range("copy", -3, GROW,
@@ -202,6 +211,28 @@ pub(crate) static TABLE: &[Spec] = &[
         (Server, "1.0.0", "Deletes the keys of all databases.")),
     in_router("flushdb", -1, WRITE.and(Flags::DANGEROUS).and(Flags::OF_KEYSPACE), NONE, Action::Keyspace(KeyspaceCommand::FlushDb),
         (Server, "1.0.0", "Deletes the keys of the database.")),
+    in_router("ft._list", 1, READ, NONE, search(Ft::List),
+        (Group::Search, "2.0.0", "Answers the names of the database's indexes.")),
+    in_router("ft.aggregate", -3, READ, NONE, search(Ft::Aggregate),
+        (Group::Search, "1.1.0", "Searches an index, then groups, computes and sorts.")),
+    in_router("ft.aliasadd", 3, GROW, NONE, search(Ft::AliasAdd),
+        (Group::Search, "1.0.0", "Gives an index another name.")),
+    in_router("ft.aliasdel", 2, WRITE, NONE, search(Ft::AliasDel),
+        (Group::Search, "1.0.0", "Removes such a name.")),
+    in_router("ft.aliasupdate", 3, GROW, NONE, search(Ft::AliasUpdate),
+        (Group::Search, "1.0.0", "Gives an index a name that another one may have had.")),
+    in_router("ft.alter", -6, GROW, NONE, search(Ft::Alter),
+        (Group::Search, "1.0.0", "Adds fields to an index.")),
+    in_router("ft.create", -5, GROW, NONE, search(Ft::Create),
+        (Group::Search, "1.0.0", "Creates an index over hashes or JSON documents.")),
+    in_router("ft.cursor", -4, READ, NONE, search(Ft::Cursor),
+        (Group::Search, "1.1.0", "Reads further rows of an aggregation, or drops them.")),
+    in_router("ft.dropindex", -2, WRITE, NONE, search(Ft::DropIndex),
+        (Group::Search, "2.0.0", "Removes an index, and with DD its documents.")),
+    in_router("ft.info", 2, READ, NONE, search(Ft::Info),
+        (Group::Search, "1.0.0", "Describes an index.")),
+    in_router("ft.search", -3, READ, NONE, search(Ft::Search),
+        (Group::Search, "1.0.0", "Answers the documents of an index that match a query.")),
     in_router("function", -2, PARENT.and(Flags::NOSCRIPT), NONE, Action::Node(NodeCommand::Function),
         (Scripting, "7.0.0", "A container for commands about libraries of functions.")),
     in_range("geoadd", -5, GROW, one(UPDATES), geo::geoadd,
@@ -314,6 +345,58 @@ pub(crate) static TABLE: &[Spec] = &[
     in_router("info", -1, ANYTIME.and(Flags::DANGEROUS), NONE, Action::Local(Local::Info),
         (Server, "1.0.0", "Describes the server."))
         .in_scripts(InScript::AsksNodes),
+    in_range("json.arrappend", -4, GROW, one(CHANGES), arrays::append,
+        (Json, "1.0.0", "Adds values at the end of arrays.")),
+    in_range("json.arrindex", -4, READ, one(READS), inspect::arrindex,
+        (Json, "1.0.0", "Answers where a value first stands in arrays.")),
+    in_range("json.arrinsert", -5, GROW, one(CHANGES), arrays::insert,
+        (Json, "1.0.0", "Adds values before an index of arrays.")),
+    in_range("json.arrlen", -2, READ, one(READS), inspect::arrlen,
+        (Json, "1.0.0", "Answers the lengths of arrays.")),
+    in_range("json.arrpop", -2, WRITE, one(TAKES), arrays::pop,
+        (Json, "1.0.0", "Removes an element from arrays, and answers it.")),
+    in_range("json.arrtrim", 5, WRITE, one(TAKES), arrays::trim,
+        (Json, "1.0.0", "Keeps only a part of arrays.")),
+    in_range("json.clear", -2, WRITE, one(UPDATES), json::set::clear,
+        (Json, "2.0.0", "Empties arrays and objects, and sets numbers to 0.")),
+    in_range("json.debug", -2, READ.and(PARENT), after_subcommand(READS), inspect::debug,
+        (Json, "1.0.0", "A container for commands about the size of documents.")),
+    in_range("json.del", -2, WRITE, one(DELETES), json::set::del,
+        (Json, "1.0.0", "Removes values of a document, or all of it.")),
+    in_range("json.forget", -2, WRITE, one(DELETES), json::set::del,
+        (Json, "1.0.0", "Removes values of a document, or all of it.")),
+    in_range("json.get", -2, READ, one(READS), json::get::get,
+        (Json, "1.0.0", "Answers values of a document as JSON text.")),
+    in_range("json.merge", -4, GROW, one(UPDATES), json::set::merge,
+        (Json, "2.6.0", "Applies a merge patch to values of a document.")),
+    in_range("json.mget", -3, READ,
+        several(ALL_BUT_LAST, All(READS), Plan::JoinArrays), json::get::mget,
+        (Json, "1.0.0", "Answers the values at one path of several documents.")),
+    in_range("json.mset", -4, GROW,
+        several(TRIPLES, All(UPDATES), Plan::SetTriples), json::set::mset,
+        (Json, "2.6.0", "Sets values of several documents at once.")),
+    in_range("json.numincrby", 4, GROW, one(CHANGES), |call| scalars::calculate(call, Add),
+        (Json, "1.0.0", "Adds to numbers of a document.")),
+    in_range("json.nummultby", 4, GROW, one(CHANGES), |call| scalars::calculate(call, Multiply),
+        (Json, "1.0.0", "Multiplies numbers of a document.")),
+    in_range("json.numpowby", 4, GROW, one(CHANGES), |call| scalars::calculate(call, Raise),
+        (Json, "1.0.0", "Raises numbers of a document to a power.")),
+    in_range("json.objkeys", -2, READ, one(READS), inspect::objkeys,
+        (Json, "1.0.0", "Answers the names of the members of objects.")),
+    in_range("json.objlen", -2, READ, one(READS), inspect::objlen,
+        (Json, "1.0.0", "Answers the numbers of members of objects.")),
+    in_range("json.resp", -2, READ, one(READS), inspect::resp,
+        (Json, "1.0.0", "Answers values of a document in the types of the protocol.")),
+    in_range("json.set", -4, GROW, one(UPDATES), json::set::set,
+        (Json, "1.0.0", "Sets a document, or values of it.")),
+    in_range("json.strappend", -3, GROW, one(CHANGES), scalars::strappend,
+        (Json, "1.0.0", "Adds text at the end of strings of a document.")),
+    in_range("json.strlen", -2, READ, one(READS), inspect::strlen,
+        (Json, "1.0.0", "Answers the lengths of strings of a document.")),
+    in_range("json.toggle", 3, GROW, one(CHANGES), scalars::toggle,
+        (Json, "2.0.0", "Negates booleans of a document.")),
+    in_range("json.type", -2, READ, one(READS), inspect::type_of,
+        (Json, "1.0.0", "Answers the types of values of a document.")),
     in_router("keys", 2, READ.and(Flags::DANGEROUS), NONE, Action::Keyspace(KeyspaceCommand::Keys),
         (Generic, "1.0.0", "Answers all keys that match a pattern.")),
     in_router("lastsave", 1, ANYTIME_FAST.and(Flags::DANGEROUS).and(Flags::OF_ADMIN), NONE, Action::Upkeep(Upkeep::LastSave),
@@ -362,7 +445,7 @@ pub(crate) static TABLE: &[Spec] = &[
         movable((3, 3, 1), KeysOption, All(TAKES), Plan::BySession), Action::Node(NodeCommand::Migrate),
         (Generic, "2.6.0", "Moves keys to another server.")),
     in_router("module", -2, PARENT, NONE, Action::Upkeep(Upkeep::Module),
-        (Server, "4.0.0", "A container for commands about modules. There are none.")),
+        (Server, "4.0.0", "A container for commands about modules.")),
     in_router("monitor", 1, Flags::ADMIN.and(ANYTIME).and(Flags::NOSCRIPT).and(Flags::NO_MULTI), NONE, Action::Broadcast(Broadcast::Listen(Local::Monitor)),
         (Server, "1.0.0", "Shows the commands of all clients as they are executed.")),
     in_range("move", 3, WRITE_FAST,

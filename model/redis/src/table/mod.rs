@@ -6,6 +6,7 @@ pub mod action;
 pub mod command_docs;
 pub(crate) mod commands;
 pub mod key_specs;
+pub mod modules;
 pub mod plan;
 pub(crate) mod row;
 pub mod spec;

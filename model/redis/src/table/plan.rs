@@ -33,6 +33,8 @@ pub enum Plan {
     SetPairsIfAbsent,
     /// As [`SetPairs`](Self::SetPairs), with the condition and the expiry that the options name.
     SetPairsWithOptions,
+    /// Each range sets its own triples of key, path and value, after a [dry run](crate::internal::dry_run) in all ranges.
+    SetTriples,
     /// An element goes from one list to another. The third and fourth argument name the ends.
     MoveElement,
     /// The last element of one list goes to the beginning of another.

@@ -25,6 +25,7 @@ pub(crate) const FIRST: Positions = (1, 1, 1);
 pub(crate) const TWO: Positions = (1, 2, 1);
 pub(crate) const MANY: Positions = (1, -1, 1);
 pub(crate) const PAIRS: Positions = (1, -1, 2);
+pub(crate) const TRIPLES: Positions = (1, -1, 3);
 pub(crate) const ALL_BUT_LAST: Positions = (1, -2, 1);
 
 /// All that a row says about its keys.

@@ -78,6 +78,10 @@ pub enum Group {
     HyperLogLog,
     /// Streams.
     Stream,
+    /// JSON documents.
+    Json,
+    /// Indexes over hashes and JSON documents.
+    Search,
     /// The connection.
     Connection,
     /// The server.
@@ -106,6 +110,8 @@ impl Group {
             Group::Bitmap => "bitmap",
             Group::HyperLogLog => "hyperloglog",
             Group::Stream => "stream",
+            Group::Json => "json",
+            Group::Search => "search",
             Group::Connection => "connection",
             Group::Server => "server",
             Group::Transactions => "transactions",

@@ -10,6 +10,7 @@ use super::key_specs::{Use, DELETES, INSERTS, LOOKS, READS, UPDATES};
 use super::row::{in_router, NONE};
 use super::spec::{Flags, Group, Spec};
 use crate::error::{printable, CommandError};
+use crate::left_out;
 use bytes::Bytes;
 
 /// A row of the table.
@@ -100,6 +101,8 @@ static TABLE: &[Subcommand] = &[
         "Answers the connection's user."),
     of("client|caching", 3, OWN, "6.0.0",
         "Says whether the keys of the next command are tracked."),
+    of("client|capa", -3, OWN.and(Flags::ALLOW_BUSY), "8.0.0",
+        "Sets what the client can handle."),
     of("client|getname", 2, OWN, "2.6.9",
         "Answers the connection's name."),
     of("client|getredir", 2, OWN, "6.0.0",
@@ -192,6 +195,14 @@ static TABLE: &[Subcommand] = &[
         "Answers the nodes that replicate slots of a node; the older name of REPLICAS."),
     of("cluster|slots", 2, HELP, "3.0.0",
         "Answers ranges of slots with their owners and replicas."),
+    of("commandlog|get", 4, LOG, "8.1.0",
+        "Answers the latest slow commands."),
+    of("commandlog|help", 2, HELP, "8.1.0",
+        "Answers the subcommands."),
+    of("commandlog|len", 3, LOG, "8.1.0",
+        "Counts the entries of the slow log."),
+    of("commandlog|reset", 3, LOG, "8.1.0",
+        "Empties the slow log."),
     of("command|count", 2, HELP, "2.8.13",
         "Counts the commands."),
     of("command|docs", -2, HELP, "7.0.0",
@@ -234,6 +245,10 @@ static TABLE: &[Subcommand] = &[
         "Stores the libraries that DUMP answered."),
     of("function|stats", 2, Flags::NOSCRIPT.and(Flags::ALLOW_BUSY), "7.0.0",
         "Answers what runs, and how many functions there are."),
+    of("json.debug|help", 2, HELP, "1.0.0",
+        "Answers the subcommands."),
+    on_key("json.debug|memory", -3, Flags::READONLY, READS, "1.0.0",
+        "Answers how many bytes values of a document have."),
     of("latency|doctor", 2, ADMIN, "2.8.13",
         "Answers in words which commands were slow."),
     of("latency|graph", 3, ADMIN, "2.8.13",
@@ -263,13 +278,13 @@ static TABLE: &[Subcommand] = &[
     of("module|help", 2, HELP, "5.0.0",
         "Answers the subcommands."),
     of("module|list", 2, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
-        "Answers the loaded modules. There are none."),
+        "Answers the modules of Redis whose commands are built in."),
     of("module|load", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
-        "Refused: there are no modules."),
+        "Refused: modules are built in."),
     of("module|loadex", -3, Flags::ADMIN.and(Flags::NOSCRIPT), "7.0.0",
-        "Refused: there are no modules."),
+        "Refused: modules are built in."),
     of("module|unload", 3, Flags::ADMIN.and(Flags::NOSCRIPT), "4.0.0",
-        "Refused: there are no modules."),
+        "Refused: modules are built in."),
     on_key("object|encoding", 3, Flags::READONLY, LOOKS, "2.2.3",
         "Answers how a value is represented."),
     on_key("object|freq", 3, Flags::READONLY, LOOKS, "4.0.0",
@@ -304,6 +319,8 @@ static TABLE: &[Subcommand] = &[
         "Ends the scripts that run for long."),
     of("script|load", 3, Flags::NOSCRIPT.and(Flags::STALE), "2.6.0",
         "Makes a script known on all nodes."),
+    of("script|show", 3, Flags::NOSCRIPT.and(Flags::STALE), "8.0.0",
+        "Answers the text of a script that this node knows."),
     of("sentinel|ckquorum", 3, OWN, "2.8.4",
         "Answers whether a master can be named."),
     of("sentinel|failover", 3, OWN, "2.8.4",
@@ -378,7 +395,8 @@ impl Subcommand {
 
 /// The subcommands of a command, sorted by name.
 pub fn all_of(spec: &Spec) -> &'static [Subcommand] {
-    let is_before = |s: &Subcommand| s.name.split('|').next() < Some(spec.name);
+    // The bar counts: `commandlog|` stands before `command|`.
+    let is_before = |s: &Subcommand| s.name.bytes().lt(spec.name.bytes().chain([b'|']));
     let start = TABLE.partition_point(is_before);
     let count = TABLE[start..].partition_point(|s| s.name.split('|').next() == Some(spec.name));
     &TABLE[start..start + count]
@@ -409,10 +427,14 @@ pub fn check(spec: &Spec, args: &[Bytes]) -> Result<(), CommandError> {
     match named(spec, args) {
         Some(sub) if sub.accepts(args.len()) => Ok(()),
         Some(sub) => Err(CommandError::Arity(sub.name.to_owned())),
-        None => Err(CommandError::UnknownSubcommand {
-            command: spec.name,
-            subcommand: printable(&args[1]),
-        }),
+        None => Err(
+            left_out::subcommand(spec.name, &args[1]).unwrap_or_else(|| {
+                CommandError::UnknownSubcommand {
+                    command: spec.name,
+                    subcommand: printable(&args[1]),
+                }
+            }),
+        ),
     }
 }
 

@@ -6,6 +6,7 @@ pub mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub mod json;
 pub(crate) mod list;
 pub(crate) mod set;
 pub mod stream;
@@ -24,6 +25,7 @@ pub(crate) fn of(kind: Kind) -> Option<&'static dyn DataType> {
         Kind::Set => &set::Sets,
         Kind::SortedSet => &zset::SortedSets,
         Kind::Stream => &stream::Streams,
+        Kind::Json => &json::Documents,
         Kind::Unknown => return None,
     })
 }

@@ -9,7 +9,14 @@ use bytes::Bytes;
 use rangekv_model_redis::events::{self, Classes};
 
 /// All but `keymiss`, which Redis sends once or twice for a key, and also for some that are about to be written.
-const ALL: &[u8] = b"KEAn";
+fn all_classes() -> &'static [u8] {
+    // The classes `o` and `c` came with Redis 8.2.
+    if server::is_current() {
+        b"KEAnoc"
+    } else {
+        b"KEAn"
+    }
+}
 
 /// The general commands.
 pub fn run(server: &mut Server, seed: u64) -> Option<String> {
@@ -57,9 +64,9 @@ fn compare(server: &mut Server, seed: u64, mut commands: Vec<Command>) -> Option
 fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<String> {
     let setting = Setting::of(seed);
     let mut model = Model::new(&setting);
-    model.subscriptions = Classes::parse(ALL)?.subscriptions();
+    model.subscriptions = Classes::parse(all_classes())?.subscriptions();
     server.reset(setting.protocol.version(), setting.db);
-    let set = words(&[b"CONFIG", b"SET", b"notify-keyspace-events", ALL]);
+    let set = words(&[b"CONFIG", b"SET", b"notify-keyspace-events", all_classes()]);
     server.run(&[set]);
     server.change_connection();
     server.run(&[words(&[b"PSUBSCRIBE", b"__keyevent@*", b"end"])]);

@@ -11,7 +11,7 @@
 //! The reference is Redis 8.8. With Debian's 7.0, streams and fields that expire are not compared, and a sequence ends at
 //! a command that Redis has mended since ([`is_mended`]).
 //!
-//! The model says that it is Redis 7.4, and has the mends of later versions. It differs from Redis 8 in these:
+//! The model has the texts of Redis 7.4, and the commands and mends of later versions. It differs from Redis 8 in these:
 //! - The errors for misplaced options of `HEXPIRE` and its kin.
 //! - Other notations: of coordinates, and of an unknown command without arguments.
 //! - `SORT` refuses an empty text as a number, and one with spaces or a zero byte ([`is_stale_error`]).

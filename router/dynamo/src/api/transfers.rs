@@ -346,8 +346,10 @@ impl Direction {
             .repeated
             .iter()
             .filter_map(|name| Some((*name, request.get(name)?.clone())));
+        let mut given = Json::from_iter(given);
+        given.sort_all_objects();
         let (text, token, now_ms) = (
-            Json::from_iter(given).to_string(),
+            given.to_string(),
             request.text("ClientToken")?,
             backend.now_ms(),
         );

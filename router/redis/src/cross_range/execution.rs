@@ -8,6 +8,8 @@
 //! | `MGET DEL UNLINK EXISTS TOUCH MSET` | the same command for the keys of each range |
 //! | `MSETNX` | does any key exist? then `MSET` |
 //! | `MSETEX` | with a condition, which keys exist? then a `SET` for each key |
+//! | `JSON.MGET` | as `MGET` |
+//! | `JSON.MSET` | a dry run of the same command for the keys of each range; then that command |
 //! | `SINTER … PFCOUNT LCS` | the [records] of the keys, over which the command is evaluated here |
 //! | `SORT` | the records of the collection; those that the patterns name; with `STORE`, the result |
 //! | `RENAME RENAMENX COPY` | the value, [serialized]; then it is put there |
@@ -88,7 +90,7 @@ pub struct Execution {
     /// Record keys, and where they stand among the arguments.
     pub(super) keys: Vec<Bytes>,
     pub(super) positions: Vec<usize>,
-    /// The keys that each piece of an `XREAD` has.
+    /// The keys that each piece of an `XREAD` or a `JSON.MSET` has.
     pub(super) groups: Vec<Vec<u32>>,
     /// The record keys that get a `keymiss` event if they are missing, and that no piece has named yet.
     unreported: Vec<Bytes>,
@@ -228,6 +230,7 @@ impl Execution {
             Plan::SetPairs => self.set(&groups, false),
             Plan::SetPairsIfAbsent => self.set(&groups, true),
             Plan::SetPairsWithOptions => self.checked(|this, _| this.set_with_options(&groups)),
+            Plan::SetTriples => self.try_triples(groups),
             Plan::ReadStreams => self.read_streams(groups, false),
             Plan::ReadStreamsInGroup => self.read_streams(groups, true),
             Plan::Transfer(transfer) => self.checked(|this, _| this.take(transfer)),
@@ -548,6 +551,37 @@ impl Execution {
             args[0] = upload::name_with(positions.into_iter(), "mset");
         }
         self.piece(of, true, &args)
+    }
+
+    // ---- JSON.MSET
+
+    fn try_triples(&mut self, groups: Vec<Vec<u32>>) -> Round {
+        if self.args.len() % 3 != 1 {
+            let error = CommandError::Arity(self.spec.name.to_owned());
+            return Round::Reply(error.to_reply());
+        }
+        self.groups = groups;
+        self.then = |this, replies, _| {
+            if let Some(error) = first_error(&replies) {
+                return Round::Reply(error);
+            }
+            let pieces = this.triples(&[]);
+            this.last(reply::ok(), pieces)
+        };
+        Round::More(self.triples(&[Internal::DryRun.arg()]))
+    }
+
+    /// For each range: `before`, and the command with the triples of that range.
+    fn triples(&mut self, before: &[Bytes]) -> Vec<Piece> {
+        let groups = self.groups.clone();
+        let piece = |of: Vec<u32>| {
+            let mut args = [before, &self.args[..1]].concat();
+            for index in &of {
+                args.extend_from_slice(&self.args[self.positions[*index as usize]..][..3]);
+            }
+            self.piece(&of, true, &args)
+        };
+        groups.into_iter().map(piece).collect()
     }
 
     // ---- RENAME, RENAMENX, COPY

@@ -17,10 +17,10 @@ impl Pushed {
     /// The same after one more write, which has these record keys.
     #[inline]
     pub fn after(self, spec: &Spec, keys: &[Bytes]) -> Pushed {
-        use Group::{Bitmap, Hash, HyperLogLog, Set, Stream, String};
+        use Group::{Bitmap, Hash, HyperLogLog, Json, Set, Stream, String};
         match (self, spec.group, keys) {
             _ if spec.flags.contains(Flags::BLOCKING) => Pushed::Nowhere,
-            (same, String | Hash | Set | Bitmap | HyperLogLog | Stream, _) => same,
+            (same, String | Hash | Set | Bitmap | HyperLogLog | Json | Stream, _) => same,
             (_, Group::Scripting, _) => Pushed::Anywhere,
             (Pushed::Nowhere, _, [key]) => Pushed::At(key.clone()),
             (Pushed::At(earlier), _, [key]) if earlier == key => Pushed::At(earlier),

@@ -122,7 +122,7 @@ impl Session {
 /// - `UNKNOWN …`: the write may or may not take effect, even later. Redis has no such error; its
 ///   clients must conclude the same from a broken connection. If only the reply is unknown, the text says so.
 /// - `TRYAGAIN …`: nothing was written; the range is busy.
-pub(crate) fn door_error(error: &DoorError) -> Bytes {
+pub fn door_error(error: &DoorError) -> Bytes {
     reply::error(&match error {
         DoorError::Unavailable(why) => format!("CLUSTERDOWN The cluster is down: {why}"),
         DoorError::OutcomeUnknown(why) => {

@@ -98,6 +98,35 @@ fn compare(seed: u64, steps: &[Vec<Bytes>]) -> Option<String> {
     None
 }
 
+/// The grammar has only commands that the reference server knows.
+#[test]
+fn many_ranges_answer_json_commands_as_one() {
+    let steps = [
+        "JSON.MSET a $ {} b $ [1] c $ 2 a $.x 3",
+        "JSON.MGET a b none c $",
+        "JSON.MSET a $ 0 b $ 0 none $.x 0",
+        "JSON.MSET a $ 0 b $",
+        "MULTI",
+        "JSON.MSET a $.y 4 b $[0] 5",
+        "JSON.MSET c $ 6 b $ malformed",
+        "JSON.MGET c b a .",
+        "EXEC",
+        "RENAME a d",
+        "JSON.MGET a b c d $..*",
+    ];
+    for seed in 0..2 {
+        assert_eq!(compare(seed, &steps.map(words)), None);
+    }
+}
+
+#[test]
+fn a_document_of_several_mib_is_written_and_read() {
+    let text = format!("\"{}\"", "x".repeat(5 << 20));
+    let mut world = world(0, Faults::default());
+    assert_eq!(world.ask(&format!("JSON.MSET a $ {text} b $ 1")), "+OK\r\n");
+    assert!(world.ask("JSON.GET a") == format!("${}\r\n{text}\r\n", text.len()));
+}
+
 #[test]
 fn many_ranges_answer_as_one() {
     let number = |name: &str| -> Option<u64> { std::env::var(name).ok()?.parse().ok() };

@@ -318,9 +318,6 @@ const SERVER_CURRENT: &[&str] = &[
     "SELECT 0",
 ];
 
-/// The same for what is longer in Redis 8.8, which has arrays, and a module for vector sets.
-const SERVER_OLD: &[&str] = &["ACL CAT", "MODULE LIST"];
-
 /// The connection that sends a command, and the command.
 type Step = (usize, Vec<Bytes>);
 
@@ -587,7 +584,7 @@ fn compare_server_commands(server: &mut Server) {
         let more = if server::is_current() {
             SERVER_CURRENT
         } else {
-            SERVER_OLD
+            &[]
         };
         for line in SERVER.iter().chain(more) {
             let (ours, theirs) = (ours.run(0, words(line)), theirs(server, 0, &words(line)));

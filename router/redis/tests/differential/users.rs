@@ -185,7 +185,12 @@ fn rounds(usual: u64) -> u64 {
 fn rule(rng: &mut Rng, commands: &[&str]) -> String {
     let sign = rng.pick(&["+", "+", "-"]);
     match rng.below(5) {
-        0 => format!("{sign}@{}", rng.pick(command_docs::CATEGORIES)),
+        0 => {
+            // The reference has no modules.
+            let mut categories = command_docs::CATEGORIES.to_vec();
+            categories.retain(|it| !["json", "search"].contains(it));
+            format!("{sign}@{}", rng.pick(&categories))
+        }
         1 => format!("{sign}{}", rng.pick(commands)),
         _ => rng.pick(&RULES.split(' ').collect::<Vec<_>>()).to_owned(),
     }

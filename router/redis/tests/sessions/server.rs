@@ -22,7 +22,6 @@ fn what_is_always_true_is_answered_at_once() {
             "ACL LIST",
             "*1\r\n$51\r\nuser default on nopass sanitize-payload ~* &* +@all\r\n",
         ),
-        ("MODULE LIST", "*0\r\n"),
         ("REPLICAOF no one", "+OK\r\n"),
         ("MEMORY PURGE", "+OK\r\n"),
         ("DEBUG SLEEP 0", "+OK\r\n"),
@@ -45,13 +44,13 @@ fn what_is_always_true_is_answered_at_once() {
         assert_eq!(world.ask(command), expected, "{command}");
     }
     let drawn = world.ask("LOLWUT VERSION 5");
-    assert!(drawn.contains("Redis ver. 7.4.0"), "{drawn}");
+    assert!(drawn.contains("Redis ver. 8.2.0"), "{drawn}");
     // Libraries choose their commands by the version.
     for (command, expected) in [
-        ("INFO server", "\nredis_version:7.4.0\r"),
-        ("HELLO", "\n7.4.0\r"),
-        ("EVAL return(redis.REDIS_VERSION) 0", "\n7.4.0\r"),
-        ("EVAL return(redis.REDIS_VERSION_NUM) 0", ":459776\r"),
+        ("INFO server", "\nredis_version:8.2.0\r"),
+        ("HELLO", "\n8.2.0\r"),
+        ("EVAL return(redis.REDIS_VERSION) 0", "\n8.2.0\r"),
+        ("EVAL return(redis.REDIS_VERSION_NUM) 0", ":524800\r"),
     ] {
         let said = world.ask(command);
         assert!(said.contains(expected), "{command}: {said}");
@@ -71,12 +70,45 @@ fn what_cannot_be_is_refused_with_the_reason() {
         ("REPLICAOF h 1", "every node takes writes"),
         ("FAILOVER", "CLUSTER FAILOVER"),
         ("ACL SAVE", "Users are replicated"),
-        ("MODULE LOAD x", "there are no modules"),
+        ("MODULE LOAD x", "there are no other modules"),
         (
-            "CONFIG SET maxmemory-policy allkeys-lru",
-            "nothing is evicted",
+            "ARSET k 0 v",
+            "unknown command 'ARSET': RangeKV has no arrays",
         ),
-        ("CONFIG SET maxmemory 100mb", "nothing is evicted"),
+        (
+            "vadd k",
+            "unknown command 'vadd': RangeKV has no vector sets",
+        ),
+        ("TS.ADD k * 1", "'TS.ADD': RangeKV has no time series"),
+        ("BF.ADD k a", "'BF.ADD': RangeKV has no Bloom filters"),
+        ("HOTKEYS GET", "'HOTKEYS': RangeKV measures load by range"),
+        ("CLUSTERSCAN 0", "SCAN on any node"),
+        ("TRIMSLOTS RANGES 1 0 1", "placement driver"),
+        (
+            "CLUSTER SLOT-STATS ORDERBY key-count",
+            "unknown subcommand 'SLOT-STATS': RangeKV measures",
+        ),
+        (
+            "CLUSTER MIGRATION STATUS ALL",
+            "'MIGRATION': RangeKV's placement driver",
+        ),
+        (
+            "CLUSTER SYNCSLOTS x",
+            "'SYNCSLOTS': RangeKV's placement driver",
+        ),
+        (
+            "CLIENT IMPORT-SOURCE ON",
+            "'IMPORT-SOURCE': RangeKV has no import mode",
+        ),
+        ("COMMANDLOG LEN large-reply", "large-reply is not supported"),
+        (
+            "CONFIG SET notify-keyspace-events KEhS",
+            "class 'S' is not supported",
+        ),
+        (
+            "CONFIG SET notify-keyspace-events Ka",
+            "class 'a' is not supported",
+        ),
     ] {
         let reply = world.ask(command);
         let is_refused = reply.starts_with("-ERR ") && reply.contains(reason);
@@ -87,6 +119,64 @@ fn what_cannot_be_is_refused_with_the_reason() {
         world.ask("CONFIG SET maxmemory-policy noeviction"),
         "+OK\r\n"
     );
+}
+
+#[test]
+fn libraries_find_search_and_json_as_modules() {
+    let mut world = world();
+    let both = "*2 *8 $4 name $6 search $3 ver :80000 $4 path $0  $4 args *0 \
+                *8 $4 name $6 ReJSON $3 ver :80000 $4 path $0  $4 args *0 ";
+    assert_eq!(world.ask("MODULE LIST").replace("\r\n", " "), both);
+    assert!(world.ask("HELLO").replace("\r\n", " ").ends_with(both));
+    let info = world.ask("INFO modules");
+    for name in ["search", "ReJSON"] {
+        assert!(
+            info.contains(&format!("\nmodule:name={name},ver=80000,api=1,")),
+            "{info}"
+        );
+    }
+}
+
+/// The expected replies are those of Valkey 9.1.
+#[test]
+fn scripts_and_the_slow_log_have_the_names_of_valkey() {
+    let mut world = world();
+    let names = "return {server == redis, server.call('incr', 'n'), server.SERVER_NAME, server.VALKEY_VERSION, server.VALKEY_VERSION_NUM}";
+    world.send_args(&["EVAL", names, "0"]);
+    world.settle();
+    assert_eq!(
+        world.replies(),
+        ["*5\r\n:1\r\n:1\r\n$6\r\nvalkey\r\n$5\r\n9.1.0\r\n:590080\r\n"]
+    );
+    let library = "#!lua name=a\nserver.register_function('f', function() return server.call('incr', 'n') end)";
+    world.send_args(&["FUNCTION", "LOAD", library]);
+    world.settle();
+    assert_eq!(world.replies(), ["$1\r\na\r\n"]);
+    let name = world.ask("SCRIPT LOAD return(1)");
+    let show = format!(
+        "SCRIPT SHOW {}",
+        name.lines().nth(1).unwrap().to_uppercase()
+    );
+    for (command, expected) in [
+        ("FCALL f 0", ":2"),
+        (&show, "$9\r\nreturn(1)"),
+        ("SCRIPT SHOW x", "-NOSCRIPT No matching script."),
+        ("COMMANDLOG GET 1 slow", "*0"),
+        (
+            "COMMANDLOG GET -2 slow",
+            "-ERR count should be greater than or equal to -1",
+        ),
+        (
+            "COMMANDLOG LEN x",
+            "-ERR type should be one of the following: slow, large-request, large-reply",
+        ),
+        ("CONFIG SET slowlog-log-slower-than 0", "+OK"),
+        ("COMMANDLOG RESET SLOW", "+OK"),
+        ("COMMANDLOG LEN slow", ":1"),
+    ] {
+        assert_eq!(world.ask(command), format!("{expected}\r\n"), "{command}");
+    }
+    assert!(world.ask("COMMANDLOG GET -1 slow").contains("RESET"));
 }
 
 #[test]

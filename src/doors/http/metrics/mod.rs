@@ -13,6 +13,7 @@ mod json;
 mod placement;
 mod process;
 mod pubsub;
+mod search;
 mod store;
 mod text;
 mod transactions;
@@ -48,6 +49,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(eviction::of(&node.heartbeats.eviction));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.figures()));
+            families.push(search::of(&node.search));
             families.extend(transactions::of(&node.transactions.metrics));
             families.extend(transactions::of_doubts(&node.transactions.names.metrics));
         }

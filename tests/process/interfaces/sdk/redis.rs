@@ -85,7 +85,7 @@ fn values(con: &mut Connection) -> RedisResult<()> {
     let info: InfoDict = cmd("INFO").query(con)?;
     assert!(info
         .get::<String>("redis_version")
-        .is_some_and(|v| v.starts_with("7.4")));
+        .is_some_and(|v| v.starts_with("8.2")));
     let me: String = cmd("CLIENT").arg("INFO").query(con)?;
     assert!(me.contains(" lib-name=redis-rs "), "{me}");
     Ok(())

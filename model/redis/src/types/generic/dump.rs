@@ -80,6 +80,7 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
         return Ok(reply::ok());
     }
     let data_type = types::of(content.kind()).ok_or(BAD_CONTENT)?;
+    let before = call.kind_before_overwrite(&key);
     let put = call.replace(&key, |call| {
         data_type.restore(call, &key, expires_at_ms, content)
     });
@@ -89,6 +90,7 @@ pub(crate) fn restore(call: &mut Call<'_, '_>) -> Outcome {
     }
     put?;
     call.notify(Classes::GENERIC, "restore", 1);
+    call.notify_overwritten(&key, before);
     Ok(reply::ok())
 }
 

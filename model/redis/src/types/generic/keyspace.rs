@@ -65,10 +65,12 @@ pub(crate) fn renamenx(call: &mut Call<'_, '_>) -> Outcome {
 fn relocate(call: &mut Call<'_, '_>, key: Bytes, value: &Value<Bytes>) -> Result<(), CommandError> {
     let destination = call.key(2);
     if destination != key {
+        let before = call.kind_before_overwrite(&destination);
         write_copy(call, &key, &destination, value)?;
         call.delete(key);
         call.notify(Classes::GENERIC, "rename_from", 1);
         call.notify(Classes::GENERIC, "rename_to", 2);
+        call.notify_overwritten(&destination, before);
     }
     Ok(())
 }
@@ -109,8 +111,10 @@ pub(crate) fn copy(call: &mut Call<'_, '_>) -> Outcome {
     if !replace && call.read(&destination).is_some() {
         return Ok(reply::int(0));
     }
+    let before = call.kind_before_overwrite(&destination);
     write_copy(call, &key, &destination, &value)?;
     call.notify_key(Classes::GENERIC, "copy_to", &destination);
+    call.notify_overwritten(&destination, before);
     Ok(reply::int(1))
 }
 

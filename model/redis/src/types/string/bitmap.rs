@@ -297,7 +297,9 @@ pub(crate) fn bitop(call: &mut Call<'_, '_>) -> Outcome {
             return Err(CommandError::TooMuch);
         }
     }
+    let before = call.kind_before_overwrite(&destination);
     edit.save(call)?;
+    call.notify_overwritten(&destination, before);
     call.notify(Classes::STRING, "set", 2);
     Ok(reply::int(length as i64))
 }

@@ -146,10 +146,14 @@ fn put_string(
         call.delete_and_notify(key);
         return Ok(());
     }
+    let before = call.kind_before_overwrite(&key);
     if call.uploaded.contains(&index) {
         call.adopt(key, expires_at_ms, &call.args[index])?;
     } else {
         call.put_string(key, expires_at_ms, &call.args[index])?;
+    }
+    if before.is_some() {
+        call.notify_overwritten(&call.key(key_at), before);
     }
     call.notify(Classes::STRING, "set", key_at);
     Ok(())

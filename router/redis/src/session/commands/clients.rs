@@ -23,8 +23,13 @@ const COUNTER_STEP_US: u64 = 100;
 
 /// Those of `stores` whose nodes may have the connection with this id.
 pub(crate) fn owners(id: u64, mut stores: Vec<StoreId>) -> Vec<StoreId> {
-    stores.retain(|store| store.0 % (1 << STORE_BITS) == id >> COUNTER_BITS);
+    stores.retain(|store| may_own(*store, id));
     stores
+}
+
+/// Whether the node of `store` may have the connection with this id.
+pub(crate) fn may_own(store: StoreId, id: u64) -> bool {
+    store.0 % (1 << STORE_BITS) == id >> COUNTER_BITS
 }
 
 /// Reaches a connection from outside its own thread.
@@ -51,6 +56,8 @@ pub(crate) struct ClientState {
     pub lib_version: String,
     pub no_evict: bool,
     pub no_touch: bool,
+    /// `CLIENT CAPA redirect`.
+    pub follows_redirects: bool,
     /// `CLIENT REPLY OFF`.
     pub muted: bool,
     /// `CLIENT REPLY SKIP`: the next reply is left out.
@@ -178,7 +185,7 @@ impl ClientType {
         match &name.to_ascii_lowercase()[..] {
             b"normal" => Some(ClientType::Normal),
             b"pubsub" => Some(ClientType::PubSub),
-            b"master" | b"replica" | b"slave" => Some(ClientType::Other),
+            b"master" | b"primary" | b"replica" | b"slave" => Some(ClientType::Other),
             _ => None,
         }
     }
@@ -604,6 +611,44 @@ impl Client {
         self.seen.lock().state.name.clone()
     }
 
+    /// How long the client has sent nothing.
+    pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.seen.lock().last_ms)
+    }
+
+    /// Whether the state that the connection's commands have set passes `test`.
+    pub(crate) fn has_state(&self, test: impl FnOnce(&ClientState) -> bool) -> bool {
+        test(&self.seen.lock().state)
+    }
+
+    /// The letters that `CLIENT LIST` shows as `flags`.
+    pub(crate) fn flags(&self) -> String {
+        self.flags_of(&self.seen.lock())
+    }
+
+    fn flags_of(&self, seen: &Seen) -> String {
+        let (state, holdings) = (&seen.state, &seen.holdings);
+        let mut flags = String::new();
+        for (flag, is_set) in [
+            ('P', holdings.subscriptions != [0; 3]),
+            ('x', holdings.queued.is_some()),
+            ('b', self.is_blocked()),
+            ('t', holdings.redirect.is_some()),
+            ('R', self.has_lost_redirect() && holdings.redirect.is_some()),
+            ('B', holdings.broadcasts),
+            ('e', state.no_evict),
+            ('T', state.no_touch),
+        ] {
+            if is_set {
+                flags.push(flag);
+            }
+        }
+        if flags.is_empty() {
+            flags.push('N');
+        }
+        flags
+    }
+
     /// The connection's line of `CLIENT LIST`, without a line end. The buffer of replies is at its peak.
     pub(crate) fn line(&self, now_ms: u64) -> String {
         let seen = self.seen.lock();
@@ -628,24 +673,7 @@ impl Client {
         let free = input.saturating_sub(unread);
         let (messages, messages_bytes) = self.outbox.get().map_or((0, 0), |o| o.waiting());
         let [channels, patterns, shards] = holdings.subscriptions;
-        let mut flags = String::new();
-        for (flag, is_set) in [
-            ('P', holdings.subscriptions != [0; 3]),
-            ('x', holdings.queued.is_some()),
-            ('b', self.is_blocked()),
-            ('t', holdings.redirect.is_some()),
-            ('R', self.has_lost_redirect() && holdings.redirect.is_some()),
-            ('B', holdings.broadcasts),
-            ('e', state.no_evict),
-            ('T', state.no_touch),
-        ] {
-            if is_set {
-                flags.push(flag);
-            }
-        }
-        if flags.is_empty() {
-            flags.push('N');
-        }
+        let flags = self.flags_of(&seen);
         let command = match (state.last_command, &state.last_subcommand[..]) {
             ("", _) => "NULL".to_owned(),
             (name, "") => name.to_owned(),
@@ -682,6 +710,10 @@ impl Client {
             state.lib_version,
         );
         debug_assert!(written.is_ok(), "a String takes whatever is written to it");
+        // Only if it is set: some libraries refuse a line with a field that Redis does not have.
+        if state.follows_redirects {
+            line.push_str(" capa=r");
+        }
         line
     }
 }

@@ -22,7 +22,8 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
-use rangekv_model_redis::table::action::NodeCommand;
+use rangekv_model_redis::search;
+use rangekv_model_redis::table::action::{NodeCommand, Search};
 use rangekv_model_redis::wait::Wanted;
 use rangekv_proto::StoreId;
 use rangekv_router::stores::Stores;
@@ -70,6 +71,8 @@ pub enum NodeRequest {
         /// Whether it may change them.
         changes: bool,
     },
+    /// One of the commands `FT.*`.
+    Search(search::Command),
     /// Changes the users, on all nodes.
     Users(Change),
     /// Changes the settings, on all nodes.
@@ -181,6 +184,12 @@ impl Session {
             NodeCommand::Migrate => migrate::parse(args, context.db)
                 .map(|job| Start::Request(NodeRequest::Migrate(job))),
             NodeCommand::Save => Ok(Start::Request(NodeRequest::Save)),
+            NodeCommand::Search(name) => Ok(Start::Request(self.search(
+                name,
+                args,
+                context.db,
+                context.protocol,
+            ))),
             NodeCommand::Shutdown => migrate::shutdown(args).map(Start::Request),
             NodeCommand::Sync => return SnapshotJob::start(self, command),
             // Earlier writes must have been answered.
@@ -194,6 +203,26 @@ impl Session {
             Ok(Start::Scan(scan)) => Scanning::start_with(self, command, scan, stores),
             Ok(Start::Request(request)) => NodeRequestJob::start(self, command, request),
         }
+    }
+
+    /// The request for a command `FT.*`.
+    pub(crate) fn search(
+        &self,
+        name: Search,
+        args: &[Bytes],
+        db: u8,
+        protocol: Protocol,
+    ) -> NodeRequest {
+        let rights = Some(&self.login.user.rights)
+            .filter(|it| !it.allow_everything())
+            .cloned();
+        NodeRequest::Search(search::Command {
+            name,
+            args: args.to_vec(),
+            db,
+            protocol,
+            rights,
+        })
     }
 
     /// Answers `WAIT` or `WAITAOF` in an executed transaction with the number of replicas that hold

@@ -2,7 +2,8 @@
 //!
 //! Error texts and their precedence are those of Redis 7.4.
 
-use super::clients::{ClientState, ClientType};
+use super::client_filter::{Filter, Purpose};
+use super::clients::ClientState;
 use super::info::REDIS_VERSION;
 use crate::session::jobs::keyspace_scan::integer;
 use crate::session::Session;
@@ -13,12 +14,14 @@ use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::Local;
-use rangekv_model_redis::table::command_docs;
+use rangekv_model_redis::table::{command_docs, modules};
 
 const CLIENT_HELP: &[&str] = &[
     "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CACHING (YES|NO)",
     "    Has the keys of the next command tracked, or not, if tracking is on with OPTIN or OPTOUT.",
+    "CAPA <capability> [<capability> ...]",
+    "    Is remembered and shown, if it is REDIRECT: no client is redirected.",
     "GETNAME",
     "    Answers the name of the connection.",
     "GETREDIR",
@@ -30,9 +33,11 @@ const CLIENT_HELP: &[&str] = &[
     "KILL <ip:port>",
     "    Closes the connection from there.",
     "KILL <option> <value> [<option> <value> ...]",
-    "    Closes connections of all nodes by ID, ADDR, LADDR, TYPE, USER and MAXAGE; the own one only with SKIPME no.",
-    "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)|ID <id> [<id> ...]]",
-    "    Describes all connections to this node, or some.",
+    "    Closes the connections of all nodes that match all options; the own one only with SKIPME no. The options are",
+    "    ID, ADDR, LADDR, IP, TYPE, USER, NAME, LIB-NAME, LIB-VER, DB, FLAGS and CAPA, each also with NOT- before it,",
+    "    and MAXAGE and IDLE.",
+    "LIST [<option> <value> ...]",
+    "    Describes all connections to this node, or those that match the options of KILL.",
     "NO-EVICT (ON|OFF)",
     "    Keeps the connection open even if all clients together hold too much (maxmemory-clients).",
     "NO-TOUCH (ON|OFF)",
@@ -98,6 +103,7 @@ impl Session {
             Local::Config => self.config_command(args, &Values::default()),
             Local::Sentinel => self.sentinel_command(args),
             Local::Slowlog => self.slowlog_command(args),
+            Local::CommandLog => self.commandlog_command(args),
             Local::Latency => self.latency_command(args),
             Local::Acl => self.acl_command(args),
             Local::Memory => self.memory_command(args),
@@ -169,7 +175,7 @@ impl Session {
         reply.bulk(b"id").int(self.client.id as i64);
         reply.bulk(b"mode").bulk(b"standalone");
         reply.bulk(b"role").bulk(b"master");
-        reply.bulk(b"modules").array(0);
+        modules::list(reply.bulk(b"modules"));
         Ok(reply.finish())
     }
 
@@ -198,6 +204,12 @@ impl Session {
                 Ok(reply::ok())
             }
             ("setinfo", [attribute, value]) => self.set_info(attribute, value),
+            // As in Valkey, a client may name capabilities that the server does not know.
+            ("capa", names) => {
+                let is_redirect = |name: &Bytes| name.eq_ignore_ascii_case(b"redirect");
+                self.state.follows_redirects |= names.iter().any(is_redirect);
+                Ok(reply::ok())
+            }
             ("no-evict", [switch]) => {
                 self.state.no_evict = on_or_off(switch)?;
                 Ok(reply::ok())
@@ -253,27 +265,13 @@ impl Session {
         Ok(reply::ok())
     }
 
-    fn client_list(&self, filter: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
+    fn client_list(&self, options: &[Bytes], now_ms: u64) -> Result<Bytes, Bytes> {
         self.client.update(&self.state, self.holdings(), now_ms);
-        let is = |i: usize, name: &[u8]| filter[i].eq_ignore_ascii_case(name);
+        let is_user = |name: &[u8]| self.login.users.get(name).is_some();
+        let filter = Filter::parse(options, Purpose::List, is_user)?;
         let mut chosen = self.door.clients.all();
-        match filter {
-            [] => {}
-            [_, _, ..] if is(0, b"id") => {
-                let invalid = |_| reply::error("ERR Invalid client ID");
-                let ids: Result<Vec<i64>, Bytes> = filter[1..]
-                    .iter()
-                    .map(|id| integer(id).map_err(invalid))
-                    .collect();
-                let ids = ids?;
-                chosen.retain(|client| ids.contains(&(client.id as i64)));
-            }
-            [_, kind] if is(0, b"type") => {
-                let kind = client_type(kind)?;
-                chosen.retain(|client| client.is_a(kind));
-            }
-            _ => return Err(CommandError::Syntax.to_reply()),
-        }
+        chosen.retain(|client| filter.includes_asker || client.id != self.client.id);
+        chosen.retain(|client| filter.matches(client, now_ms));
         let mut text = String::new();
         for client in chosen {
             text.push_str(&client.line(now_ms));
@@ -287,13 +285,6 @@ impl Session {
         reply.verbatim(b"txt", text.as_bytes());
         reply.finish()
     }
-}
-
-pub(crate) fn client_type(name: &[u8]) -> Result<ClientType, Bytes> {
-    ClientType::parse(name).ok_or_else(|| {
-        let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
-        reply::error(&format!("ERR Unknown client type '{name}'"))
-    })
 }
 
 fn client_name(name: &[u8]) -> Result<String, Bytes> {

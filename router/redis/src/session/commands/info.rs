@@ -8,6 +8,7 @@ use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::Reply;
+use rangekv_model_redis::table::modules::{self, MODULES};
 
 /// Sections in the order in which Redis shows them. [`KEYSPACE`] is the last, because its keys are counted after the
 /// other sections are written.
@@ -19,6 +20,7 @@ const SECTIONS: &[&str] = &[
     "stats",
     "replication",
     "cpu",
+    "modules",
     "commandstats",
     "errorstats",
     "cluster",
@@ -45,8 +47,8 @@ pub(crate) struct Since {
     pub figures: DoorFigures,
 }
 
-/// The version of Redis whose behaviour the door follows.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
+/// The version of Redis that the door reports. Libraries choose their commands by it. From 8.4 on they would send `FT.HYBRID`.
+pub(crate) const REDIS_VERSION: &str = "8.2.0";
 
 /// Results of key lookups since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -201,6 +203,11 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
             all
         }
         "stats" => stats(door),
+        "modules" => lines(MODULES.map(|module| {
+            let (name, version) = (module.name, modules::VERSION);
+            let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+            ("module", format!("name={name},ver={version},{rest}"))
+        })),
         "commandstats" => command_stats(door),
         "errorstats" => {
             let (since, figures) = (door.since.lock(), door.metrics.figures());

@@ -1,9 +1,9 @@
 //! `CLIENT KILL` and `CLIENT UNBLOCK`: they reach a connection on whichever node it is.
 //!
-//! A command that names an id asks that id's node. Any other `CLIENT KILL` asks all nodes.
+//! A command that names ids asks their nodes. Any other `CLIENT KILL` asks all nodes.
 
-use super::clients::{owners, Client, ClientType, Clients};
-use super::connection::client_type;
+use super::client_filter::{Filter, Purpose};
+use super::clients::{may_own, owners, Clients};
 use super::pubsub::Shape;
 use crate::pubsub::Ask;
 use crate::session::jobs::keyspace_scan::integer;
@@ -12,20 +12,6 @@ use bytes::Bytes;
 use rangekv_model_redis::error::CommandError;
 use rangekv_model_redis::reply;
 use rangekv_proto::StoreId;
-
-/// The options of `CLIENT KILL`. A connection must match all of them.
-#[derive(Default)]
-struct Filter<'a> {
-    id: Option<u64>,
-    address: Option<&'a [u8]>,
-    local_address: Option<&'a [u8]>,
-    kind: Option<ClientType>,
-    user: Option<&'a [u8]>,
-    /// `MAXAGE`.
-    age_ms_min: u64,
-    /// `SKIPME no`.
-    includes_asker: bool,
-}
 
 /// How the reply is made from the number of connections that the nodes have reached.
 pub(crate) struct KillCount {
@@ -37,64 +23,15 @@ pub(crate) struct KillCount {
     is_old_form: bool,
 }
 
-impl<'a> Filter<'a> {
-    /// Of two equal options the later one counts, as in Redis. The error is the reply.
-    fn parse(options: &'a [Bytes], is_user: impl Fn(&[u8]) -> bool) -> Result<Self, Bytes> {
-        let mut filter = Filter::default();
-        for option in options.chunks(2) {
-            let [name, value] = option else {
-                return Err(CommandError::Syntax.to_reply());
-            };
-            match &name.to_ascii_lowercase()[..] {
-                b"id" => {
-                    let id = integer(value).ok().filter(|id| *id > 0);
-                    let text = "ERR client-id should be greater than 0";
-                    filter.id = Some(id.ok_or_else(|| reply::error(text))? as u64);
-                }
-                b"maxage" => {
-                    let text = "ERR maxage is not an integer or out of range";
-                    let seconds = integer(value).map_err(|_| reply::error(text))?;
-                    if seconds <= 0 {
-                        return Err(reply::error("ERR maxage should be greater than 0"));
-                    }
-                    filter.age_ms_min = (seconds as u64).saturating_mul(1000);
-                }
-                b"addr" => filter.address = Some(value),
-                b"laddr" => filter.local_address = Some(value),
-                b"type" => filter.kind = Some(client_type(value)?),
-                b"user" if is_user(value) => filter.user = Some(value),
-                b"user" => {
-                    let user = String::from_utf8_lossy(value);
-                    return Err(reply::error(&format!("ERR No such user '{user}'")));
-                }
-                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.includes_asker = false,
-                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.includes_asker = true,
-                _ => return Err(CommandError::Syntax.to_reply()),
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &Client, clients: &Clients) -> bool {
-        let is = |wanted: Option<&[u8]>, has: &str| wanted.is_none_or(|it| it == has.as_bytes());
-        self.id.is_none_or(|id| id == client.id)
-            && is(self.address, &client.address)
-            && is(self.local_address, &client.local_address)
-            && self.kind.is_none_or(|kind| client.is_a(kind))
-            && self.user.is_none_or(|user| client.user() == user)
-            && client.age_ms(clients.now_ms()) >= self.age_ms_min
-    }
-}
-
 impl Clients {
     /// Closes the connections that match the options of a `CLIENT KILL`, except `asker`. Returns how many.
     pub(crate) fn kill(&self, options: &[Bytes], asker: u64) -> u64 {
         // The asker's node has checked the options. One that this version does not know matches nothing.
-        let Ok(filter) = Filter::parse(options, |_| true) else {
+        let Ok(filter) = Filter::parse(options, Purpose::Kill, |_| true) else {
             return 0;
         };
         let mut doomed = self.all();
-        doomed.retain(|client| client.id != asker && filter.matches(client, self));
+        doomed.retain(|client| client.id != asker && filter.matches(client, self.now_ms()));
         doomed.iter().for_each(|client| client.kill());
         doomed.len() as u64
     }
@@ -128,18 +65,20 @@ impl Session {
         } else {
             args[2..].to_vec()
         };
-        let filter = Filter::parse(&options, |name| self.login.users.get(name).is_some())?;
+        let filter = Filter::parse(&options, Purpose::Kill, |name| {
+            self.login.users.get(name).is_some()
+        })?;
         self.client.update(&self.state, self.holdings(), now_ms);
         self.door.clients.note_time(now_ms);
-        let is_own = filter.includes_asker && filter.matches(&self.client, &self.door.clients);
+        let is_own = filter.includes_asker && filter.matches(&self.client, now_ms);
         // It still gets the reply.
         self.ending.is_closing |= is_own;
-        if let Some(id) = filter.id {
-            *others = owners(id, std::mem::take(others));
+        if let Some(ids) = filter.ids() {
+            others.retain(|store| ids.iter().any(|id| may_own(*store, *id as u64)));
         }
         let shape = Shape::KillCount(KillCount {
             is_own,
-            is_single: filter.id.is_some() || filter.address.is_some(),
+            is_single: filter.is_single(),
             is_old_form,
         });
         let (asker, filter) = (self.client.id, options);

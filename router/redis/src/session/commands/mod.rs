@@ -1,5 +1,6 @@
 //! Commands that the session answers itself: about the connection, its node, or the cluster.
 
+mod client_filter;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod config;

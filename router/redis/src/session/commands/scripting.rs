@@ -24,6 +24,8 @@ const HELP: &[&str] = &[
     "    Ends the scripts that run for long, on all nodes. They have no effect.",
     "LOAD <script>",
     "    Makes a script known on all nodes, and answers its SHA-1 hash.",
+    "SHOW <sha1>",
+    "    Answers the text of a script that this node knows.",
     "HELP",
     "    Prints this help.",
 ];
@@ -86,6 +88,10 @@ pub(crate) fn question(
             }
             Err(known.finish())
         }
+        (b"show", [name]) => Err(match hub.scripts.find(name) {
+            Some(text) => reply::bulk(&text),
+            None => reply::error("NOSCRIPT No matching script."),
+        }),
         (b"flush", []) => Ok((Ask::FlushScripts, Shape::Flushed)),
         (b"flush", [mode]) => {
             let is = |word: &str| mode.eq_ignore_ascii_case(word.as_bytes());

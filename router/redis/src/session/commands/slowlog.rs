@@ -1,4 +1,4 @@
-//! `SLOWLOG`: commands that took longer than `slowlog-log-slower-than` microseconds.
+//! `SLOWLOG`, and Valkey's `COMMANDLOG`: commands that took longer than `slowlog-log-slower-than` microseconds.
 //!
 //! Redis measures how long a command occupied the one thread that executes commands. Here the time
 //! runs from the turn in which the command was read to the turn in which its reply reached the
@@ -34,6 +34,18 @@ const HELP: &[&str] = &[
     "    Answers how many entries there are.",
     "RESET",
     "    Removes all entries.",
+    "HELP",
+    "    Prints this help.",
+];
+
+const COMMANDLOG_HELP: &[&str] = &[
+    "COMMANDLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET <count> SLOW",
+    "    The same as SLOWLOG GET <count>.",
+    "LEN SLOW",
+    "    The same as SLOWLOG LEN.",
+    "RESET SLOW",
+    "    The same as SLOWLOG RESET.",
     "HELP",
     "    Prints this help.",
 ];
@@ -160,6 +172,20 @@ impl Session {
                 Err(CommandError::subcommand_syntax("SLOWLOG", &args[1]).to_reply())
             }
             _ => Err(unknown_subcommand("SLOWLOG", &args[1])),
+        }
+    }
+
+    /// `COMMANDLOG` has the subcommands of `SLOWLOG`, with the type of the log as their last argument.
+    pub(crate) fn commandlog_command(&self, args: &[Bytes]) -> Result<Bytes, Bytes> {
+        let [_, _, .., kind] = args else {
+            return Ok(help(COMMANDLOG_HELP, self.state.protocol));
+        };
+        match String::from_utf8_lossy(kind).to_ascii_lowercase().as_str() {
+            "slow" => self.slowlog_command(&args[..args.len() - 1]),
+            kind @ ("large-request" | "large-reply") => Err(reply::error(&format!(
+                "ERR COMMANDLOG of the type {kind} is not supported: RangeKV logs only slow commands"
+            ))),
+            _ => Err(reply::error("ERR type should be one of the following: slow, large-request, large-reply")),
         }
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Transaction {
     failed: bool,
     queued: Vec<(&'static Spec, Vec<Bytes>)>,
     queued_bytes: usize,
+    /// A search is queued. It runs when the rest has taken effect, so no write may follow it.
+    has_search: bool,
     /// Record keys with the stamps of their `WATCH`.
     watched: Vec<(Bytes, Bytes)>,
     /// `WATCH`es that failed or are unanswered.
@@ -258,7 +260,11 @@ impl Session {
             Some(spec) if is_never_queued(spec) => return None,
             // Redis checks subcommands before it queues a command, too.
             Some(spec) => match subcommands::check(spec, args) {
-                Ok(()) => refusal(subcommands::row(spec, args), args),
+                Ok(()) => refusal(
+                    subcommands::row(spec, args),
+                    args,
+                    self.transaction.has_search,
+                ),
                 Err(error) => Some(error.to_reply()),
             },
         };
@@ -281,6 +287,7 @@ impl Session {
         }
         transaction.queued_bytes += bytes;
         if let Some(spec) = found {
+            transaction.has_search |= spec.group == Group::Search;
             transaction.queued.push((spec, std::mem::take(args)));
         }
         Some(reply::simple("QUEUED"))
@@ -513,6 +520,11 @@ impl Session {
                 Some((_, Action::Node(NodeCommand::Wait))) => {
                     self.count_replicas(number, place, args, context.protocol)
                 }
+                Some((_, Action::Node(NodeCommand::Search(name)))) => self.request(
+                    self.search(name, args, command.db, context.protocol),
+                    number,
+                    place,
+                ),
                 // An earlier command of the transaction may have subscribed.
                 Some((row, Action::Local(Local::Ping))) => Some(
                     self.in_subscriber_mode(row, args)
@@ -561,7 +573,7 @@ fn is_never_queued(spec: &Spec) -> bool {
 }
 
 /// Why a command that exists cannot be part of a transaction.
-fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
+fn refusal(spec: &Spec, args: &[Bytes], follows_search: bool) -> Option<Bytes> {
     let replies = |subcommand: &Bytes| subcommand.eq_ignore_ascii_case(b"reply");
     match spec.action {
         // They change how replies are written, the transaction's own reply included.
@@ -570,6 +582,13 @@ fn refusal(spec: &Spec, args: &[Bytes]) -> Option<Bytes> {
         _ if spec.flags.contains(Flags::NO_MULTI) => Some(not_allowed()),
         // They ask other nodes after the transaction was executed.
         Action::Node(NodeCommand::Wait) => None,
+        Action::Node(NodeCommand::Search(_)) if spec.is_readonly() => None,
+        _ if follows_search && !spec.is_readonly() && !exec::is_answered_by_router(args) => {
+            Some(reply::error(&format!(
+                "ERR '{}' can't follow a search in a transaction, since it may write",
+                spec.name
+            )))
+        }
         _ if changes_users(spec, args) => Some(reply::error(
             "ERR users and passwords can't be changed inside a transaction",
         )),

@@ -14,14 +14,15 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::Upkeep;
+use rangekv_model_redis::table::modules;
 use rangekv_model_redis::table::spec::Spec;
 
 const MODULE_HELP: &[&str] = &[
     "MODULE <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "LIST",
-    "    Answers the loaded modules. There are none.",
+    "    Answers the modules of Redis whose commands are built in.",
     "LOAD, LOADEX, UNLOAD",
-    "    Refused: there are no modules.",
+    "    Refused: modules are built in.",
     "HELP",
     "    Prints this help.",
 ];
@@ -81,9 +82,13 @@ impl Session {
             Upkeep::ReplConf => self.state.snapshot.configure(args),
             Upkeep::SwapDb => swap(&args[1], &args[2]),
             Upkeep::Module => match &args[1].to_ascii_lowercase()[..] {
-                b"list" => Ok(reply::empty_array()),
+                b"list" => {
+                    let mut reply = Reply::new(self.state.protocol);
+                    modules::list(&mut reply);
+                    Ok(reply.finish())
+                }
                 b"help" => Ok(help(MODULE_HELP, self.state.protocol)),
-                _ => refused("can't load or unload anything: there are no modules"),
+                _ => refused("can't load or unload anything: search and JSON are built in, and there are no other modules"),
             },
             Upkeep::Lolwut => self.lolwut(args),
         }

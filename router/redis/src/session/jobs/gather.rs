@@ -136,12 +136,13 @@ impl Gather {
                 let keys = of.iter().map(|i| self.positions[*i as usize]);
                 records::arguments(&self.args[0], keys.map(|at| self.args[at].clone()))
             }
-            Merge::Array | Merge::Sum => std::iter::once(self.args[0].clone())
-                .chain(
-                    of.iter()
-                        .map(|i| self.args[self.positions[*i as usize]].clone()),
-                )
-                .collect(),
+            Merge::Array | Merge::Sum => {
+                let keys = of.iter().map(|i| self.positions[*i as usize]);
+                // The path of `JSON.MGET` follows its keys.
+                let rest = self.positions.last().map_or(1, |at| at + 1)..self.args.len();
+                let all = std::iter::once(0).chain(keys).chain(rest);
+                all.map(|at| self.args[at].clone()).collect()
+            }
         };
         self.parts.push(SubCommand { of, reply: None });
         self.unanswered += 1;

@@ -1,0 +1,34 @@
+//! A command that is evaluated only to learn its reply.
+//!
+//! ```text
+//! \0DRYRUN | a command        →  the command's reply; nothing is written
+//! ```
+//!
+//! A command across ranges must not fail in its last round. So `JSON.MSET` first runs this way in each range.
+
+use super::Internal;
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use bytes::Bytes;
+
+/// The command, unless it is an internal one.
+fn command(args: &[Bytes]) -> Option<&[Bytes]> {
+    (!Internal::is_reserved(args.get(1)?)).then(|| &args[1..])
+}
+
+pub(super) fn record_keys(db: u8, args: &[Bytes]) -> Vec<Bytes> {
+    command(args).map_or(Vec::new(), |command| crate::record_keys(db, command))
+}
+
+pub(super) fn may_grow(args: &[Bytes]) -> bool {
+    command(args).is_some_and(crate::may_grow)
+}
+
+pub(super) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
+    let args = command(call.args).ok_or(CommandError::Syntax)?;
+    let mut txn = call.txn.nested();
+    let mut inner = Call::new(call.context, call.protocol, call.db, args, &mut txn);
+    let outcome = crate::dispatch(&mut inner);
+    (call.name, call.outside) = (inner.name, inner.outside);
+    outcome
+}

@@ -1,0 +1,21 @@
+//! A command `FT.*` on its way from a session to the crate `model/search`, which carries it out.
+
+use crate::acl::Rights;
+use crate::codec::Protocol;
+use crate::table::action::Search;
+use bytes::Bytes;
+
+/// See the module's documentation.
+#[derive(Clone, Debug)]
+pub struct Command {
+    /// Which one it is.
+    pub name: Search,
+    /// The arguments, beginning with the name. Their number fits the command's arity.
+    pub args: Vec<Bytes>,
+    /// The connection's database.
+    pub db: u8,
+    /// The version of the reply.
+    pub protocol: Protocol,
+    /// Its user's rights; `None` = the user may do everything.
+    pub rights: Option<Rights>,
+}

@@ -1,0 +1,110 @@
+//! Changing arrays: `JSON.ARRAPPEND`, `ARRINSERT`, `ARRPOP`, `ARRTRIM`. Negative indexes count from the end.
+
+use super::input::Input;
+use super::output::Output;
+use super::update::update;
+use super::work::Work;
+use super::{integer, path_at, Json};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::types::data_type::Checked;
+
+const NO_ARRAY: &str = " or not an array";
+
+/// `JSON.ARRAPPEND key path value …`.
+pub(crate) fn append(call: &mut Call<'_, '_>) -> Outcome {
+    add(call, 3, None)
+}
+
+/// `JSON.ARRINSERT key path index value …`.
+pub(crate) fn insert(call: &mut Call<'_, '_>) -> Outcome {
+    let index = integer(&call.args[3])?;
+    add(call, 4, Some(index))
+}
+
+/// `JSON.ARRPOP key [path [index]]`.
+pub(crate) fn pop(call: &mut Call<'_, '_>) -> Outcome {
+    let args = call.args;
+    if args.len() > 3 && args[2].eq_ignore_ascii_case(b"format") {
+        return Err(CommandError::UnsupportedOption("FORMAT".into()));
+    }
+    call.at_most(4)?;
+    let index = args.get(3).map_or(Ok(-1), |it| integer(it))?;
+    let updated = update(call, path_at(args, 2), Option::is_some, |work, value| {
+        Ok(match value.as_array_mut() {
+            None => None,
+            Some(elements) if elements.is_empty() => Some(None),
+            Some(elements) => {
+                work.charge(elements.len())?;
+                let popped = elements.remove(nearest(index, elements.len()));
+                Some(Some(Output::compact(work, &popped)?))
+            }
+        })
+    })?;
+    updated.reply(call.protocol, NO_ARRAY, |reply, popped| match popped {
+        Some(text) => reply.bulk(text),
+        None => reply.nil(),
+    })
+}
+
+/// `JSON.ARRTRIM key path start stop`. Both are included.
+pub(crate) fn trim(call: &mut Call<'_, '_>) -> Outcome {
+    let (start, stop) = (integer(&call.args[3])?, integer(&call.args[4])?);
+    resize(call, |_, elements| {
+        let length = elements.len();
+        elements.truncate(nearest(stop, length) + 1);
+        let start = usize::try_from(start).unwrap_or_else(|_| nearest(start, length));
+        elements.drain(..start.min(elements.len()));
+        Ok(())
+    })
+}
+
+/// The position of the element that is nearest to an index; 0 if there are none.
+pub(super) fn nearest(index: i64, length: usize) -> usize {
+    let from = if index < 0 { length as i64 } else { 0 };
+    (from + index).clamp(0, length.saturating_sub(1) as i64) as usize
+}
+
+/// Adds the arguments from `values_at` on, before `index` or else at the end.
+fn add(call: &mut Call<'_, '_>, values_at: usize, index: Option<i64>) -> Outcome {
+    // As one array, the values count together towards the limits.
+    let work = Work::of(call.txn);
+    for typed in &call.args[values_at..] {
+        Input::read(&work, typed)?;
+    }
+    let joined = [b"[", &call.args[values_at..].join(&b',')[..], b"]"].concat();
+    let values = Input::read(&work, &joined)?;
+    resize(call, |work, elements| {
+        let length = elements.len() as i64;
+        let at = index.map_or(length, |it| if it < 0 { length + it } else { it });
+        if !(0..=length).contains(&at) {
+            return Err(CommandError::Of("ERR index out of bounds"));
+        }
+        if let Json::Array(added) = values.copy(work)? {
+            elements.splice(at as usize..at as usize, added);
+        }
+        Ok(())
+    })
+}
+
+/// Changes each array at the path, and answers the new lengths.
+fn resize(
+    call: &mut Call<'_, '_>,
+    change: impl Fn(&Work<'_>, &mut Vec<Json>) -> Checked,
+) -> Outcome {
+    let path = path_at(call.args, 2);
+    let updated = update(
+        call,
+        path,
+        |_| true,
+        |work, value| {
+            let Some(elements) = value.as_array_mut() else {
+                return Ok(None);
+            };
+            work.charge(elements.len())?;
+            change(work, elements)?;
+            Ok(Some(elements.len() as i64))
+        },
+    )?;
+    updated.reply(call.protocol, NO_ARRAY, |reply, length| reply.int(*length))
+}

@@ -1,0 +1,124 @@
+//! Reading values as text: `JSON.GET`, `JSON.MGET`.
+
+use super::input::Input;
+use super::output::{Format, Output, REPLY_TOO_LARGE};
+use super::work::Work;
+use super::{Json, Path};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::reply::{self, Reply};
+use crate::types::data_type::Checked;
+use rangekv_model::memory::make;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`. Several paths give an object with a member for each.
+pub(crate) fn get(call: &mut Call<'_, '_>) -> Outcome {
+    let (format, typed) = options(call.args)?;
+    let Some(stored) = call.document(1)? else {
+        return Ok(reply::nil(call.protocol));
+    };
+    let work = Work::of(call.txn);
+    let paths = typed.iter().map(|it| Path::read(&work, it));
+    let paths = paths.collect::<Checked<Vec<_>>>()?;
+    if let [path] = &paths[..] {
+        let text = text_at(&work, stored.payload(), path, format)?;
+        return Ok(reply::bulk(&text.ok_or_else(|| path.missing(""))?));
+    }
+    let document = Input::read(&work, stored.payload())?.json;
+    let is_legacy = paths.iter().all(Path::is_legacy);
+    let mut seen = BTreeSet::new();
+    let distinct = paths.iter().filter(|path| seen.insert(path.text()));
+    let mut output = Output::reply(&work, format);
+    output.object(distinct.map(|it| (it.text(), it)), |output, path| {
+        let is_found = write(output, &path.select(&work, &document)?, is_legacy)?;
+        is_found.then_some(()).ok_or_else(|| path.missing(""))
+    })?;
+    Ok(reply::bulk(&output.finish()))
+}
+
+/// `JSON.MGET key … path`. A key of another type counts as missing.
+pub(crate) fn mget(call: &mut Call<'_, '_>) -> Outcome {
+    let path_at = call.args.len() - 1;
+    let all = Vec::from_iter((1..path_at).map(|at| call.document(at).ok().flatten()));
+    let work = Work::of(call.txn);
+    let path = Path::read(&work, &call.args[path_at])?;
+    let mut reply = Reply::new(call.protocol);
+    reply.array(all.len());
+    for stored in &all {
+        let text = match stored {
+            Some(stored) => text_at(&work, stored.payload(), &path, Format::default())?,
+            None => None,
+        };
+        match text {
+            Some(text) if reply.written() + text.len() > reply::BYTES_MAX => {
+                return Err(REPLY_TOO_LARGE)
+            }
+            Some(text) => reply.bulk(&text),
+            None => reply.nil(),
+        };
+    }
+    Ok(reply.finish())
+}
+
+/// The format, and at least one path.
+fn options(args: &[bytes::Bytes]) -> Checked<(Format<'_>, Vec<&[u8]>)> {
+    let (mut format, mut paths) = (Format::default(), Vec::new());
+    let mut rest = args[2..].iter();
+    while let Some(arg) = rest.next() {
+        let is = |word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
+        let option = match () {
+            () if is("indent") => &mut format.indent,
+            () if is("newline") => &mut format.newline,
+            () if is("space") => &mut format.space,
+            // An option of RedisJSON 1. Nothing is escaped that need not be.
+            () if is("noescape") => continue,
+            () if is("format") => return Err(CommandError::UnsupportedOption("FORMAT".into())),
+            () => {
+                paths.push(&arg[..]);
+                continue;
+            }
+        };
+        let text = rest.next();
+        *option = text.ok_or_else(|| CommandError::Arity("json.get".into()))?;
+    }
+    if paths.is_empty() {
+        paths.push(b".");
+    }
+    Ok((format, paths))
+}
+
+/// The text of a path's matches in a stored document; `None` if a legacy path has none.
+fn text_at<'s>(
+    work: &Work<'_>,
+    stored: &'s [u8],
+    path: &Path,
+    format: Format<'_>,
+) -> Checked<Option<Cow<'s, [u8]>>> {
+    if path.is_root() && format == Format::default() {
+        make(stored.len());
+        return Ok(Some(if path.is_legacy() {
+            stored.into()
+        } else {
+            [b"[", stored, b"]"].concat().into()
+        }));
+    }
+    let document = Input::read(work, stored)?.json;
+    let mut output = Output::reply(work, format);
+    let is_found = write(
+        &mut output,
+        &path.select(work, &document)?,
+        path.is_legacy(),
+    )?;
+    Ok(is_found.then(|| output.finish().into()))
+}
+
+/// Writes the first match for a legacy path, and else an array of all. Returns whether it has written.
+fn write(output: &mut Output<'_>, matches: &[&Json], is_legacy: bool) -> Checked<bool> {
+    match matches.first() {
+        None if is_legacy => return Ok(false),
+        Some(first) if is_legacy => output.value(first)?,
+        _ => output.array(matches.iter().copied())?,
+    }
+    Ok(true)
+}

@@ -1,0 +1,250 @@
+//! Facts about values: `JSON.TYPE`, `STRLEN`, `ARRLEN`, `ARRINDEX`, `OBJLEN`, `OBJKEYS`, `RESP`, `DEBUG`.
+//!
+//! JSONPath gives an array with an answer for each match, which is a null if the match has another type. A legacy path gives
+//! the answer for its first match. What is missing gives a null in some commands and an error in others, as in Redis.
+
+use super::compare::{self, Numbers};
+use super::input::Input;
+use super::output::{Output, REPLY_TOO_LARGE};
+use super::work::Work;
+use super::{integer, path_at, type_name, wrong_type, Json, Path, NO_KEY};
+use crate::call::{Call, Outcome};
+use crate::codec::Protocol;
+use crate::error::CommandError;
+use crate::reply::{self, Reply};
+use crate::table::{spec, subcommands};
+use crate::types::data_type::Checked;
+use std::cmp::Ordering;
+
+/// Why a command has no answer. All but the first arise only with a legacy path.
+enum Lack<'a> {
+    Key,
+    Match,
+    /// The first match has another type.
+    Type(&'a Json),
+}
+
+/// Answers for the key at `key_at`, and the path behind it. `answer` returns whether the match has the right type, and only then
+/// writes. `instead` writes the reply if there is no answer.
+fn inspect(
+    call: &mut Call<'_, '_>,
+    key_at: usize,
+    mut answer: impl FnMut(&Work<'_>, &Json, &mut Reply) -> Checked<bool>,
+    instead: impl FnOnce(Lack<'_>, &Path, &mut Reply) -> Checked,
+) -> Outcome {
+    let stored = call.document(key_at)?;
+    let (work, mut reply) = (Work::of(call.txn), Reply::new(call.protocol));
+    let path = Path::read(&work, path_at(call.args, key_at + 1))?;
+    let Some(stored) = stored else {
+        instead(Lack::Key, &path, &mut reply)?;
+        return Ok(reply.finish());
+    };
+    let document = Input::read(&work, stored.payload())?.json;
+    let matches = path.select(&work, &document)?;
+    if !path.is_legacy() {
+        reply.array(matches.len());
+        for value in matches {
+            if !answer(&work, value, &mut reply)? {
+                reply.nil();
+            }
+            if reply.written() > reply::BYTES_MAX {
+                return Err(REPLY_TOO_LARGE);
+            }
+        }
+    } else if let Some(first) = matches.first() {
+        if !answer(&work, first, &mut reply)? {
+            instead(Lack::Type(first), &path, &mut reply)?;
+        }
+    } else {
+        instead(Lack::Match, &path, &mut reply)?;
+    }
+    Ok(reply.finish())
+}
+
+fn nil(reply: &mut Reply) -> Checked {
+    reply.nil();
+    Ok(())
+}
+
+fn length(length: Option<usize>, reply: &mut Reply) -> Checked<bool> {
+    Ok(length.map(|it| reply.int(it as i64)).is_some())
+}
+
+/// `JSON.TYPE key [path]`. In RESP3, an array of one element encloses the reply.
+pub(crate) fn type_of(call: &mut Call<'_, '_>) -> Outcome {
+    let answer = |_: &Work<'_>, value: &Json, reply: &mut Reply| {
+        reply.bulk(type_name(value).as_bytes());
+        Ok(true)
+    };
+    let types = inspect(call, 1, answer, |_, _, reply| nil(reply))?;
+    Ok(match call.protocol {
+        Protocol::Resp2 => types,
+        Protocol::Resp3 => [b"*1\r\n", &types[..]].concat().into(),
+    })
+}
+
+/// `JSON.STRLEN key [path]`, in bytes.
+pub(crate) fn strlen(call: &mut Call<'_, '_>) -> Outcome {
+    inspect(
+        call,
+        1,
+        |_, value, reply| length(value.as_str().map(str::len), reply),
+        |lack, path, reply| match lack {
+            Lack::Key if path.is_legacy() => nil(reply),
+            Lack::Key => Err(NO_KEY),
+            Lack::Match => Err(path.missing("")),
+            Lack::Type(found) => Err(wrong_type("string", found)),
+        },
+    )
+}
+
+/// `JSON.ARRLEN key [path]`.
+pub(crate) fn arrlen(call: &mut Call<'_, '_>) -> Outcome {
+    inspect(
+        call,
+        1,
+        |_, value, reply| length(value.as_array().map(Vec::len), reply),
+        |lack, path, reply| match lack {
+            Lack::Key if path.is_legacy() => nil(reply),
+            Lack::Key => Err(NO_KEY),
+            Lack::Match => Err(path.missing("")),
+            Lack::Type(_) => Err(path.missing(" or not an array")),
+        },
+    )
+}
+
+/// `JSON.ARRINDEX key path value [start [stop]]`. The stop is excluded, and 0 is the end.
+pub(crate) fn arrindex(call: &mut Call<'_, '_>) -> Outcome {
+    call.at_most(6)?;
+    let [start, stop] = [4, 5].map(|at| call.args.get(at).map_or(Ok(0), |it| integer(it)));
+    let (start, stop) = (start?, stop?);
+    let wanted = Input::read(&Work::of(call.txn), &call.args[3])?.json;
+    let answer = |work: &Work<'_>, value: &Json, reply: &mut Reply| {
+        let Some(elements) = value.as_array() else {
+            return Ok(false);
+        };
+        let length = elements.len() as i64;
+        let stop = if stop <= 0 { length + stop } else { stop };
+        let mut found = -1;
+        for at in super::arrays::nearest(start, elements.len()) as i64..stop.min(length) {
+            let order = compare::order(
+                work,
+                &elements[at as usize],
+                &wanted,
+                Numbers::ByValueAndType,
+            );
+            if order? == Some(Ordering::Equal) {
+                found = at;
+                break;
+            }
+        }
+        reply.int(found);
+        Ok(true)
+    };
+    inspect(call, 1, answer, |lack, path, _| match lack {
+        Lack::Key | Lack::Match => Err(path.missing("")),
+        Lack::Type(found) => Err(wrong_type("array", found)),
+    })
+}
+
+/// `JSON.OBJLEN key [path]`.
+pub(crate) fn objlen(call: &mut Call<'_, '_>) -> Outcome {
+    inspect(
+        call,
+        1,
+        |_, value, reply| length(value.as_object().map(|it| it.len()), reply),
+        |lack, path, reply| match lack {
+            Lack::Key if !path.is_legacy() => Err(path.missing(" or not an object")),
+            Lack::Key | Lack::Match => nil(reply),
+            Lack::Type(found) => Err(wrong_type("object", found)),
+        },
+    )
+}
+
+/// `JSON.OBJKEYS key [path]`.
+pub(crate) fn objkeys(call: &mut Call<'_, '_>) -> Outcome {
+    let answer = |work: &Work<'_>, value: &Json, reply: &mut Reply| {
+        let Some(members) = value.as_object() else {
+            return Ok(false);
+        };
+        reply.array(members.len());
+        for name in members.keys() {
+            work.charge_text(name.len())?;
+            reply.bulk(name.as_bytes());
+        }
+        Ok(true)
+    };
+    inspect(call, 1, answer, |lack, path, reply| match lack {
+        Lack::Key if !path.is_legacy() => Err(NO_KEY),
+        Lack::Key | Lack::Match => nil(reply),
+        Lack::Type(_) => Err(path.missing(" or not an object")),
+    })
+}
+
+/// `JSON.RESP key [path]`. An array begins with `[`, and an object with `{`.
+pub(crate) fn resp(call: &mut Call<'_, '_>) -> Outcome {
+    inspect(
+        call,
+        1,
+        |work, value, reply| write_resp(work, value, reply).map(|()| true),
+        |lack, path, reply| match lack {
+            Lack::Key => nil(reply),
+            Lack::Match | Lack::Type(_) => Err(path.missing("")),
+        },
+    )
+}
+
+/// Writes a value in the types of RESP.
+pub(super) fn write_resp(work: &Work<'_>, value: &Json, reply: &mut Reply) -> Checked {
+    work.charge(4)?;
+    work.charge_text(value.as_str().map_or(0, str::len))?;
+    match value {
+        Json::Null => reply.nil(),
+        Json::Bool(flag) => reply.simple(if *flag { "true" } else { "false" }),
+        Json::Number(number) => match number.as_i64() {
+            Some(integer) => reply.int(integer),
+            None => reply.double(number.as_f64().unwrap_or_default()),
+        },
+        Json::String(text) => reply.bulk(text.as_bytes()),
+        Json::Array(elements) => {
+            reply.array(1 + elements.len()).simple("[");
+            return elements
+                .iter()
+                .try_for_each(|it| write_resp(work, it, reply));
+        }
+        Json::Object(members) => {
+            reply.array(1 + 2 * members.len()).simple("{");
+            return members.iter().try_for_each(|(name, value)| {
+                work.charge_text(name.len())?;
+                write_resp(work, value, reply.bulk(name.as_bytes()))
+            });
+        }
+    };
+    Ok(())
+}
+
+/// `JSON.DEBUG MEMORY key [path]`, which answers the bytes of compact text, and `JSON.DEBUG HELP`.
+pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
+    let spec = spec::lookup(&call.args[0]).ok_or(CommandError::Syntax)?;
+    subcommands::check(spec, call.args)?;
+    if call.args[1].eq_ignore_ascii_case(b"help") {
+        let lines = [
+            "MEMORY <key> [path] - answers the bytes of a value",
+            "HELP                - answers this text",
+        ];
+        return Ok(reply::lines(call.protocol, &lines));
+    }
+    inspect(
+        call,
+        2,
+        |work, value, reply| length(Some(Output::compact(work, value)?.len()), reply),
+        |lack, path, reply| {
+            match lack {
+                Lack::Key if path.is_legacy() => reply.int(0),
+                Lack::Key => reply.array(0),
+                Lack::Match | Lack::Type(_) => return Err(path.missing("")),
+            };
+            Ok(())
+        },
+    )
+}

@@ -1,0 +1,130 @@
+//! JSON documents, as in Redis 8.
+//!
+//! A document is one record, whose payload is compact text. A command parses it, selects values by a [`Path`], and writes the
+//! whole text again if it has changed something. Only a read of the whole document needs no parsing.
+//!
+//! Invariants:
+//! - A stored document is within [`DOCUMENT_BYTES_MAX`], [`VALUES_MAX`] and [`DEPTH_MAX`]. So it can be parsed, and recursion
+//!   over it is shallow.
+//! - Members keep the order in which they were added, and numbers read back as they were stored.
+//! - A command that fails at one match changes none.
+
+pub(crate) mod arrays;
+mod compare;
+pub(crate) mod get;
+mod input;
+pub(crate) mod inspect;
+mod json_type;
+mod output;
+mod path;
+mod precision;
+pub(crate) mod scalars;
+pub(crate) mod set;
+mod targets;
+#[cfg(test)]
+mod tests;
+mod update;
+mod work;
+
+pub(crate) use json_type::Documents;
+pub use path::Path;
+pub use serde_json::Value as Json;
+
+use crate::call::Call;
+use crate::error::CommandError;
+use crate::events::Classes;
+use crate::layout::value::{self, Kind, Value};
+use crate::number::parse_int;
+use crate::types::data_type::Checked;
+use bytes::Bytes;
+use input::Input;
+use rangekv_proto::ClusterVersion;
+use work::Work;
+
+/// The most bytes of a document's compact text.
+pub const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+/// The most values in a document, and the most matches of a path. A parsed value takes about 100 bytes.
+pub const VALUES_MAX: usize = 1 << 21;
+/// The most arrays and objects within each other. serde_json parses no more.
+pub const DEPTH_MAX: usize = 127;
+
+const TOO_LARGE: CommandError =
+    CommandError::Of("ERR a JSON document can't have more than 32 MiB or 2097152 values");
+const TOO_DEEP: CommandError = CommandError::Of(
+    "ERR recursion limit exceeded: a JSON document can't have more than 127 levels",
+);
+const NO_KEY: CommandError =
+    CommandError::Of("ERR could not perform this operation on a key that doesn't exist");
+
+/// Parses a document, and [announces](rangekv_model::memory::make) its memory. `None` if it is malformed or beyond the limits.
+pub fn parse(text: &[u8]) -> Option<Json> {
+    Some(Input::read(&Work::default(), text).ok()?.json)
+}
+
+impl Call<'_, '_> {
+    /// The record of the document whose key is at `index` of the arguments.
+    fn document(&mut self, index: usize) -> Checked<Option<Value<Bytes>>> {
+        let key = self.key(index);
+        match self.read(&key) {
+            Some(value) if value.kind != Kind::Json => {
+                Err(CommandError::Of("ERR Existing key has wrong Redis type"))
+            }
+            value => Ok(value),
+        }
+    }
+
+    /// Writes a text of [`Output::document`](output::Output::document), unless a node would misread the record.
+    fn put_document(&mut self, key: Bytes, expires_at_ms: Option<u64>, text: &[u8]) -> Checked {
+        if self.context.cluster < ClusterVersion::SEARCH {
+            return Err(CommandError::Of(
+                "ERR JSON documents need cluster version 11: upgrade all nodes first",
+            ));
+        }
+        self.put(key, value::json(expires_at_ms, text));
+        Ok(())
+    }
+
+    /// Writes the document of the first key, and emits the event that is named after the command.
+    fn save_document(&mut self, expires_at_ms: Option<u64>, text: &[u8]) -> Checked {
+        self.put_document(self.key(1), expires_at_ms, text)?;
+        self.notify(Classes::MODULE, self.name, 1);
+        Ok(())
+    }
+
+    /// Refuses more than so many arguments, including the name.
+    fn at_most(&self, count: usize) -> Checked {
+        if self.args.len() > count {
+            return Err(CommandError::Arity(self.name.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// The path at `index`. Without one, it is the legacy path of the root.
+fn path_at(args: &[Bytes], index: usize) -> &[u8] {
+    args.get(index).map_or(b".", |path| path)
+}
+
+fn integer(typed: &[u8]) -> Checked<i64> {
+    parse_int(typed).ok_or(CommandError::NotInteger)
+}
+
+/// What `JSON.TYPE` answers.
+fn type_name(value: &Json) -> &'static str {
+    match value {
+        Json::Null => "null",
+        Json::Bool(_) => "boolean",
+        Json::Number(number) if number.is_f64() => "number",
+        Json::Number(_) => "integer",
+        Json::String(_) => "string",
+        Json::Array(_) => "array",
+        Json::Object(_) => "object",
+    }
+}
+
+fn wrong_type(expected: &str, found: &Json) -> CommandError {
+    CommandError::Json(format!(
+        "WRONGTYPE wrong type of path value - expected {expected} but found {}",
+        type_name(found)
+    ))
+}

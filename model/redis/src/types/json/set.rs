@@ -1,0 +1,217 @@
+//! Replacing and removing values of any type: `JSON.SET`, `MSET`, `MERGE`, `DEL`, `FORGET`, `CLEAR`.
+//!
+//! A key keeps its deadline, even if its whole document is replaced. Of matches within each other, the outermost counts.
+
+use super::input::Input;
+use super::output::Output;
+use super::precision::Precision;
+use super::targets::Targets;
+use super::work::Work;
+use super::{path_at, Json, Path, NO_KEY};
+use crate::call::{Call, Outcome};
+use crate::error::CommandError;
+use crate::events::Classes;
+use crate::layout::value::Value;
+use crate::reply;
+use crate::types::data_type::Checked;
+use bytes::Bytes;
+use serde_json::Map;
+use std::collections::BTreeMap;
+
+/// How a value is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Always,
+    IfAbsent,
+    IfPresent,
+    Merge,
+}
+
+/// `JSON.SET key path value [NX | XX] [FPHA type]`.
+pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
+    let (mut mode, mut precision) = (Mode::Always, None);
+    let mut options = call.args[4..].iter();
+    while let Some(option) = options.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"nx" if mode == Mode::Always => mode = Mode::IfAbsent,
+            b"xx" if mode == Mode::Always => mode = Mode::IfPresent,
+            b"fpha" => {
+                let name = options
+                    .next()
+                    .ok_or(CommandError::Arity(call.name.into()))?;
+                precision = Some(Precision::parse(name)?);
+            }
+            b"format" => return Err(CommandError::UnsupportedOption("FORMAT".into())),
+            _ => return Err(CommandError::Syntax),
+        }
+    }
+    write_one(call, mode, precision)
+}
+
+/// `JSON.MERGE key path patch`.
+pub(crate) fn merge(call: &mut Call<'_, '_>) -> Outcome {
+    if call.args.len() > 4 {
+        return Err(CommandError::Syntax);
+    }
+    write_one(call, Mode::Merge, None)
+}
+
+/// `JSON.MSET (key path value) …`. Each triple sees those before it.
+pub(crate) fn mset(call: &mut Call<'_, '_>) -> Outcome {
+    let args = call.args;
+    if args.len() % 3 != 1 {
+        return Err(CommandError::Arity(call.name.to_owned()));
+    }
+    let positions = (1..args.len()).step_by(3);
+    let mut stored = BTreeMap::new();
+    for at in positions.clone() {
+        if !stored.contains_key(&args[at]) {
+            stored.insert(&args[at], call.document(at)?);
+        }
+    }
+    let work = Work::of(call.txn);
+    let (mut texts, mut changes) = (BTreeMap::<&Bytes, Vec<u8>>::new(), Vec::new());
+    for at in positions {
+        let (key, path) = (&args[at], Path::read(&work, &args[at + 1])?);
+        let value = Input::read(&work, &args[at + 2])?;
+        let old = texts.get(key).map(Vec::as_slice);
+        let old = old.or(stored[key].as_ref().map(Value::payload));
+        if let Some(text) = written(&work, old, &path, value, Mode::Always)? {
+            texts.insert(key, text);
+            changes.push(at);
+        }
+    }
+    for at in changes {
+        if let Some(text) = texts.remove(&args[at]) {
+            let expires_at_ms = stored[&args[at]].as_ref().and_then(|it| it.expires_at_ms);
+            call.put_document(call.key(at), expires_at_ms, &text)?;
+        }
+        call.notify(Classes::MODULE, "json.mset", at);
+    }
+    Ok(reply::ok())
+}
+
+/// `JSON.DEL key [path]`, `JSON.FORGET key [path]`. As in Redis 8, a document that loses its last value is removed.
+pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
+    call.at_most(3)?;
+    let Some(stored) = call.document(1)? else {
+        return Ok(reply::int(0));
+    };
+    let work = Work::of(call.txn);
+    let path = Path::read(&work, path_at(call.args, 2))?;
+    let (removed, rest) = if path.is_root() {
+        (1, None)
+    } else {
+        let mut document = Input::read(&work, stored.payload())?.json;
+        let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+        if targets.len() == 0 {
+            return Ok(reply::int(0));
+        }
+        let removed = targets.remove(&mut document);
+        (removed, Some(Output::document(&work, &document)?))
+    };
+    match rest.filter(|text| text != b"{}" && text != b"[]") {
+        Some(text) => call.put_document(call.key(1), stored.expires_at_ms, &text)?,
+        None => call.delete(call.key(1)),
+    }
+    call.notify(Classes::MODULE, "json.del", 1);
+    Ok(reply::int(removed as i64))
+}
+
+/// `JSON.CLEAR key [path]`: empties arrays and objects, and sets numbers to 0. Answers how many have changed.
+pub(crate) fn clear(call: &mut Call<'_, '_>) -> Outcome {
+    let stored = call.document(1)?.ok_or(NO_KEY)?;
+    let work = Work::of(call.txn);
+    let path = Path::read(&work, path_at(call.args, 2))?;
+    let mut document = Input::read(&work, stored.payload())?.json;
+    let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+    let mut cleared = 0;
+    targets.outermost(&mut document, &mut |value| {
+        match value {
+            Json::Array(elements) if !elements.is_empty() => elements.clear(),
+            Json::Object(members) if !members.is_empty() => members.clear(),
+            Json::Number(number) if number.as_f64() != Some(0.0) => *number = 0.into(),
+            _ => return Ok(()),
+        }
+        cleared += 1;
+        Ok(())
+    })?;
+    if cleared > 0 {
+        let text = Output::document(&work, &document)?;
+        call.save_document(stored.expires_at_ms, &text)?;
+    }
+    Ok(reply::int(cleared))
+}
+
+fn write_one(call: &mut Call<'_, '_>, mode: Mode, precision: Option<Precision>) -> Outcome {
+    let stored = call.document(1)?;
+    let work = Work::of(call.txn);
+    let path = Path::read(&work, &call.args[2])?;
+    let value = Input::rounded(&work, &call.args[3], precision)?;
+    let old = stored.as_ref().map(Value::payload);
+    let Some(text) = written(&work, old, &path, value, mode)? else {
+        return Ok(reply::nil(call.protocol));
+    };
+    call.save_document(stored.and_then(|it| it.expires_at_ms), &text)?;
+    Ok(reply::ok())
+}
+
+/// The text of the document `old` with a value written at a path; `None` if nothing is written.
+fn written(
+    work: &Work<'_>,
+    old: Option<&[u8]>,
+    path: &Path,
+    value: Input,
+    mode: Mode,
+) -> Checked<Option<Vec<u8>>> {
+    let mut document = match (old, path.is_root(), mode) {
+        (None, _, Mode::IfPresent) | (Some(_), true, Mode::IfAbsent) => return Ok(None),
+        (None, false, _) => {
+            return Err(CommandError::Of(
+                "ERR new objects must be created at the root",
+            ))
+        }
+        (None, true, _) | (Some(_), true, Mode::Always | Mode::IfPresent) => {
+            return Output::document(work, &value.json).map(Some)
+        }
+        (Some(old), ..) => Input::read(work, old)?.json,
+    };
+    let targets = Targets::new(work, &path.select(work, &document)?)?;
+    match (targets.len(), mode) {
+        (0, Mode::IfPresent) | (1.., Mode::IfAbsent) => return Ok(None),
+        (0, _) => {
+            let (Some(parent), name) = path.vacancy(work, &document)? else {
+                return Ok(None);
+            };
+            Targets::new(work, &[parent])?.outermost(&mut document, &mut |parent| {
+                parent[name] = value.copy(work)?;
+                Ok(())
+            })?;
+        }
+        _ => targets.outermost(&mut document, &mut |target| {
+            match (value.copy(work)?, mode) {
+                (patch, Mode::Merge) => apply_patch(target, patch),
+                (value, _) => *target = value,
+            }
+            Ok(())
+        })?,
+    }
+    Output::document(work, &document).map(Some)
+}
+
+/// JSON Merge Patch (RFC 7396): a member of the patch that is null removes the target's member.
+fn apply_patch(target: &mut Json, patch: Json) {
+    let Json::Object(patch) = patch else {
+        *target = patch;
+        return;
+    };
+    let mut members = match target.take() {
+        Json::Object(members) => members,
+        _ => Map::new(),
+    };
+    members.retain(|name, _| !patch.get(name).is_some_and(Json::is_null));
+    for (name, inner) in patch.into_iter().filter(|(_, it)| !it.is_null()) {
+        apply_patch(members.entry(name).or_insert(Json::Null), inner);
+    }
+    *target = Json::Object(members);
+}

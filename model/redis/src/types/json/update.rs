@@ -1,0 +1,76 @@
+//! What the commands have in common that change each match of one type, such as `JSON.ARRAPPEND`.
+//!
+//! JSONPath gives an array with an answer for each match, which is a null if the match has another type. A legacy path
+//! changes all matches, too, and gives the answer for the last one.
+
+use super::input::Input;
+use super::output::Output;
+use super::targets::Targets;
+use super::work::Work;
+use super::{Json, Path, NO_KEY};
+use crate::call::{Call, Outcome};
+use crate::codec::Protocol;
+use crate::reply::Reply;
+use crate::types::data_type::Checked;
+use rangekv_model::memory::make;
+
+/// The result of [`update`].
+pub(super) struct Updated<T> {
+    pub path: Path,
+    /// For each match; `None` = it has another type.
+    pub answers: Vec<Option<T>>,
+}
+
+/// Applies `change` to each match in the document of the first key. Saves the document if one of the answers `is_change`.
+pub(super) fn update<T>(
+    call: &mut Call<'_, '_>,
+    path: &[u8],
+    is_change: fn(&T) -> bool,
+    mut change: impl FnMut(&Work<'_>, &mut Json) -> Checked<Option<T>>,
+) -> Checked<Updated<T>> {
+    let stored = call.document(1)?.ok_or(NO_KEY)?;
+    let work = Work::of(call.txn);
+    let path = Path::read(&work, path)?;
+    let mut document = Input::read(&work, stored.payload())?.json;
+    let targets = Targets::new(&work, &path.select(&work, &document)?)?;
+    make(targets.len() * size_of::<Option<T>>());
+    let mut answers = Vec::from_iter((0..targets.len()).map(|_| None));
+    targets.each(&mut document, &mut |position, value| {
+        answers[position] = change(&work, value)?;
+        Ok(())
+    })?;
+    if answers.iter().flatten().any(is_change) {
+        let text = Output::document(&work, &document)?;
+        call.save_document(stored.expires_at_ms, &text)?;
+    }
+    Ok(Updated { path, answers })
+}
+
+impl<T> Updated<T> {
+    /// The answer for a legacy path. `or` ends the error if there is none.
+    pub fn last(&self, or: &str) -> Checked<&T> {
+        let last = self.answers.iter().flatten().next_back();
+        last.ok_or_else(|| self.path.missing(or))
+    }
+
+    pub fn reply(
+        &self,
+        protocol: Protocol,
+        or: &str,
+        write: impl for<'r> Fn(&'r mut Reply, &T) -> &'r mut Reply,
+    ) -> Outcome {
+        let mut reply = Reply::new(protocol);
+        if self.path.is_legacy() {
+            write(&mut reply, self.last(or)?);
+        } else {
+            reply.array(self.answers.len());
+            for answer in &self.answers {
+                match answer {
+                    Some(answer) => write(&mut reply, answer),
+                    None => reply.nil(),
+                };
+            }
+        }
+        Ok(reply.finish())
+    }
+}

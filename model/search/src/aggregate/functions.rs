@@ -1,0 +1,216 @@
+//! The functions of expressions. Times are seconds since the Unix epoch, in UTC.
+
+use crate::args::{quoted, Result};
+use crate::document::{is_place, metres, place};
+use crate::text::lower;
+use crate::value::Value;
+use bytes::Bytes;
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Utc};
+use std::fmt::Write;
+use std::ops::RangeInclusive;
+
+/// The most bytes that `format` and `timefmt` make.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(crate) struct Function {
+    name: &'static str,
+    pub arity: RangeInclusive<usize>,
+    /// It is called with nulls, too. Any other function gives a null then.
+    takes_nulls: bool,
+    run: fn(&[Value]) -> Result<Value>,
+}
+
+const fn of(
+    name: &'static str,
+    arity: RangeInclusive<usize>,
+    run: fn(&[Value]) -> Result<Value>,
+) -> Function {
+    Function {
+        name,
+        arity,
+        takes_nulls: false,
+        run,
+    }
+}
+
+#[rustfmt::skip]
+static TABLE: &[Function] = &[
+    Function { takes_nulls: true, ..of("exists", 1..=1, |a| Ok((a[0] != Value::Null).into())) },
+    Function { takes_nulls: true, ..of("case", 3..=3, |a| Ok(a[if a[0].is_true() { 1 } else { 2 }].clone())) },
+    Function { takes_nulls: true, ..of("format", 1..=usize::MAX, format) },
+    of("abs", 1..=1, |a| numeric(a, f64::abs)),
+    of("ceil", 1..=1, |a| numeric(a, f64::ceil)),
+    of("exp", 1..=1, |a| numeric(a, f64::exp)),
+    of("floor", 1..=1, |a| numeric(a, f64::floor)),
+    of("log", 1..=1, |a| numeric(a, f64::ln)),
+    of("log2", 1..=1, |a| numeric(a, f64::log2)),
+    of("sqrt", 1..=1, |a| numeric(a, f64::sqrt)),
+    of("to_number", 1..=1, |a| numeric(a, |it| it)),
+    of("to_str", 1..=1, |a| text(&a[0]).map(Value::Text)),
+    of("lower", 1..=1, |a| Ok(Value::Text(lower(&text(&a[0])?).into()))),
+    of("upper", 1..=1, |a| Ok(Value::Text(string(&a[0])?.to_uppercase().into()))),
+    of("strlen", 1..=1, |a| Ok(Value::Number(text(&a[0])?.len() as f64))),
+    of("startswith", 2..=2, |a| Ok(text(&a[0])?.starts_with(&text(&a[1])?).into())),
+    of("contains", 2..=2, |a| Ok(Value::Number(memchr::memmem::find_iter(&text(&a[0])?, &text(&a[1])?).count() as f64))),
+    of("substr", 3..=3, substr),
+    of("split", 1..=3, split),
+    of("geodistance", 2..=4, geodistance),
+    of("minute", 1..=1, |a| numeric(a, |it| (it / 60.0).floor() * 60.0)),
+    of("hour", 1..=1, |a| numeric(a, |it| (it / 3_600.0).floor() * 3_600.0)),
+    of("day", 1..=1, |a| numeric(a, |it| (it / 86_400.0).floor() * 86_400.0)),
+    of("month", 1..=1, |a| dated(a, |it| it.date_naive().with_day(1).map_or(0, |day| day.and_time(NaiveTime::MIN).and_utc().timestamp()))),
+    of("dayofweek", 1..=1, |a| dated(a, |it| it.weekday().num_days_from_sunday().into())),
+    of("dayofmonth", 1..=1, |a| dated(a, |it| it.day().into())),
+    of("dayofyear", 1..=1, |a| dated(a, |it| it.ordinal0().into())),
+    of("monthofyear", 1..=1, |a| dated(a, |it| it.month0().into())),
+    of("year", 1..=1, |a| dated(a, |it| it.year().into())),
+    of("timefmt", 1..=2, timefmt),
+    of("parsetime", 2..=2, parsetime),
+];
+
+/// `name` is in lower case.
+pub(super) fn find(name: &[u8]) -> Option<&'static Function> {
+    TABLE.iter().find(|it| it.name.as_bytes() == name)
+}
+
+impl Function {
+    pub fn call(&self, arguments: &[Value]) -> Result<Value> {
+        if !self.takes_nulls && arguments.contains(&Value::Null) {
+            return Ok(Value::Null);
+        }
+        (self.run)(arguments).map_err(|why| format!("{why}, in {}()", self.name))
+    }
+}
+
+pub(super) fn number(value: &Value) -> Result<f64> {
+    value.number().ok_or_else(|| {
+        format!(
+            "ERR Could not convert {} to a number",
+            value.text().map_or("a list".into(), quoted)
+        )
+    })
+}
+
+fn text(value: &Value) -> Result<Bytes> {
+    value.text().ok_or_else(|| "ERR a text is needed".into())
+}
+
+fn string(value: &Value) -> Result<String> {
+    Ok(String::from_utf8_lossy(&text(value)?).into_owned())
+}
+
+fn numeric(arguments: &[Value], compute: fn(f64) -> f64) -> Result<Value> {
+    Ok(Value::Number(compute(number(&arguments[0])?)))
+}
+
+fn time(value: &Value) -> Result<DateTime<Utc>> {
+    let seconds = number(value)?;
+    DateTime::from_timestamp(seconds.floor() as i64, 0)
+        .ok_or_else(|| format!("ERR '{seconds}' is no time"))
+}
+
+fn dated(arguments: &[Value], compute: fn(DateTime<Utc>) -> i64) -> Result<Value> {
+    Ok(Value::Number(compute(time(&arguments[0])?) as f64))
+}
+
+fn bounded(text: Vec<u8>) -> Result<Vec<u8>> {
+    Some(text)
+        .filter(|it| it.len() <= TEXT_BYTES_MAX)
+        .ok_or_else(|| "ERR the result has more than 64 KiB".into())
+}
+
+fn timefmt(arguments: &[Value]) -> Result<Value> {
+    let (pattern, mut made) = (
+        arguments.get(1).map_or(Ok("%FT%TZ".into()), string)?,
+        String::new(),
+    );
+    write!(made, "{}", time(&arguments[0])?.format(&pattern))
+        .map_err(|_| format!("ERR {} is no format of times", quoted(&pattern)))?;
+    Ok(Value::Text(bounded(made.into())?.into()))
+}
+
+fn parsetime(arguments: &[Value]) -> Result<Value> {
+    let (text, pattern) = (string(&arguments[0])?, string(&arguments[1])?);
+    let parsed = NaiveDateTime::parse_from_str(&text, &pattern)
+        .or_else(|_| NaiveDate::parse_from_str(&text, &pattern).map(Into::into));
+    Ok(parsed.map_or(Value::Null, |it| {
+        Value::Number(it.and_utc().timestamp() as f64)
+    }))
+}
+
+fn format(arguments: &[Value]) -> Result<Value> {
+    let (pattern, mut values, mut made) = (text(&arguments[0])?, arguments[1..].iter(), Vec::new());
+    let mut bytes = pattern.iter().copied();
+    while let Some(byte) = bytes.next() {
+        match (byte == b'%').then(|| bytes.next()) {
+            None | Some(Some(b'%')) => made.push(byte),
+            Some(Some(b's')) => {
+                let value = values
+                    .next()
+                    .ok_or_else(|| format!("ERR Not enough arguments for {}", quoted(&pattern)))?;
+                made.extend_from_slice(&value.text().unwrap_or("(null)".into()));
+                made = bounded(made)?;
+            }
+            Some(_) => {
+                return Err(format!(
+                    "ERR {} has a specifier other than %s",
+                    quoted(&pattern)
+                ))
+            }
+        }
+    }
+    Ok(Value::Text(made.into()))
+}
+
+/// A negative offset counts from the end. A count of -1 reaches to the end.
+fn substr(arguments: &[Value]) -> Result<Value> {
+    let (text, offset, count) = (
+        text(&arguments[0])?,
+        number(&arguments[1])?,
+        number(&arguments[2])?,
+    );
+    let length = text.len() as f64;
+    let start = (if offset < 0.0 {
+        length + offset
+    } else {
+        offset
+    } as usize)
+        .min(text.len());
+    let end = if count < 0.0 {
+        length + count + 1.0
+    } else {
+        start as f64 + count
+    } as usize;
+    Ok(Value::Text(text.slice(start..end.clamp(start, text.len()))))
+}
+
+fn split(arguments: &[Value]) -> Result<Value> {
+    let given =
+        |at: usize, default: &'static str| arguments.get(at).map_or(Ok(default.into()), text);
+    let (whole, separators, stripped) = (text(&arguments[0])?, given(1, ",")?, given(2, " ")?);
+    let parts = whole
+        .split(|byte| separators.contains(byte))
+        .filter_map(|part| {
+            let is_kept = |byte: &u8| !stripped.contains(byte);
+            Some(Value::Text(whole.slice_ref(
+                &part[part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?],
+            )))
+        });
+    Ok(Value::List(parts.collect()))
+}
+
+/// Each of the two places is a text, or two numbers. The result is in metres.
+fn geodistance(mut arguments: &[Value]) -> Result<Value> {
+    let mut next = || {
+        let first = arguments.split_off_first()?;
+        match first.number() {
+            Some(longitude) => {
+                Some([longitude, arguments.split_off_first()?.number()?]).filter(|it| is_place(*it))
+            }
+            None => place(&first.text()?),
+        }
+    };
+    let (from, to) = next().zip(next()).ok_or("ERR two places are needed")?;
+    Ok(Value::Number((metres(from, to) * 100.0).round() / 100.0))
+}

@@ -1,0 +1,149 @@
+//! The steps of `FT.AGGREGATE`. They run at the door, over the rows that the ranges answer (`pipeline.rs`).
+
+pub(crate) mod expression;
+mod functions;
+pub(crate) mod pipeline;
+mod reducers;
+
+use crate::args::{quoted, upper, Args, Result};
+use crate::plan::{not_loaded, property};
+use bytes::Bytes;
+use expression::Expression;
+use reducers::Reducer;
+
+const STEPS_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Apply(Expression, Bytes),
+    Filter(Expression),
+    Group(Vec<Bytes>, Vec<Reducer>),
+    /// As in Redis, a `SORTBY` and a `LIMIT` beside each other are one step, whichever comes first.
+    Arrange(Arrangement),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Arrangement {
+    /// Names, each with whether it descends.
+    keys: Vec<(Bytes, bool)>,
+    offset: usize,
+    /// `None` = 10, as in Redis.
+    count: Option<usize>,
+}
+
+impl Step {
+    /// Adds the step that begins with `option`. Returns false if none does.
+    pub fn parse(option: &str, args: &mut Args<'_>, steps: &mut Vec<Step>) -> Result<bool> {
+        let step = match option {
+            "APPLY" => {
+                let text = args.value(option)?;
+                Step::Apply(
+                    Expression::parse(text)?,
+                    if args.take("AS") {
+                        args.value("AS")?
+                    } else {
+                        text
+                    }
+                    .clone(),
+                )
+            }
+            "FILTER" => Step::Filter(Expression::parse(args.value(option)?)?),
+            "GROUPBY" => {
+                let (names, mut reducers) = (
+                    args.list(option)?.iter().map(property).collect(),
+                    Vec::new(),
+                );
+                while args.take("REDUCE") {
+                    reducers.push(Reducer::parse(args)?);
+                }
+                Step::Group(names, reducers)
+            }
+            "SORTBY" | "LIMIT" => {
+                let is_part = |last: &mut Step| matches!(last, Step::Arrange(it) if option == "LIMIT" || it.keys.is_empty());
+                let mut arrangement = match steps.pop_if(is_part) {
+                    Some(Step::Arrange(arrangement)) => arrangement,
+                    _ => Arrangement::default(),
+                };
+                if option == "LIMIT" {
+                    (arrangement.offset, arrangement.count) =
+                        (args.number(option)?, Some(args.number(option)?));
+                } else {
+                    arrangement.sort_by(args)?;
+                }
+                Step::Arrange(arrangement)
+            }
+            _ => return Ok(false),
+        };
+        steps.push(step);
+        (steps.len() <= STEPS_MAX)
+            .then_some(true)
+            .ok_or_else(|| format!("ERR an aggregation has at most {STEPS_MAX} steps"))
+    }
+
+    pub fn groups(&self) -> bool {
+        matches!(self, Step::Group(..))
+    }
+
+    /// The names that the steps need from the documents, beside the `known` ones. Fails if a step needs what a `GROUPBY` has dropped.
+    pub fn inputs(steps: &[Step], mut known: Vec<Bytes>) -> Result<Vec<Bytes>> {
+        let (mut inputs, mut is_grouped) = (Vec::new(), false);
+        for step in steps {
+            let used = match step {
+                Step::Apply(expression, _) | Step::Filter(expression) => expression.names(),
+                Step::Group(names, reducers) => names
+                    .iter()
+                    .chain(reducers.iter().flat_map(Reducer::inputs))
+                    .collect(),
+                Step::Arrange(arrangement) => arrangement.keys.iter().map(|it| &it.0).collect(),
+            };
+            for name in used.into_iter().filter(|name| !known.contains(name)) {
+                if is_grouped {
+                    return Err(not_loaded(name));
+                }
+                inputs.push(name.clone());
+            }
+            match step {
+                Step::Apply(_, name) => known.push(name.clone()),
+                Step::Group(names, reducers) => {
+                    (known, is_grouped) = (
+                        names
+                            .iter()
+                            .chain(reducers.iter().map(|it| &it.name))
+                            .cloned()
+                            .collect(),
+                        true,
+                    )
+                }
+                Step::Filter(_) | Step::Arrange(_) => {}
+            }
+        }
+        Ok(inputs)
+    }
+}
+
+impl Arrangement {
+    fn sort_by(&mut self, args: &mut Args<'_>) -> Result<()> {
+        for word in args.list("SORTBY")? {
+            match (&upper(word)[..], self.keys.last_mut()) {
+                (direction @ ("ASC" | "DESC"), Some((_, is_descending))) => {
+                    *is_descending = direction == "DESC"
+                }
+                _ if word.starts_with(b"@") => self.keys.push((property(word), false)),
+                _ => {
+                    return Err(format!(
+                        "ERR SORTBY takes names with @, each perhaps with ASC or DESC, and not {}",
+                        quoted(word)
+                    ))
+                }
+            }
+        }
+        if args.take("MAX") {
+            self.count = Some(
+                Some(args.number("MAX")?)
+                    .filter(|it| *it > 0)
+                    .unwrap_or(usize::MAX),
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,221 @@
+//! The functions of `REDUCE`.
+
+use crate::args::{number, quoted, upper, Args, Result};
+use crate::plan::property;
+use crate::value::{Row, Value};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug)]
+pub(crate) struct Reducer {
+    /// Of its result.
+    pub name: Bytes,
+    input: Option<Bytes>,
+    function: Function,
+}
+
+#[derive(Debug)]
+enum Function {
+    Count,
+    CountDistinct,
+    ToList,
+    Sum,
+    Min,
+    Max,
+    Mean,
+    Deviation,
+    Quantile(f64),
+    /// In the order of this name, which may descend.
+    First(Option<(Bytes, bool)>),
+    Sample(usize),
+}
+
+/// What a reducer keeps of one group. Each uses a part of it.
+#[derive(Default)]
+pub(crate) struct State {
+    count: u64,
+    /// The sum, the least or the greatest number, or the mean of Welford's algorithm.
+    number: f64,
+    /// The sum of squared deviations.
+    squares: f64,
+    numbers: Vec<f64>,
+    distinct: BTreeSet<Value>,
+    /// By their ranks.
+    best: BTreeMap<Value, Value>,
+}
+
+impl Reducer {
+    /// Reads what follows `REDUCE`.
+    pub fn parse(args: &mut Args<'_>) -> Result<Reducer> {
+        let (typed, list) = (args.value("REDUCE")?, args.list("REDUCE")?);
+        let by = |word: &Bytes, name: &Bytes, is_descending| {
+            word.eq_ignore_ascii_case(b"by")
+                .then(|| Function::First(Some((property(name), is_descending))))
+        };
+        let function = match (&upper(typed)[..], list) {
+            ("COUNT", []) => Some(Function::Count),
+            ("COUNT_DISTINCT" | "COUNT_DISTINCTISH", [_]) => Some(Function::CountDistinct),
+            ("TOLIST", [_]) => Some(Function::ToList),
+            ("SUM", [_]) => Some(Function::Sum),
+            ("MIN", [_]) => Some(Function::Min),
+            ("MAX", [_]) => Some(Function::Max),
+            ("AVG", [_]) => Some(Function::Mean),
+            ("STDDEV", [_]) => Some(Function::Deviation),
+            ("QUANTILE", [_, share]) => Some(number(share, "QUANTILE")?)
+                .filter(|it| (0.0..=1.0).contains(it))
+                .map(Function::Quantile),
+            ("FIRST_VALUE", [_]) => Some(Function::First(None)),
+            ("FIRST_VALUE", [_, word, name]) => by(word, name, false),
+            ("FIRST_VALUE", [_, word, name, direction])
+                if ["ASC", "DESC"].contains(&&upper(direction)[..]) =>
+            {
+                by(word, name, upper(direction) == "DESC")
+            }
+            ("RANDOM_SAMPLE", [_, size]) => Some(number(size, "RANDOM_SAMPLE")?)
+                .filter(|it| *it <= 1_000)
+                .map(Function::Sample),
+            _ => None,
+        };
+        let function = function.ok_or_else(|| {
+            format!(
+                "ERR No such reducer: {} with the arguments {}",
+                quoted(typed),
+                quoted(list.join(&b' '))
+            )
+        })?;
+        let generated = || {
+            [
+                b"__generated_alias",
+                &typed[..],
+                &Vec::from_iter(list.iter().map(property)).join(&b','),
+            ]
+            .concat()
+            .to_ascii_lowercase()
+        };
+        let name = if args.take("AS") {
+            args.value("AS")?.clone()
+        } else {
+            generated().into()
+        };
+        Ok(Reducer {
+            name,
+            input: list.first().map(property),
+            function,
+        })
+    }
+
+    pub fn inputs(&self) -> impl Iterator<Item = &Bytes> {
+        self.input.iter().chain(match &self.function {
+            Function::First(Some((name, _))) => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Takes in a row. Returns about how many more bytes the state has.
+    pub fn add(&self, state: &mut State, row: &Row) -> usize {
+        let value = self
+            .input
+            .as_ref()
+            .map_or(&Value::Null, |name| row.value(name));
+        match (&self.function, value) {
+            (Function::Count, _) => state.count += 1,
+            (Function::CountDistinct | Function::ToList | Function::Sample(_), Value::Null) => {}
+            (Function::ToList, Value::List(values)) => {
+                return values.iter().map(|it| state.add_distinct(it)).sum()
+            }
+            (Function::CountDistinct | Function::ToList, _) => return state.add_distinct(value),
+            (Function::First(order), _) => {
+                let (rank, is_descending) = order
+                    .as_ref()
+                    .map_or((&Value::Null, false), |(name, is_descending)| {
+                        (row.value(name), *is_descending)
+                    });
+                if state
+                    .best
+                    .keys()
+                    .all(|best| rank.compare(best, is_descending).is_lt())
+                {
+                    let earlier =
+                        std::mem::replace(&mut state.best, [(rank.clone(), value.clone())].into());
+                    return if earlier.is_empty() {
+                        rank.bytes() + value.bytes()
+                    } else {
+                        0
+                    };
+                }
+            }
+            (Function::Sample(size), _) => {
+                state.count += 1;
+                let rank = xxhash_rust::xxh3::xxh3_64_with_seed(
+                    &value.text().unwrap_or_default(),
+                    state.count,
+                );
+                state.best.insert(Value::Number(rank as f64), value.clone());
+                if state.best.len() <= *size {
+                    return value.bytes();
+                }
+                state.best.pop_last();
+            }
+            (function, _) => {
+                return value
+                    .number()
+                    .map_or(0, |number| state.add_number(function, number))
+            }
+        }
+        0
+    }
+
+    pub fn finish(&self, mut state: State) -> Value {
+        let count = state.count as f64;
+        Value::Number(match self.function {
+            Function::ToList => return Value::List(state.distinct.into_iter().collect()),
+            Function::Sample(_) => return Value::List(state.best.into_values().collect()),
+            Function::First(_) => return state.best.into_values().next().unwrap_or_default(),
+            Function::Count => count,
+            Function::CountDistinct => state.distinct.len() as f64,
+            _ if state.count == 0 => f64::NAN,
+            Function::Sum | Function::Min | Function::Max => state.number,
+            Function::Mean => state.number / count,
+            Function::Deviation => (state.squares / (count - 1.0).max(1.0)).sqrt(),
+            Function::Quantile(share) => {
+                *state
+                    .numbers
+                    .select_nth_unstable_by(
+                        ((share * count).ceil() as usize).max(1) - 1,
+                        f64::total_cmp,
+                    )
+                    .1
+            }
+        })
+    }
+}
+
+impl State {
+    fn add_distinct(&mut self, value: &Value) -> usize {
+        if self.distinct.insert(value.clone()) {
+            value.bytes()
+        } else {
+            0
+        }
+    }
+
+    fn add_number(&mut self, function: &Function, number: f64) -> usize {
+        self.count += 1;
+        match function {
+            Function::Min | Function::Max if self.count == 1 => self.number = number,
+            Function::Min => self.number = self.number.min(number),
+            Function::Max => self.number = self.number.max(number),
+            Function::Deviation => {
+                let deviation = number - self.number;
+                self.number += deviation / self.count as f64;
+                self.squares += deviation * (number - self.number);
+            }
+            Function::Quantile(_) => {
+                self.numbers.push(number);
+                return size_of::<f64>();
+            }
+            _ => self.number += number,
+        }
+        0
+    }
+}

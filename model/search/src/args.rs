@@ -1,0 +1,91 @@
+//! Reads the arguments of a command from left to right.
+
+use bytes::Bytes;
+use std::str::FromStr;
+
+/// The error is the text of an error reply, with its code.
+pub(crate) type Result<T, E = String> = std::result::Result<T, E>;
+
+/// A user's input as an error shows it.
+pub(crate) fn quoted(typed: impl AsRef<[u8]>) -> String {
+    const BYTES_MAX: usize = 200;
+    let typed = typed.as_ref();
+    let more = if typed.len() > BYTES_MAX { "…" } else { "" };
+    format!(
+        "'{}{more}'",
+        String::from_utf8_lossy(&typed[..typed.len().min(BYTES_MAX)])
+    )
+}
+
+/// A number, also `inf` and `-inf`. NaN is none.
+pub(crate) fn float(text: &[u8]) -> Option<f64> {
+    std::str::from_utf8(text)
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+        .filter(|number: &f64| !number.is_nan())
+}
+
+/// The value of the option `of`, as a number.
+pub(crate) fn number<T: FromStr>(text: &[u8], of: &str) -> Result<T> {
+    let parsed = float(text).and_then(|_| std::str::from_utf8(text).ok()?.parse().ok());
+    parsed.ok_or_else(|| {
+        format!(
+            "ERR Bad arguments for {of}: {} is no number that it takes",
+            quoted(text)
+        )
+    })
+}
+
+pub(crate) fn unsupported(what: &str) -> String {
+    format!("ERR {what} is not supported")
+}
+
+pub(crate) fn unknown(argument: &[u8]) -> String {
+    format!("ERR Unknown argument {}", quoted(argument))
+}
+
+pub(crate) fn upper(word: &[u8]) -> String {
+    String::from_utf8_lossy(word).to_ascii_uppercase()
+}
+
+/// The arguments that are left.
+pub(crate) struct Args<'a>(pub &'a [Bytes]);
+
+impl<'a> Args<'a> {
+    pub fn next(&mut self) -> Option<&'a Bytes> {
+        self.0.split_off_first()
+    }
+
+    /// Takes the next argument if it is `word`, in any case.
+    pub fn take(&mut self, word: &str) -> bool {
+        self.0
+            .first()
+            .is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+            && self.next().is_some()
+    }
+
+    /// The value of the option `of`.
+    pub fn value(&mut self, of: &str) -> Result<&'a Bytes> {
+        self.next()
+            .ok_or_else(|| format!("ERR Bad arguments for {of}: a value is missing"))
+    }
+
+    pub fn number<T: FromStr>(&mut self, of: &str) -> Result<T> {
+        number(self.value(of)?, of)
+    }
+
+    /// A count, and so many values.
+    pub fn list(&mut self, of: &str) -> Result<&'a [Bytes]> {
+        let (count, left) = (self.number::<usize>(of)?, self.0.len());
+        self.0.split_off(..count).ok_or_else(|| {
+            format!("ERR Bad arguments for {of}: '{count}' values are announced, and {left} follow")
+        })
+    }
+
+    /// Refuses further arguments.
+    pub fn end(&self) -> Result<()> {
+        self.0.first().map_or(Ok(()), |it| Err(unknown(it)))
+    }
+}

@@ -1,0 +1,135 @@
+//! The cursors of aggregations. A cursor holds the rows that are left, in the memory of its node.
+
+use super::replies;
+use crate::args::Result;
+use crate::plan::Paging;
+use crate::value::Row;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::reply::{self, Reply};
+use rangekv_model_redis::search::Command;
+use rangekv_proto::reservation::Reservation;
+use std::collections::{BTreeMap, VecDeque};
+
+const CURSORS_MAX: usize = 10_000;
+
+/// The cursors of a node.
+pub struct Cursors(Mutex<Open>);
+
+struct Open {
+    last_id: u64,
+    all: BTreeMap<u64, Cursor>,
+}
+
+struct Cursor {
+    /// Only a user with the same rights may read it.
+    rights: Option<Rights>,
+    paging: Paging,
+    total: usize,
+    rows: VecDeque<Row>,
+    used_ms: u64,
+    _memory: Reservation,
+}
+
+impl Cursors {
+    /// `seed` is random, so that an id of another node or process is not mistaken for one of these.
+    pub fn new(seed: u32) -> Cursors {
+        // JavaScript's numbers have 53 bits.
+        Cursors(Mutex::new(Open {
+            last_id: u64::from(seed) << 20,
+            all: BTreeMap::new(),
+        }))
+    }
+
+    /// Frees the cursors that have been idle for too long.
+    pub fn expire(&self, now_ms: u64) {
+        self.0.lock().all.retain(|_, cursor| cursor.is_live(now_ms));
+    }
+
+    /// The first page of `rows`.
+    pub(super) fn open(
+        &self,
+        command: &Command,
+        paging: Paging,
+        (total, rows, memory): (usize, Vec<Row>, Reservation),
+        now_ms: u64,
+    ) -> Result<Bytes> {
+        let mut open = self.0.lock();
+        if open.all.len() >= CURSORS_MAX {
+            return Err(format!("ERR Too many cursors: this node has {CURSORS_MAX}"));
+        }
+        open.last_id += 1;
+        let id = open.last_id;
+        drop(open);
+        Ok(self.page(
+            command,
+            id,
+            Cursor {
+                rights: command.rights.clone(),
+                paging,
+                total,
+                rows: rows.into(),
+                used_ms: now_ms,
+                _memory: memory,
+            },
+        ))
+    }
+
+    pub(super) fn read(
+        &self,
+        command: &Command,
+        id: u64,
+        count: Option<usize>,
+        now_ms: u64,
+    ) -> Result<Bytes> {
+        let mut cursor = self.take(command, id, now_ms)?;
+        (cursor.paging.count, cursor.used_ms) = (
+            count.filter(|it| *it > 0).unwrap_or(cursor.paging.count),
+            now_ms,
+        );
+        Ok(self.page(command, id, cursor))
+    }
+
+    pub(super) fn delete(&self, command: &Command, id: u64, now_ms: u64) -> Result<Bytes> {
+        self.take(command, id, now_ms).map(|_| reply::ok())
+    }
+
+    fn take(&self, command: &Command, id: u64, now_ms: u64) -> Result<Cursor> {
+        let all = &mut self.0.lock().all;
+        let is_there = all
+            .get(&id)
+            .is_some_and(|cursor| cursor.rights == command.rights && cursor.is_live(now_ms));
+        is_there.then(|| all.remove(&id)).flatten().ok_or_else(|| {
+            format!(
+                "Cursor not found, id: {id}. A cursor is known only to the node that has made it"
+            )
+        })
+    }
+
+    /// Keeps the cursor if rows are left.
+    fn page(&self, command: &Command, id: u64, mut cursor: Cursor) -> Bytes {
+        let rows = Vec::from_iter(
+            cursor
+                .rows
+                .drain(..cursor.paging.count.min(cursor.rows.len())),
+        );
+        let mut reply = Reply::new(command.protocol);
+        reply
+            .array(2)
+            .raw(&replies::rows(command.protocol, cursor.total, &rows));
+        if cursor.rows.is_empty() {
+            reply.int(0);
+        } else {
+            reply.int(id as i64);
+            self.0.lock().all.insert(id, cursor);
+        }
+        reply.finish()
+    }
+}
+
+impl Cursor {
+    fn is_live(&self, now_ms: u64) -> bool {
+        now_ms <= self.used_ms + self.paging.idle_ms
+    }
+}

@@ -1,0 +1,171 @@
+//! The reply to `FT.INFO`. It leaves out Redis's figures about structures that RangeKV does not have.
+
+use crate::schema::{Field, Kind, Schema};
+use crate::text::default_stop_words;
+use crate::vector::METRICS;
+use crate::wire::{Entry, Statistics};
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::reply::Reply;
+
+enum Info {
+    Text(Vec<u8>),
+    Whole(u64),
+    Number(f64),
+    List(Vec<Info>),
+    Map(Vec<(&'static str, Info)>),
+    /// A map with flags. In RESP2 they follow its pairs.
+    Flagged(Vec<(&'static str, Info)>, Vec<&'static str>),
+}
+
+use Info::{List, Map, Number, Whole};
+
+fn text(text: impl AsRef<[u8]>) -> Info {
+    Info::Text(text.as_ref().to_vec())
+}
+
+impl Info {
+    fn write(&self, protocol: Protocol, reply: &mut Reply) {
+        let write_pairs = |pairs: &[(&str, Info)], reply: &mut Reply| {
+            pairs
+                .iter()
+                .for_each(|(name, it)| it.write(protocol, reply.simple(name)))
+        };
+        match self {
+            Info::Text(text) => _ = reply.bulk(text),
+            Whole(number) => _ = reply.int(*number as i64),
+            Number(number) => _ = reply.double(*number),
+            List(elements) => {
+                reply.array(elements.len());
+                elements.iter().for_each(|it| it.write(protocol, reply));
+            }
+            Map(pairs) => write_pairs(pairs, reply.map(pairs.len())),
+            Info::Flagged(pairs, flags) => {
+                if protocol == Protocol::Resp2 {
+                    write_pairs(pairs, reply.array(2 * pairs.len() + flags.len()));
+                } else {
+                    write_pairs(pairs, reply.map(pairs.len() + 1));
+                    reply.simple("flags").array(flags.len());
+                }
+                flags.iter().for_each(|flag| _ = reply.simple(flag));
+            }
+        }
+    }
+}
+
+fn attribute(field: &Field) -> Info {
+    let mut pairs = vec![
+        ("identifier", text(&field.location.text)),
+        ("attribute", text(&field.name)),
+        ("type", text(field.kind.name())),
+    ];
+    match &field.kind {
+        Kind::Tag { separator } => pairs.push(("SEPARATOR", text(separator.as_slice()))),
+        Kind::Text { weight } => pairs.push(("WEIGHT", Number(*weight))),
+        Kind::Numeric | Kind::Geo => {}
+        Kind::Vector(vector) => {
+            pairs.push(("algorithm", text(vector.hnsw.map_or("FLAT", |_| "HNSW"))));
+            pairs.extend([
+                ("data_type", text(vector.element.0)),
+                ("dim", Whole(vector.dimensions as u64)),
+            ]);
+            pairs.extend(
+                METRICS
+                    .iter()
+                    .find(|it| it.1 == vector.metric)
+                    .map(|it| ("distance_metric", text(it.0))),
+            );
+            pairs.extend(vector.hnsw.into_iter().flat_map(|it| {
+                [
+                    ("M", Whole(it.m as u64)),
+                    ("ef_construction", Whole(it.ef_construction as u64)),
+                ]
+            }));
+        }
+    }
+    Info::Flagged(pairs, field.flags.clone())
+}
+
+pub(super) fn reply(
+    protocol: Protocol,
+    entry: &Entry,
+    schema: &Schema,
+    statistics: &Statistics,
+) -> Bytes {
+    let mut definition = vec![
+        (
+            "key_type",
+            text(if schema.is_json { "JSON" } else { "HASH" }),
+        ),
+        ("prefixes", List(schema.prefixes.iter().map(text).collect())),
+    ];
+    definition.extend(
+        schema
+            .filter
+            .as_ref()
+            .map(|(typed, _)| ("filter", text(typed))),
+    );
+    definition.extend(
+        Some(schema.language.name())
+            .filter(|it| *it != "english")
+            .map(|it| ("default_language", text(it))),
+    );
+    definition.push(("default_score", Number(schema.score)));
+    definition.extend(
+        schema
+            .score_field
+            .as_ref()
+            .map(|it| ("score_field", text(&it.text))),
+    );
+    let of_failure = |part: &[u8]| {
+        text(if statistics.failures == 0 {
+            b"N/A"
+        } else {
+            part
+        })
+    };
+    let errors = vec![
+        ("indexing failures", Whole(statistics.failures)),
+        (
+            "last indexing error",
+            of_failure(statistics.failure.as_bytes()),
+        ),
+        (
+            "last indexing error key",
+            of_failure(&statistics.failed_key),
+        ),
+    ];
+    let mut all = vec![
+        ("index_name", text(&entry.name)),
+        (
+            "index_options",
+            List(schema.hints.iter().map(text).collect()),
+        ),
+        ("index_definition", Map(definition)),
+        (
+            "attributes",
+            List(schema.fields.iter().map(attribute).collect()),
+        ),
+        ("num_docs", Whole(statistics.documents)),
+        (
+            "total_index_memory_sz_mb",
+            Number(statistics.memory_bytes as f64 / f64::from(1 << 20)),
+        ),
+        ("hash_indexing_failures", Whole(statistics.failures)),
+        // Each range has answered with all its documents.
+        ("indexing", Whole(0)),
+        ("percent_indexed", Number(1.0)),
+        ("docs_in_graphs", Whole(statistics.documents_in_graphs)),
+        ("ranges_without_memory", Whole(statistics.scanned_ranges)),
+        ("Index Errors", Map(errors)),
+    ];
+    all.extend((schema.stop_words != default_stop_words()).then(|| {
+        (
+            "stopwords_list",
+            List(schema.stop_words.iter().map(text).collect()),
+        )
+    }));
+    let mut reply = Reply::new(protocol);
+    Map(all).write(protocol, &mut reply);
+    reply.finish()
+}

@@ -1,0 +1,31 @@
+//! Search over Redis's hashes and JSON documents: the commands `FT.*`. docs/design/search.md has the reasons.
+//!
+//! - The definitions of a database's indexes are one replicated record (`catalog.rs`).
+//! - The [`door`] reads a definition, sends it with the query to all ranges, and merges their answers.
+//! - A range's leader answers (`range.rs`) from a *shard*: its part of the index, which it derives from its records and keeps in memory
+//!   (`index/`). Without a shard it reads all its keys.
+//!
+//! Invariants:
+//! - search-sees-acknowledged: a range's answer shows each key as it was at some moment after the query had come.
+//! - postings-only-narrow: only `query/matching.rs` decides whether a document matches. So a shard and a scan give the same answer,
+//!   except that an HNSW graph may miss a neighbour.
+
+mod aggregate;
+mod args;
+mod catalog;
+mod document;
+pub mod door;
+mod index;
+mod plan;
+mod query;
+mod range;
+mod schema;
+mod source;
+mod text;
+mod top;
+mod value;
+mod vector;
+mod wire;
+
+pub use index::Indexes;
+pub use range::SearchModel;

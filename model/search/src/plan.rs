@@ -1,0 +1,428 @@
+//! Reads `FT.SEARCH` and `FT.AGGREGATE`. The door and each range make the same plan from the same arguments.
+
+use crate::aggregate::expression::KEY;
+use crate::aggregate::Step;
+use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::query::score::Scorer;
+use crate::query::{self, Node, Options, Query};
+use crate::schema::{Location, Schema};
+use crate::text::Language;
+use crate::top::Direction;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// The most results of a search, as in Redis.
+const RESULTS_MAX: usize = 1_000_000;
+
+/// A range answers so many rows of an aggregation at a time.
+const PAGE_ROWS: usize = 20_000;
+
+/// The default and the bound of `TIMEOUT`.
+const TIME_MAX_MS: u64 = 60_000;
+
+/// The default and the bound of a cursor's `MAXIDLE`, as in Redis.
+const IDLE_MAX_MS: u64 = 300_000;
+
+const SCORE: &[u8] = b"__score";
+
+pub(crate) struct Plan {
+    pub query: Query,
+    pub scorer: Scorer,
+    /// `INKEYS`.
+    pub keys: Option<BTreeSet<Bytes>>,
+    /// For each range, without the time to bring its shard up to date.
+    pub time_max_ms: u64,
+    /// What a hit has, under which names.
+    pub columns: Vec<(Bytes, Column)>,
+    /// A hit also has all fields of its hash, or its whole JSON document.
+    pub loads_all: bool,
+    /// A path gives all its matches, as a JSON array.
+    pub all_matches: bool,
+    /// `SORTBY` of a search, and whether it descends.
+    pub sort: Option<(Column, bool)>,
+    pub output: Output,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Column {
+    Key,
+    Score,
+    /// To a probe of the query.
+    Distance(usize),
+    /// The first value of a field of the schema; a number if the field is `NUMERIC`.
+    Field(usize),
+    /// As the record has it.
+    Stored(Location),
+}
+
+pub(crate) enum Output {
+    Hits(Listing),
+    Rows {
+        steps: Vec<Step>,
+        cursor: Option<Paging>,
+    },
+}
+
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub offset: usize,
+    pub count: usize,
+    pub has_content: bool,
+    pub has_scores: bool,
+    pub has_sort_keys: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Paging {
+    pub count: usize,
+    pub idle_ms: u64,
+}
+
+/// The options of both commands.
+struct Shared<'a> {
+    query: Options<'a>,
+    scorer: Scorer,
+    time_max_ms: u64,
+}
+
+impl<'a> Shared<'a> {
+    fn new() -> Self {
+        Shared {
+            query: Options {
+                dialect: 1,
+                ..Options::default()
+            },
+            scorer: Scorer::default(),
+            time_max_ms: TIME_MAX_MS,
+        }
+    }
+
+    fn take(&mut self, typed: &Bytes, args: &mut Args<'a>) -> Result<()> {
+        match &upper(typed)[..] {
+            "VERBATIM" => self.query.is_verbatim = true,
+            "NOSTOPWORDS" => self.query.keeps_stop_words = true,
+            "INORDER" => self.query.in_order = true,
+            "SLOP" => self.query.slop = usize::try_from(args.number::<i64>("SLOP")?).ok(),
+            "INFIELDS" => self.query.fields = args.list("INFIELDS")?,
+            "LANGUAGE" => self.query.language = Some(Language::parse(args.value("LANGUAGE")?)?),
+            "SCORER" => self.scorer = Scorer::parse(args.value("SCORER")?)?,
+            "TIMEOUT" => {
+                self.time_max_ms = Some(args.number("TIMEOUT")?)
+                    .filter(|ms| (1..TIME_MAX_MS).contains(ms))
+                    .unwrap_or(TIME_MAX_MS)
+            }
+            "PARAMS" => match args.list("PARAMS")? {
+                pairs if pairs.len() % 2 == 0 => self.query.parameters = pairs,
+                odd => {
+                    return Err(format!(
+                        "ERR Parameters must be specified in PARAM VALUE pairs, and '{}' is odd",
+                        odd.len()
+                    ))
+                }
+            },
+            "DIALECT" => match args.number("DIALECT")? {
+                dialect @ 1..=4 => self.query.dialect = dialect,
+                other => {
+                    return Err(format!(
+                        "ERR DIALECT requires a number from 1 to 4, not '{other}'"
+                    ))
+                }
+            },
+            // All matches are always counted.
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" if args.take("STRING") => {}
+            word @ ("FORMAT" | "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE"
+            | "PAYLOAD" | "WITHPAYLOADS" | "WITHSCHEMA") => return Err(unsupported(word)),
+            _ => return Err(unknown(typed)),
+        }
+        Ok(())
+    }
+
+    fn into_plan(self, text: &[u8], schema: &Schema, output: Output) -> Result<Plan> {
+        Ok(Plan {
+            query: query::parse(text, schema, &self.query)?,
+            scorer: self.scorer,
+            keys: None,
+            time_max_ms: self.time_max_ms,
+            columns: Vec::new(),
+            loads_all: false,
+            all_matches: schema.is_json && self.query.dialect >= 3,
+            sort: None,
+            output,
+        })
+    }
+}
+
+/// A name without the `@` that may stand before it.
+pub(crate) fn property(typed: &Bytes) -> Bytes {
+    typed.slice(usize::from(typed.starts_with(b"@"))..)
+}
+
+/// The names of `RETURN` or `LOAD`, each with the name that it gets.
+fn renamed(list: &[Bytes], of: &str) -> Result<Vec<(Bytes, Bytes)>> {
+    let (mut list, mut all) = (Args(list), Vec::new());
+    while let Some(name) = list.next().map(property) {
+        all.push((
+            name.clone(),
+            if list.take("AS") {
+                list.value(of)?.clone()
+            } else {
+                name
+            },
+        ));
+    }
+    Ok(all)
+}
+
+pub(crate) fn not_loaded(name: &[u8]) -> String {
+    format!("ERR Property {} not loaded nor in schema", quoted(name))
+}
+
+impl Plan {
+    /// `args` begin with the query.
+    pub fn search(args: &[Bytes], schema: &Schema) -> Result<Plan> {
+        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), Shared::new());
+        let mut listing = Listing {
+            count: 10,
+            has_content: true,
+            ..Listing::default()
+        };
+        let (mut returned, mut sort, mut keys, mut filters) = (None, None, None, Vec::new());
+        let field = |name: &Bytes, kind: &str| {
+            let found = schema
+                .find(name)
+                .filter(|it| schema.fields[*it].kind.name() == kind);
+            found.ok_or_else(|| format!("ERR {} is no {kind} field", quoted(name)))
+        };
+        while let Some(typed) = args.next() {
+            let option = upper(typed);
+            let mut value = || args.value(&option);
+            match &option[..] {
+                "NOCONTENT" => listing.has_content = false,
+                "WITHSCORES" => listing.has_scores = true,
+                "WITHSORTKEYS" => listing.has_sort_keys = true,
+                "FILTER" => filters.push(query::range(
+                    field(value()?, "NUMERIC")?,
+                    [value()?, value()?],
+                )?),
+                "GEOFILTER" => filters.push(query::circle(
+                    field(value()?, "GEO")?,
+                    [value()?, value()?, value()?, value()?],
+                )?),
+                "SORTBY" => {
+                    sort = Some((property(value()?), !args.take("ASC") && args.take("DESC")))
+                }
+                "LIMIT" => {
+                    (listing.offset, listing.count) = (args.number("LIMIT")?, args.number("LIMIT")?)
+                }
+                "RETURN" => returned = Some(renamed(args.list("RETURN")?, "RETURN")?),
+                "INKEYS" => keys = Some(args.list("INKEYS")?.iter().cloned().collect()),
+                _ => shared.take(typed, &mut args)?,
+            }
+        }
+        if listing.offset.max(listing.count) > RESULTS_MAX {
+            return Err(format!(
+                "ERR LIMIT exceeds maximum of {RESULTS_MAX}: '{} {}'",
+                listing.offset, listing.count
+            ));
+        }
+        listing.has_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
+        let has_content = listing.has_content;
+        let mut plan = Plan {
+            keys,
+            ..shared.into_plan(text, schema, Output::Hits(listing))?
+        };
+        if !filters.is_empty() {
+            filters.push(plan.query.root);
+            plan.query.root = Node::And(filters);
+        }
+        if let Some((name, is_descending)) = &sort {
+            plan.sort = Some((
+                plan.computed(name)
+                    .or(schema.find(name).map(Column::Field))
+                    .ok_or_else(|| not_loaded(name))?,
+                *is_descending,
+            ));
+        }
+        if has_content {
+            plan.loads_all = returned.is_none();
+            let implied = || {
+                plan.distances()
+                    .chain(sort.map(|it| it.0))
+                    .map(|name| (name.clone(), name))
+                    .collect()
+            };
+            for (name, shown) in returned.unwrap_or_else(implied) {
+                let column = plan
+                    .computed(&name)
+                    .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
+                plan.add(shown, column);
+            }
+        }
+        Ok(plan)
+    }
+
+    /// `args` begin with the query.
+    pub fn aggregate(args: &[Bytes], schema: &Schema) -> Result<Plan> {
+        let (text, mut args, mut shared) = (&args[0], Args(&args[1..]), Shared::new());
+        let (mut steps, mut cursor, mut loaded, mut loads_all, mut has_scores) =
+            (Vec::new(), None, Vec::new(), false, false);
+        while let Some(typed) = args.next() {
+            match &upper(typed)[..] {
+                "ADDSCORES" => has_scores = true,
+                "LOAD" if steps.iter().any(Step::groups) => {
+                    return Err("ERR LOAD cannot be applied after GROUPBY".into())
+                }
+                "LOAD" if args.take("*") => loads_all = true,
+                "LOAD" => loaded.extend(renamed(args.list("LOAD")?, "LOAD")?),
+                "WITHCURSOR" => cursor = Some(Paging::parse(&mut args)?),
+                option if Step::parse(option, &mut args, &mut steps)? => {}
+                _ => shared.take(typed, &mut args)?,
+            }
+        }
+        let mut plan = Plan {
+            loads_all,
+            ..shared.into_plan(text, schema, Output::Hits(Listing::default()))?
+        };
+        let implied = Vec::from_iter(
+            has_scores
+                .then(|| SCORE.into())
+                .into_iter()
+                .chain(plan.distances()),
+        );
+        for (name, shown) in implied
+            .into_iter()
+            .map(|name| (name.clone(), name))
+            .chain(loaded)
+        {
+            let field = schema
+                .find(&name)
+                .filter(|_| !plan.all_matches)
+                .map(Column::Field);
+            let column = plan
+                .computed(&name)
+                .or(field)
+                .map_or_else(|| schema.locate(&name).map(Column::Stored), Ok)?;
+            plan.add(shown, column);
+        }
+        for name in Step::inputs(&steps, plan.columns.iter().map(|it| it.0.clone()).collect())? {
+            match plan
+                .computed(&name)
+                .or(schema.find(&name).map(Column::Field))
+            {
+                Some(column) => plan.add(name, column),
+                None if loads_all => {}
+                None => return Err(not_loaded(&name)),
+            }
+        }
+        Ok(Plan {
+            output: Output::Rows { steps, cursor },
+            ..plan
+        })
+    }
+
+    fn distances(&self) -> impl Iterator<Item = Bytes> + '_ {
+        self.query
+            .probes
+            .iter()
+            .filter_map(|probe| probe.name.clone())
+    }
+
+    /// The column of a name that no document has.
+    fn computed(&self, name: &Bytes) -> Option<Column> {
+        match &name[..] {
+            KEY => Some(Column::Key),
+            SCORE => Some(Column::Score),
+            _ => self
+                .query
+                .probes
+                .iter()
+                .position(|probe| probe.name.as_ref() == Some(name))
+                .map(Column::Distance),
+        }
+    }
+
+    fn add(&mut self, name: Bytes, column: Column) {
+        if self.columns.iter().all(|(known, _)| *known != name) {
+            self.columns.push((name, column));
+        }
+    }
+
+    /// Which hits are wanted: so many, with the first values of a column in a direction. Without a column, all are wanted, page by page.
+    pub fn selection(&self) -> (Option<Column>, Direction, usize) {
+        let direction = |is_descending| {
+            if is_descending {
+                Direction::Descending
+            } else {
+                Direction::Ascending
+            }
+        };
+        match (&self.query.nearest, &self.output) {
+            (Some(nearest), _) => (
+                Some(Column::Distance(nearest.probe)),
+                Direction::Ascending,
+                nearest.count,
+            ),
+            (None, Output::Hits(listing)) => {
+                let (column, is_descending) = self.sort.clone().unwrap_or((Column::Score, true));
+                (
+                    Some(column),
+                    direction(is_descending),
+                    if listing.count == 0 {
+                        0
+                    } else {
+                        listing.offset + listing.count
+                    },
+                )
+            }
+            (None, Output::Rows { .. }) => (None, Direction::Stored, PAGE_ROWS),
+        }
+    }
+
+    pub fn shows_scores(&self) -> bool {
+        matches!(
+            self.output,
+            Output::Hits(Listing {
+                has_scores: true,
+                ..
+            })
+        )
+    }
+
+    /// Whether the ranges must count the query's terms first.
+    pub fn needs_statistics(&self) -> bool {
+        let (ranked, _, count) = self.selection();
+        let mut columns = self
+            .columns
+            .iter()
+            .map(|it| &it.1)
+            .chain(&ranked)
+            .chain(self.sort.as_ref().map(|it| &it.0));
+        let has_scores =
+            self.shows_scores() || columns.any(|column| matches!(column, Column::Score));
+        has_scores
+            && count > 0
+            && !self.query.terms.is_empty()
+            && matches!(self.scorer, Scorer::Bm25 | Scorer::TfIdf)
+    }
+}
+
+impl Paging {
+    fn parse(args: &mut Args<'_>) -> Result<Paging> {
+        let mut paging = Paging {
+            count: 1_000,
+            idle_ms: IDLE_MAX_MS,
+        };
+        loop {
+            if args.take("COUNT") {
+                paging.count = Some(args.number("COUNT")?)
+                    .filter(|it| *it > 0)
+                    .unwrap_or(paging.count);
+            } else if args.take("MAXIDLE") {
+                paging.idle_ms = args.number::<u64>("MAXIDLE")?.clamp(1, IDLE_MAX_MS);
+            } else {
+                return Ok(paging);
+            }
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Reads the parts of a query in braces and brackets: tags, ranges, circles, vectors and attributes.
+
+use super::parse::Parser;
+use super::{Nearest, Node, Probe};
+use crate::args::{float, number, quoted, upper, Result};
+use crate::document::is_place;
+use crate::schema::Kind;
+use crate::text::{lower, unescape, word_bytes, Pattern};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+const NEAREST_MAX: usize = 1_000_000;
+
+/// A range of numbers. A `(` before a bound excludes it.
+pub(crate) fn range(field: usize, [least, most]: [&[u8]; 2]) -> Result<Node> {
+    let bound = |text: &[u8]| {
+        let bound = text.strip_prefix(b"(").map_or_else(
+            || float(text).map(Included),
+            |text| float(text).map(Excluded),
+        );
+        bound.ok_or_else(|| format!("Syntax error: the bound {} is not a number", quoted(text)))
+    };
+    Ok(Node::Range {
+        field,
+        bounds: (bound(least)?, bound(most)?),
+    })
+}
+
+/// `words` are a longitude, a latitude, a radius and its unit.
+pub(crate) fn circle(field: usize, words: [&[u8]; 4]) -> Result<Node> {
+    let parsed = || {
+        let unit = [
+            ("M", 1.0),
+            ("KM", 1_000.0),
+            ("MI", 1_609.34),
+            ("FT", 0.3048),
+        ]
+        .into_iter()
+        .find(|it| it.0 == upper(words[3]))?;
+        let centre = Some([float(words[0])?, float(words[1])?]).filter(|it| is_place(*it))?;
+        Some(Node::Circle {
+            field,
+            centre,
+            metres: float(words[2]).filter(|it| *it > 0.0)? * unit.1,
+        })
+    };
+    parsed().ok_or_else(|| {
+        format!(
+            "Syntax error: {} is not a longitude, a latitude, a radius and m, km, mi or ft",
+            quoted(words.join(&b' '))
+        )
+    })
+}
+
+impl<'a> Parser<'a> {
+    /// What follows `@name`, unless that is a text. Then it has taken only the colon.
+    pub fn condition(&mut self, name: &[u8]) -> Result<Option<Node>> {
+        if let Some(operator) = ["==", "!=", "<=", ">=", "<", ">"]
+            .into_iter()
+            .find(|it| self.take(it))
+        {
+            return self.comparison(name, operator).map(Some);
+        }
+        self.expect(":")?;
+        if self.take("{") {
+            return self.tags(name).map(Some);
+        }
+        if !self.take("[") {
+            return Ok(None);
+        }
+        let words = self.words_in_brackets()?;
+        if let [keyword, radius, vector] = words[..] {
+            if keyword.eq_ignore_ascii_case(b"vector_range") {
+                let radius = float(&self.resolved(radius)?)
+                    .filter(|it| *it >= 0.0)
+                    .ok_or_else(|| self.error("the radius is no number from 0 on"))?;
+                return Ok(Some(Node::Within {
+                    probe: self.probe(name, vector)?,
+                    radius,
+                }));
+            }
+        }
+        let values = words
+            .into_iter()
+            .map(|word| self.resolved(word))
+            .collect::<Result<Vec<_>>>()?;
+        let Some(field) = self.field(
+            name,
+            if values.len() == 4 {
+                &["GEO"]
+            } else {
+                &["NUMERIC"]
+            },
+        )?
+        else {
+            return Ok(Some(Node::NOTHING));
+        };
+        match &values[..] {
+            [only] => range(field, [only, only]),
+            [least, most] => range(field, [least, most]),
+            [a, b, c, d] => circle(field, [a, b, c, d]),
+            _ => Err(self.error("a range has two bounds")),
+        }
+        .map(Some)
+    }
+
+    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<Node> {
+        self.rest = self.rest.trim_ascii_start();
+        let bytes = self
+            .rest
+            .iter()
+            .take_while(|it| it.is_ascii_alphanumeric() || b"+-.$_".contains(it))
+            .count();
+        let word = self.rest.split_off(..bytes).expect("it was just measured");
+        let value = float(&self.resolved(word)?)
+            .ok_or_else(|| self.error(&format!("{} is not a number", quoted(word))))?;
+        let Some(field) = self.field(name, &["NUMERIC"])? else {
+            return Ok(Node::NOTHING);
+        };
+        let between = |least: Bound<f64>, most| Node::Range {
+            field,
+            bounds: (least, most),
+        };
+        Ok(match operator {
+            "==" => between(Included(value), Included(value)),
+            "!=" => Node::Not(between(Included(value), Included(value)).into()),
+            "<=" => between(Unbounded, Included(value)),
+            ">=" => between(Included(value), Unbounded),
+            "<" => between(Unbounded, Excluded(value)),
+            _ => between(Excluded(value), Unbounded),
+        })
+    }
+
+    /// The words up to the next `]`.
+    fn words_in_brackets(&mut self) -> Result<Vec<&'a [u8]>> {
+        let inside = self.until(b"]")?;
+        self.expect("]")?;
+        Ok(inside
+            .split(|byte| byte.is_ascii_whitespace() || *byte == b',')
+            .filter(|it| !it.is_empty())
+            .collect())
+    }
+
+    /// A word in which a parameter is replaced by its value. `(` and a sign may stand before it.
+    fn resolved(&self, word: &[u8]) -> Result<Bytes> {
+        Ok(
+            match word.split_at(word.iter().take_while(|it| b"(+-".contains(it)).count()) {
+                (before, [b'$', name @ ..]) => [before, self.parameter(name)?].concat().into(),
+                _ => Bytes::copy_from_slice(word),
+            },
+        )
+    }
+
+    fn tags(&mut self, name: &[u8]) -> Result<Node> {
+        let number = self.field(name, &["TAG"])?;
+        let has = |flag| number.is_some_and(|it| self.schema.fields[it].has(flag));
+        let (is_case_sensitive, takes_empty) = (has("CASESENSITIVE"), has("INDEXEMPTY"));
+        let fold = |tag: &[u8]| {
+            if is_case_sensitive {
+                tag.to_vec()
+            } else {
+                lower(tag)
+            }
+        };
+        let (mut exact, mut patterns) = (BTreeSet::new(), Vec::new());
+        loop {
+            self.rest = self.rest.trim_ascii_start();
+            if let Some(pattern) = self.wildcard()? {
+                patterns.push(Pattern::wildcard(&fold(pattern)));
+            } else {
+                match self.tag().map(|(tag, stars)| Pattern::with_stars(fold(unescape(tag).trim_ascii()), stars))? {
+                    Pattern::Exact(tag) if tag.is_empty() && !takes_empty => {
+                        return Err(self.error("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"))
+                    }
+                    Pattern::Exact(tag) => _ = exact.insert(tag),
+                    pattern => patterns.push(pattern),
+                }
+            }
+            if !self.take("|") {
+                self.expect("}")?;
+                self.query.size += patterns.len() as u64;
+                return Ok(number.map_or(Node::NOTHING, |field| Node::Tags {
+                    field,
+                    exact,
+                    patterns,
+                }));
+            }
+        }
+    }
+
+    /// One tag with its backslashes, and whether stars stand before and behind it.
+    fn tag(&mut self) -> Result<(&'a [u8], (bool, bool))> {
+        let before = self.take_adjacent("*");
+        if let Some(tag) = self.in_quotes()? {
+            return Ok((tag, (before, self.take_adjacent("*"))));
+        }
+        let typed = self.until(b"}|")?;
+        let is_escaped =
+            |text: &[u8]| text.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1;
+        let trimmed = Some(typed.trim_ascii_end())
+            .filter(|it| !is_escaped(it))
+            .unwrap_or(typed);
+        let starless = trimmed.strip_suffix(b"*").filter(|it| !is_escaped(it));
+        let tag = match starless.unwrap_or(trimmed) {
+            [] => return Err(self.error("a tag is missing")),
+            [b'$', name @ ..] if word_bytes(name) == name.len() => self.parameter(name)?,
+            tag => tag,
+        };
+        Ok((tag, (before, starless.is_some())))
+    }
+
+    /// Adds the vector in the parameter `$vector`.
+    fn probe(&mut self, name: &[u8], vector: &[u8]) -> Result<usize> {
+        let found = self
+            .schema
+            .find(name)
+            .map(|number| (number, &self.schema.fields[number].kind));
+        let Some((field, Kind::Vector(kind))) = found else {
+            return Err(self.error(&format!(
+                "Expected a VECTOR field, and {} is none",
+                quoted(name)
+            )));
+        };
+        let blob = self.parameter(
+            vector
+                .strip_prefix(b"$")
+                .ok_or_else(|| self.error("the vector must be a parameter"))?,
+        )?;
+        let vector = kind.read(blob).map_err(|why| {
+            format!(
+                "Error parsing vector similarity query: query {why}, in {}",
+                quoted(vector)
+            )
+        })?;
+        self.query.probes.push(Probe {
+            field,
+            vector,
+            name: None,
+        });
+        Ok(self.query.probes.len() - 1)
+    }
+
+    /// `=> { $name: value; … }`, if that comes next. Names are in upper case.
+    pub fn attributes(&mut self) -> Result<Option<Vec<(String, Bytes)>>> {
+        let before = self.rest;
+        if !(self.take("=>") && self.take("{")) {
+            self.rest = before;
+            return Ok(None);
+        }
+        let mut all = Vec::new();
+        while !self.take("}") {
+            self.expect("$")?;
+            let name = upper(&self.word()?);
+            self.expect(":")?;
+            let value = self.until(b"};")?;
+            all.push((name, self.resolved(value.trim_ascii())?));
+            self.take(";");
+        }
+        Ok(Some(all))
+    }
+
+    /// `[KNN count @field $vector …]`.
+    pub fn nearest(&mut self) -> Result<()> {
+        self.expect("[")?;
+        let words = self.words_in_brackets()?;
+        let (count, field, vector, options) = match &words[..] {
+            [knn, count, [b'@', field @ ..], vector, options @ ..]
+                if knn.eq_ignore_ascii_case(b"knn") && options.len() % 2 == 0 =>
+            {
+                (*count, unescape(field), *vector, options)
+            }
+            _ => {
+                return Err(
+                    self.error("it should be [KNN count @field $vector] with pairs of options")
+                )
+            }
+        };
+        let count = number(&self.resolved(count)?, "KNN")?;
+        if count > NEAREST_MAX {
+            return Err(self.error(&format!("KNN finds at most {NEAREST_MAX} documents")));
+        }
+        let mut nearest = Nearest {
+            probe: self.probe(&field, vector)?,
+            count,
+            ef_runtime: None,
+        };
+        let mut name = Bytes::from([b"__", &field[..], b"_score"].concat());
+        let mut options = options
+            .chunks(2)
+            .map(|pair| Ok((upper(pair[0]), self.resolved(pair[1])?)))
+            .collect::<Result<Vec<_>>>()?;
+        options.extend(self.attributes()?.unwrap_or_default());
+        for (option, value) in options {
+            match &option[..] {
+                "AS" | "YIELD_DISTANCE_AS" => name = value,
+                "EF_RUNTIME" => {
+                    nearest.ef_runtime = Some(number::<usize>(&value, &option)?.min(NEAREST_MAX))
+                }
+                // They tune how Redis searches.
+                "BATCH_SIZE" | "EPSILON" | "SHARD_K_RATIO" => _ = number::<f64>(&value, &option)?,
+                "HYBRID_POLICY" if ["BATCHES", "ADHOC_BF"].contains(&&upper(&value)[..]) => {}
+                _ => {
+                    return Err(self.error(&format!(
+                        "KNN has no option {} with the value {}",
+                        quoted(option),
+                        quoted(value)
+                    )))
+                }
+            }
+        }
+        self.query.probes[nearest.probe].name = Some(name);
+        self.query.nearest = Some(nearest);
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! Queries: their tree, which `parse.rs` makes, `matching.rs` tests against a document, and `score.rs` weighs.
+
+mod brackets;
+pub(crate) mod matching;
+mod parse;
+pub(crate) mod score;
+
+use crate::text::{Language, Pattern};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+pub(crate) use brackets::{circle, range};
+pub(crate) use parse::parse;
+
+/// The options of a command that change how its query is read.
+#[derive(Default)]
+pub(crate) struct Options<'a> {
+    /// Names, each followed by its value.
+    pub parameters: &'a [Bytes],
+    /// 1 to 4.
+    pub dialect: u8,
+    /// Words are not stemmed.
+    pub is_verbatim: bool,
+    pub keeps_stop_words: bool,
+    pub language: Option<Language>,
+    /// `INFIELDS`: the fields of words without a field of their own; empty = all.
+    pub fields: &'a [Bytes],
+    pub slop: Option<usize>,
+    pub in_order: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub root: Node,
+    pub terms: Vec<Term>,
+    /// The vectors that documents are compared with.
+    pub probes: Vec<Probe>,
+    pub nearest: Option<Nearest>,
+    /// About how many comparisons a document takes.
+    pub size: u64,
+}
+
+/// Fields are named by their numbers in the schema, terms and probes by theirs in the [`Query`].
+#[derive(Debug)]
+pub(crate) enum Node {
+    /// Without children it matches everything.
+    And(Vec<Node>),
+    /// Without children it matches nothing.
+    Or(Vec<Node>),
+    Not(Box<Node>),
+    /// It matches everything, and adds to the score.
+    Optional(Box<Node>),
+    Weighted(f64, Box<Node>),
+    Term(usize),
+    /// All terms are in one field, with at most `slop` other words between them.
+    Near {
+        terms: Vec<usize>,
+        slop: usize,
+        in_order: bool,
+    },
+    Tags {
+        field: usize,
+        exact: BTreeSet<Vec<u8>>,
+        patterns: Vec<Pattern>,
+    },
+    Range {
+        field: usize,
+        bounds: (Bound<f64>, Bound<f64>),
+    },
+    Circle {
+        field: usize,
+        centre: [f64; 2],
+        metres: f64,
+    },
+    Missing(usize),
+    Within {
+        probe: usize,
+        radius: f64,
+    },
+}
+
+/// A word to look for in texts.
+#[derive(Debug)]
+pub(crate) struct Term {
+    pub fields: std::sync::Arc<[usize]>,
+    pub pattern: Pattern,
+    /// Words with this stem match, too.
+    pub stem: Option<Vec<u8>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Probe {
+    pub field: usize,
+    pub vector: Vec<f32>,
+    /// Results show their distance under this name.
+    pub name: Option<Bytes>,
+}
+
+/// `KNN`.
+#[derive(Debug)]
+pub(crate) struct Nearest {
+    pub probe: usize,
+    pub count: usize,
+    pub ef_runtime: Option<usize>,
+}
+
+impl Node {
+    pub const ALL: Node = Node::And(Vec::new());
+    pub const NOTHING: Node = Node::Or(Vec::new());
+
+    pub fn is_all(&self) -> bool {
+        matches!(self, Node::And(children) if children.is_empty())
+    }
+}

@@ -1,0 +1,359 @@
+//! What a range's leader does for a search.
+
+use crate::args::Result;
+use crate::catalog::name_of;
+use crate::document::{user_key, Document};
+use crate::index::corpus::Corpus;
+use crate::index::Indexes;
+use crate::plan::{Column, Plan};
+use crate::query::matching::Matcher;
+use crate::query::Node;
+use crate::schema::Schema;
+use crate::source::{Source, BYTES_PER_STEP};
+use crate::text::lower;
+use crate::top::{Ranked, Top};
+use crate::value::{Row, Value};
+use crate::wire::{Catalog, Cell, Hit, Request, Response, Statistics, Task};
+use bytes::Bytes;
+use prost::Message;
+use rangekv_model::eval::{Context, Evaluator, Txn, REPLY_BYTES_MAX};
+use rangekv_model::{memory, quarantine};
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::table::action::Search;
+use rangekv_model_redis::{closed, reply, RedisModel};
+use rangekv_proto::ClusterVersion;
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+/// A page of an aggregation's rows ends after so many bytes.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Evaluates the requests of the [door](crate::door).
+pub struct SearchModel {
+    /// The store's shards.
+    pub indexes: Arc<Indexes>,
+    /// The databases that are [closed] now.
+    pub closed: Box<dyn Fn() -> u32 + Send + Sync>,
+}
+
+impl Evaluator for SearchModel {
+    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let response = quarantine::evaluating(command, || self.answer(context, command, txn))
+            .unwrap_or_else(|| Err(format!("ERR {}", quarantine::REFUSAL)));
+        response
+            .unwrap_or_else(|error| Response {
+                error: reply::error(&error),
+                ..Response::default()
+            })
+            .encode_to_vec()
+            .into()
+    }
+
+    fn split_key(&self, _: &[u8], _: &[u8], _: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        RedisModel.unit(record)
+    }
+
+    /// A definition is small, and a full disk must not keep anybody from dropping one.
+    fn may_grow(&self, _: &Bytes) -> bool {
+        false
+    }
+}
+
+/// The plan of an `FT.SEARCH` or `FT.AGGREGATE`.
+pub(crate) fn plan(args: &[Bytes], schema: &Schema) -> Result<Plan> {
+    match name_of(args)? {
+        Search::Search => Plan::search(&args[2..], schema),
+        Search::Aggregate => Plan::aggregate(&args[2..], schema),
+        other => Err(format!("ERR {other:?} has no query")),
+    }
+}
+
+impl SearchModel {
+    fn answer(
+        &self,
+        context: &Context<'_>,
+        command: &Bytes,
+        txn: &mut Txn<'_>,
+    ) -> Result<Response> {
+        txn.spend((command.len() / BYTES_PER_STEP) as u64);
+        let malformed = "ERR a range was sent a search that it can't read";
+        let request = Request::decode(command.clone()).map_err(|_| malformed)?;
+        let db = u8::try_from(request.db)
+            .ok()
+            .filter(|db| *db < keys::DATABASES)
+            .ok_or(malformed)?;
+        if (self.closed)() >> db & 1 != 0 {
+            return Ok(Response {
+                error: closed::refusal(),
+                ..Response::default()
+            });
+        }
+        let task = Task::try_from(request.task).map_err(|_| malformed)?;
+        if let Task::Look | Task::Change = task {
+            return catalog(context, (task, db), &request.args, txn).map(|entries| Response {
+                entries,
+                ..Response::default()
+            });
+        }
+        let index = self.indexes.index(db, &request.definition)?;
+        let schema = &index.schema;
+        let plan = match task {
+            Task::Prepare => {
+                return Ok(Response {
+                    end: Bytes::copy_from_slice(context.end),
+                    ..Response::default()
+                })
+            }
+            Task::Describe => Plan::search(&["*".into()], schema)?,
+            _ => plan(&request.args, schema)?,
+        };
+        let mut rights = (!request.rules.is_empty()).then(Rights::default);
+        rights
+            .iter_mut()
+            .try_for_each(|rights| request.rules.iter().try_for_each(|rule| rights.apply(rule)))?;
+        let (txn, statistics) = (&*txn, request.statistics.unwrap_or_default());
+        let spend = |steps| txn.spend(steps);
+        let corpus = Corpus::new(
+            &self.indexes,
+            index.clone(),
+            (context, txn, &spend),
+            (request.start, request.end),
+            rights,
+        );
+        let search = Searching {
+            corpus: &corpus,
+            plan: &plan,
+            matcher: Matcher {
+                query: &plan.query,
+                schema,
+            },
+            statistics,
+        };
+        let response = Response {
+            end: corpus.end().clone(),
+            ..Response::default()
+        };
+        match task {
+            Task::Search => search.hits(response),
+            _ => Ok(Response {
+                statistics: Some(search.count(task == Task::Describe)?),
+                ..response
+            }),
+        }
+    }
+}
+
+fn catalog(
+    context: &Context<'_>,
+    (task, db): (Task, u8),
+    args: &[Bytes],
+    txn: &mut Txn<'_>,
+) -> Result<Vec<crate::wire::Entry>> {
+    let mut catalog = Catalog::read(txn, db)?;
+    match (task, args) {
+        (Task::Look, []) => Ok(catalog.entries),
+        (Task::Look, [name, ..]) => Ok(vec![catalog.entries.swap_remove(catalog.find(name)?)]),
+        _ if context.cluster < ClusterVersion::SEARCH => {
+            Err("ERR indexes need all nodes to be upgraded".into())
+        }
+        _ => {
+            let changed = catalog.change(args)?;
+            catalog.write(txn, db).map(|()| Vec::from_iter(changed))
+        }
+    }
+}
+
+struct Searching<'a> {
+    corpus: &'a Corpus<'a>,
+    plan: &'a Plan,
+    matcher: Matcher<'a>,
+    statistics: Statistics,
+}
+
+/// A key's value, which is read when a column first needs it.
+type Lazy<'a> = OnceCell<Option<Source<'a>>>;
+
+impl<'a> Searching<'a> {
+    /// With `is_exact`, it looks at every document.
+    fn count(&self, is_exact: bool) -> Result<Statistics> {
+        let terms = &self.plan.query.terms;
+        let mut counts = Statistics {
+            with_term: vec![0; terms.len()],
+            ..self.corpus.usage()
+        };
+        let totals = self.corpus.totals().filter(|_| !is_exact);
+        let node = totals.map_or(Node::ALL, |_| {
+            Node::Or((0..terms.len()).map(Node::Term).collect())
+        });
+        self.corpus.visit(
+            (self.matcher, &node),
+            None,
+            self.plan.time_max_ms,
+            &mut |document| {
+                match &document.fields {
+                    Ok(_) => {
+                        (counts.documents, counts.length) = (
+                            counts.documents + 1,
+                            counts.length + f64::from(document.length),
+                        )
+                    }
+                    Err(why) => {
+                        (counts.failures, counts.failed_key, counts.failure) = (
+                            counts.failures + 1,
+                            user_key(&document.key),
+                            why.to_string(),
+                        )
+                    }
+                }
+                counts
+                    .with_term
+                    .iter_mut()
+                    .zip(terms)
+                    .for_each(|(count, term)| *count += u64::from(term.is_in(document)));
+                Ok(())
+            },
+        )?;
+        (counts.documents, counts.length) = totals.unwrap_or((counts.documents, counts.length));
+        Ok(counts)
+    }
+
+    fn hits(&self, mut response: Response) -> Result<Response> {
+        let (plan, query) = (self.plan, &self.plan.query);
+        let (ranked, direction, count) = plan.selection();
+        let (mut top, is_paged) = (Top::new(count, direction), ranked.is_none());
+        // A graph knows nothing of `INKEYS`.
+        let nearest = query.nearest.as_ref().filter(|_| plan.keys.is_none());
+        self.corpus.visit(
+            (self.matcher, &query.root),
+            nearest,
+            plan.time_max_ms,
+            &mut |document| {
+                let is_named = plan
+                    .keys
+                    .as_ref()
+                    .is_none_or(|keys| keys.contains(&user_key(&document.key)));
+                if is_named
+                    && document.fields.is_ok()
+                    && self.matcher.matches(&query.root, document)
+                {
+                    let ranked = ranked.as_ref().filter(|_| count > 0);
+                    let rank = ranked.map_or(Value::Null, |column| {
+                        self.rank(column, document, &Lazy::new())
+                    });
+                    if query.nearest.is_none() || rank != Value::Null {
+                        response.total += 1;
+                        top.offer(rank, &document.key, || document.clone());
+                    }
+                }
+                Ok(())
+            },
+        )?;
+        let (mut bytes, selected) = (0, top.into_sorted());
+        for Ranked { rank, item, .. } in selected {
+            let hit = self.hit(rank, &item);
+            bytes += hit.encoded_len();
+            memory::make(hit.encoded_len());
+            response.hits.push(hit);
+            if bytes > REPLY_BYTES_MAX {
+                return Err("ERR the documents of one range have more than 200 MiB; take a smaller LIMIT, or RETURN fewer fields".into());
+            }
+            if is_paged && bytes > PAGE_BYTES {
+                break;
+            }
+        }
+        if let Some(last) = response
+            .hits
+            .last()
+            .filter(|_| is_paged && (response.hits.len() as u64) < response.total)
+        {
+            response.end = keys::after_user_key(&last.key);
+        }
+        Ok(response)
+    }
+
+    fn hit(&self, rank: Value, document: &Document) -> Hit {
+        let (plan, source) = (self.plan, Lazy::new());
+        let cells = plan.columns.iter().filter_map(|(name, column)| {
+            Some((name.clone(), self.value(column, document, &source)?))
+        });
+        let mut row = Row(cells.collect());
+        if let Some(source) = plan
+            .loads_all
+            .then(|| self.source(document, &source))
+            .flatten()
+        {
+            source.add_all(&mut row, plan.all_matches);
+        }
+        let sort = plan.sort.as_ref().map_or(Value::Null, |(column, _)| {
+            self.rank(column, document, &source)
+        });
+        Hit {
+            key: document.key.clone(),
+            rank: Cell::new(Bytes::new(), rank),
+            sort: Cell::new(Bytes::new(), sort),
+            score: if plan.shows_scores() {
+                self.score(document)
+            } else {
+                0.0
+            },
+            cells: row
+                .0
+                .into_iter()
+                .map(|(name, value)| Cell::new(name, value))
+                .collect(),
+        }
+    }
+
+    fn score(&self, document: &Document) -> f64 {
+        self.plan
+            .scorer
+            .score(self.matcher, &self.statistics, document)
+    }
+
+    fn source<'s>(&self, document: &Document, source: &'s Lazy<'a>) -> Option<&'s Source<'a>> {
+        source
+            .get_or_init(|| self.corpus.reader(&document.key).read(&document.key))
+            .as_ref()
+    }
+
+    /// `None` if the document lacks it.
+    fn value(&self, column: &Column, document: &Document, source: &Lazy<'a>) -> Option<Value> {
+        match column {
+            Column::Key => Some(Value::Text(user_key(&document.key))),
+            Column::Score => Some(Value::Number(self.score(document))),
+            Column::Distance(probe) => self.matcher.distance(*probe, document).map(Value::Number),
+            Column::Stored(location) => self
+                .source(document, source)?
+                .value(location, self.plan.all_matches),
+            Column::Field(number) => {
+                let field = &self.matcher.schema.fields[*number];
+                let stored = || self.source(document, source)?.value(&field.location, false);
+                document
+                    .field(*number)
+                    .first(field)
+                    .or_else(stored)
+                    .filter(|it| *it != Value::Null)
+            }
+        }
+    }
+
+    /// A value to sort by. As in Redis, a `SORTABLE` text is in lower case, unless it is `UNF`.
+    fn rank(&self, column: &Column, document: &Document, source: &Lazy<'a>) -> Value {
+        let is_folded = |field: &crate::schema::Field| {
+            field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE")
+        };
+        match (column, self.value(column, document, source)) {
+            (Column::Field(number), Some(Value::Text(text)))
+                if is_folded(&self.matcher.schema.fields[*number]) =>
+            {
+                Value::Text(lower(&text).into())
+            }
+            (_, value) => value.unwrap_or_default(),
+        }
+    }
+}

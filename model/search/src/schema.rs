@@ -1,0 +1,281 @@
+//! What `FT.CREATE` defines: which keys are documents of an index, and which fields they have.
+
+use crate::aggregate::expression::Expression;
+use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
+use crate::text::{default_stop_words, lower, Language, StopWords};
+use crate::vector::VectorField;
+use bytes::Bytes;
+use rangekv_model_redis::types::json::Path;
+
+const FIELDS_MAX: usize = 1_024;
+
+/// Options by which Redis saves memory. They change nothing here.
+const HINTS: [&str; 5] = ["MAXTEXTFIELDS", "NOFIELDS", "NOFREQS", "NOHL", "NOOFFSETS"];
+
+#[derive(Debug)]
+pub(crate) struct Schema {
+    pub is_json: bool,
+    /// Never empty.
+    pub prefixes: Vec<Bytes>,
+    /// As it was typed, and parsed.
+    pub filter: Option<(Bytes, Expression)>,
+    pub language: Language,
+    /// Of documents without a `score_field`; 0 to 1.
+    pub score: f64,
+    pub score_field: Option<Location>,
+    pub stop_words: StopWords,
+    pub hints: Vec<&'static str>,
+    pub fields: Vec<Field>,
+}
+
+/// A field of a hash, or a path in a JSON document.
+#[derive(Clone, Debug)]
+pub(crate) struct Location {
+    pub text: Bytes,
+    /// `None` in a hash. In a JSON document, such a location finds nothing.
+    pub path: Option<Path>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Field {
+    /// As queries call it.
+    pub name: Bytes,
+    pub location: Location,
+    pub kind: Kind,
+    /// Its options without a value, such as `SORTABLE`.
+    pub flags: Vec<&'static str>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Kind {
+    Tag { separator: Option<u8> },
+    Text { weight: f64 },
+    Numeric,
+    Geo,
+    Vector(VectorField),
+}
+
+impl Kind {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Kind::Tag { .. } => "TAG",
+            Kind::Text { .. } => "TEXT",
+            Kind::Numeric => "NUMERIC",
+            Kind::Geo => "GEO",
+            Kind::Vector(_) => "VECTOR",
+        }
+    }
+
+    fn flags(&self) -> &'static [&'static str] {
+        match self {
+            Kind::Tag { .. } => &[
+                "CASESENSITIVE",
+                "SORTABLE",
+                "UNF",
+                "NOINDEX",
+                "WITHSUFFIXTRIE",
+                "INDEXEMPTY",
+                "INDEXMISSING",
+            ],
+            Kind::Text { .. } => &[
+                "SORTABLE",
+                "UNF",
+                "NOSTEM",
+                "NOINDEX",
+                "WITHSUFFIXTRIE",
+                "INDEXEMPTY",
+                "INDEXMISSING",
+            ],
+            Kind::Numeric | Kind::Geo => &["SORTABLE", "UNF", "NOINDEX", "INDEXMISSING"],
+            Kind::Vector(_) => &["INDEXMISSING"],
+        }
+    }
+}
+
+impl Location {
+    pub fn parse(text: &Bytes, is_json: bool) -> Result<Location> {
+        let path = is_json
+            .then(|| Path::parse(&String::from_utf8_lossy(text)))
+            .transpose();
+        Ok(Location {
+            text: text.clone(),
+            path: path.map_err(|why| format!("ERR Invalid JSONPath {}: {why}", quoted(text)))?,
+        })
+    }
+}
+
+impl Field {
+    pub fn has(&self, flag: &str) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    fn parse(text: &Bytes, args: &mut Args<'_>, is_json: bool) -> Result<Field> {
+        let name = if args.take("AS") {
+            args.value("AS")?
+        } else {
+            text
+        };
+        let typed = args
+            .next()
+            .ok_or_else(|| format!("ERR Field {} does not have a type", quoted(name)))?;
+        let mut kind = match &upper(typed)[..] {
+            "TAG" => Kind::Tag {
+                separator: (!is_json).then_some(b','),
+            },
+            "TEXT" => Kind::Text { weight: 1.0 },
+            "NUMERIC" => Kind::Numeric,
+            "GEO" => Kind::Geo,
+            "VECTOR" => Kind::Vector(VectorField::parse(
+                args.value("VECTOR")?,
+                args.list("VECTOR")?,
+            )?),
+            "GEOSHAPE" => return Err(unsupported("GEOSHAPE")),
+            _ => {
+                return Err(format!(
+                    "ERR Invalid field type {} for field {}",
+                    quoted(typed),
+                    quoted(name)
+                ))
+            }
+        };
+        let (known, mut flags) = (kind.flags(), Vec::new());
+        loop {
+            match &mut kind {
+                Kind::Tag { separator } if args.take("SEPARATOR") => {
+                    match &args.value("SEPARATOR")?[..] {
+                        [one] => *separator = Some(*one),
+                        other => {
+                            return Err(format!(
+                                "ERR Tag separator must be a single character. Got {}",
+                                quoted(other)
+                            ))
+                        }
+                    }
+                }
+                Kind::Text { weight } if args.take("WEIGHT") => *weight = args.number("WEIGHT")?,
+                Kind::Text { .. } if args.take("PHONETIC") => return Err(unsupported("PHONETIC")),
+                _ => match known.iter().find(|flag| args.take(flag)) {
+                    Some(flag) => flags.push(*flag),
+                    None => break,
+                },
+            }
+        }
+        let flags = known
+            .iter()
+            .copied()
+            .filter(|it| flags.contains(it))
+            .collect();
+        Ok(Field {
+            name: name.clone(),
+            location: Location::parse(text, is_json)?,
+            kind,
+            flags,
+        })
+    }
+}
+
+impl Schema {
+    /// `definition` has the arguments of `FT.CREATE` behind the name.
+    pub fn parse(definition: &[Bytes]) -> Result<Schema> {
+        let mut schema = Schema {
+            is_json: false,
+            prefixes: Vec::new(),
+            filter: None,
+            language: Language::default(),
+            score: 1.0,
+            score_field: None,
+            stop_words: default_stop_words(),
+            hints: Vec::new(),
+            fields: Vec::new(),
+        };
+        let (mut args, mut score_field) = (Args(definition), None);
+        while !args.take("SCHEMA") {
+            let typed = args.next().ok_or("ERR No schema found")?;
+            match &upper(typed)[..] {
+                "ON" if args.take("HASH") => schema.is_json = false,
+                "ON" if args.take("JSON") => schema.is_json = true,
+                "ON" => {
+                    return Err(format!(
+                        "ERR Invalid rule type {}: it is HASH or JSON",
+                        quoted(args.value("ON")?)
+                    ))
+                }
+                "PREFIX" => schema.prefixes = args.list("PREFIX")?.to_vec(),
+                "FILTER" => {
+                    let text = args.value("FILTER")?;
+                    schema.filter = Some((text.clone(), Expression::parse(text)?));
+                }
+                "LANGUAGE" => schema.language = Language::parse(args.value("LANGUAGE")?)?,
+                "SCORE" => schema.score = args.number("SCORE")?,
+                "SCORE_FIELD" => score_field = Some(args.value("SCORE_FIELD")?),
+                "STOPWORDS" => {
+                    schema.stop_words = args.list("STOPWORDS")?.iter().map(|it| lower(it)).collect()
+                }
+                word @ ("LANGUAGE_FIELD" | "PAYLOAD_FIELD" | "SKIPINITIALSCAN" | "TEMPORARY"
+                | "INDEXALL") => return Err(unsupported(word)),
+                word => schema.hints.push(
+                    HINTS
+                        .into_iter()
+                        .find(|it| *it == word)
+                        .ok_or_else(|| unknown(typed))?,
+                ),
+            }
+        }
+        if !(0.0..=1.0).contains(&schema.score) {
+            return Err(format!(
+                "ERR Invalid score '{}': it lies between 0 and 1",
+                schema.score
+            ));
+        }
+        if schema.prefixes.is_empty() {
+            schema.prefixes.push(Bytes::new());
+        }
+        schema.score_field = score_field
+            .map(|it| Location::parse(it, schema.is_json))
+            .transpose()?;
+        while let Some(text) = args.next() {
+            let field = Field::parse(text, &mut args, schema.is_json)?;
+            if schema.find(&field.name).is_some() {
+                return Err(format!(
+                    "Duplicate field in schema - {}",
+                    String::from_utf8_lossy(&field.name)
+                ));
+            }
+            if schema.fields.len() == FIELDS_MAX {
+                return Err(format!(
+                    "ERR Schema is limited to {FIELDS_MAX} fields: {} is one too many",
+                    quoted(&field.name)
+                ));
+            }
+            schema.fields.push(field);
+        }
+        if schema.fields.is_empty() {
+            return Err("ERR Fields arguments are missing".into());
+        }
+        Ok(schema)
+    }
+
+    /// The number of a field.
+    pub fn find(&self, name: &[u8]) -> Option<usize> {
+        self.fields.iter().position(|field| field.name == name)
+    }
+
+    /// Where a client's `name` points: to a field of the schema, or to another part of the document.
+    pub fn locate(&self, name: &Bytes) -> Result<Location> {
+        match self.find(name) {
+            Some(field) => Ok(self.fields[field].location.clone()),
+            None => Location::parse(name, self.is_json && name.starts_with(b"$")),
+        }
+    }
+
+    /// The fields that want a graph, with their numbers.
+    pub fn graph_fields(&self) -> impl Iterator<Item = (usize, &VectorField)> {
+        self.fields
+            .iter()
+            .enumerate()
+            .filter_map(|(number, field)| match &field.kind {
+                Kind::Vector(vector) if vector.hnsw.is_some() => Some((number, vector)),
+                _ => None,
+            })
+    }
+}

@@ -1,0 +1,216 @@
+//! Cuts texts into words, finds their stems, and matches them with patterns.
+
+use crate::args::{quoted, upper, Result};
+use rangekv_model_redis::glob;
+use rust_stemmers::{Algorithm, Stemmer};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// Shorter words are their own stems, as in Redis.
+const STEMMED_BYTES_MIN: usize = 4;
+
+/// Stands between the values of a field that has several. No phrase reaches over it.
+pub(crate) const GAP: &[u8] = &[0];
+
+const LANGUAGES: [(&str, Algorithm); 18] = [
+    ("english", Algorithm::English),
+    ("arabic", Algorithm::Arabic),
+    ("danish", Algorithm::Danish),
+    ("dutch", Algorithm::Dutch),
+    ("finnish", Algorithm::Finnish),
+    ("french", Algorithm::French),
+    ("german", Algorithm::German),
+    ("greek", Algorithm::Greek),
+    ("hungarian", Algorithm::Hungarian),
+    ("italian", Algorithm::Italian),
+    ("norwegian", Algorithm::Norwegian),
+    ("portuguese", Algorithm::Portuguese),
+    ("romanian", Algorithm::Romanian),
+    ("russian", Algorithm::Russian),
+    ("spanish", Algorithm::Spanish),
+    ("swedish", Algorithm::Swedish),
+    ("tamil", Algorithm::Tamil),
+    ("turkish", Algorithm::Turkish),
+];
+
+/// Redis's default.
+const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then there these they this to was will with";
+
+pub(crate) type StopWords = BTreeSet<Vec<u8>>;
+
+pub(crate) fn default_stop_words() -> StopWords {
+    STOP_WORDS.split(' ').map(Vec::from).collect()
+}
+
+/// The default is English.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Language(usize);
+
+impl Language {
+    pub fn parse(name: &[u8]) -> Result<Language> {
+        let found = LANGUAGES
+            .iter()
+            .position(|(known, _)| upper(known.as_bytes()) == upper(name));
+        found.map(Language).ok_or_else(|| {
+            format!(
+                "ERR Invalid language {}: there are {}",
+                quoted(name),
+                LANGUAGES.map(|it| it.0).join(", ")
+            )
+        })
+    }
+
+    pub fn name(self) -> &'static str {
+        LANGUAGES[self.0].0
+    }
+
+    /// `word` is in lower case.
+    pub fn stem(self, word: &[u8]) -> Cow<'_, [u8]> {
+        match std::str::from_utf8(word) {
+            Ok(text) if (STEMMED_BYTES_MIN..100).contains(&text.len()) => {
+                match Stemmer::create(LANGUAGES[self.0].1).stem(text) {
+                    Cow::Borrowed(stem) => stem.as_bytes().into(),
+                    Cow::Owned(stem) => stem.into_bytes().into(),
+                }
+            }
+            _ => word.into(),
+        }
+    }
+}
+
+pub(crate) fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+pub(crate) fn lower(text: &[u8]) -> Vec<u8> {
+    std::str::from_utf8(text).map_or_else(
+        |_| text.to_ascii_lowercase(),
+        |text| text.to_lowercase().into_bytes(),
+    )
+}
+
+/// Removes the backslashes that stand before punctuation or blanks.
+pub(crate) fn unescape(text: &[u8]) -> Vec<u8> {
+    let (mut plain, mut rest) = (
+        Vec::with_capacity(text.len()),
+        text.iter().copied().peekable(),
+    );
+    while let Some(byte) = rest.next() {
+        plain.push(
+            rest.next_if(|next| {
+                byte == b'\\' && (next.is_ascii_punctuation() || next.is_ascii_whitespace())
+            })
+            .unwrap_or(byte),
+        );
+    }
+    plain
+}
+
+/// The bytes of the word with which `text` begins. A backslash takes the next byte into the word.
+pub(crate) fn word_bytes(text: &[u8]) -> usize {
+    let mut at = 0;
+    loop {
+        at += match text[at..] {
+            [b'\\', next, ..] if next != 0 => 2,
+            [byte, ..] if is_in_word(byte) => 1,
+            _ => return at,
+        };
+    }
+}
+
+/// The words of a text, in lower case.
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> + '_ {
+    std::iter::from_fn(move || loop {
+        match word_bytes(text) {
+            0 => text = text.get(1..)?,
+            bytes => return Some(lower(&unescape(text.split_off(..bytes)?))),
+        }
+    })
+}
+
+/// Byte strings in one allocation. Each follows its length: one byte, or `FF` and four more.
+#[derive(Debug, Default)]
+pub(crate) struct Words(Box<[u8]>);
+
+impl Words {
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let length = match *rest.split_off_first()? {
+                0xFF => u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize,
+                short => short.into(),
+            };
+            rest.split_off(..length)
+        })
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl<T: AsRef<[u8]>> FromIterator<T> for Words {
+    fn from_iter<I: IntoIterator<Item = T>>(words: I) -> Words {
+        let mut all = Vec::new();
+        for word in words {
+            let word = word.as_ref();
+            all.push(word.len().min(0xFF) as u8);
+            if word.len() >= 0xFF {
+                all.extend((word.len() as u32).to_le_bytes());
+            }
+            all.extend_from_slice(word);
+        }
+        Words(all.into())
+    }
+}
+
+/// What a word or a tag is compared with.
+#[derive(Debug)]
+pub(crate) enum Pattern {
+    Exact(Vec<u8>),
+    Prefix(Vec<u8>),
+    Suffix(Vec<u8>),
+    Infix(Vec<u8>),
+    /// As in `KEYS`.
+    Glob(Vec<u8>),
+    /// Within this Levenshtein distance.
+    Fuzzy(String, usize),
+}
+
+impl Pattern {
+    /// A word that may have had a star before it, and one behind it.
+    pub fn with_stars(word: Vec<u8>, (before, behind): (bool, bool)) -> Pattern {
+        match (before, behind) {
+            (false, false) => Pattern::Exact(word),
+            (false, true) => Pattern::Prefix(word),
+            (true, false) => Pattern::Suffix(word),
+            (true, true) => Pattern::Infix(word),
+        }
+    }
+
+    /// The pattern of `w'…'`, in which only `*`, `?` and `\` are special.
+    pub fn wildcard(typed: &[u8]) -> Pattern {
+        let (mut glob, mut is_escaped) = (Vec::new(), false);
+        for &byte in typed {
+            glob.extend((byte == b'[' && !is_escaped).then_some(b'\\'));
+            glob.push(byte);
+            is_escaped = byte == b'\\' && !is_escaped;
+        }
+        Pattern::Glob(glob)
+    }
+
+    pub fn matches(&self, word: &[u8]) -> bool {
+        match self {
+            Pattern::Exact(exact) => word == exact,
+            Pattern::Prefix(prefix) => word.starts_with(prefix),
+            Pattern::Suffix(suffix) => word.ends_with(suffix),
+            Pattern::Infix(infix) => memchr::memmem::find(word, infix).is_some(),
+            Pattern::Glob(pattern) => word != GAP && glob::matches(pattern, word),
+            Pattern::Fuzzy(near, distance) => {
+                word != GAP
+                    && word.len().abs_diff(near.len()) <= 4 * distance
+                    && strsim::levenshtein(&String::from_utf8_lossy(word), near) <= *distance
+            }
+        }
+    }
+}

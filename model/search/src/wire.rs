@@ -1,0 +1,196 @@
+//! What a door and a range send each other, and the record of definitions. All of it is Protocol Buffers.
+
+use crate::value::{Row, Value};
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+/// What a range is asked to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub(crate) enum Task {
+    /// Answer the entry with the name or alias in `args`; without one, all entries.
+    Look = 0,
+    /// Carry out the command in `args`, which changes the catalog.
+    Change = 1,
+    /// Begin to build the shard, and answer at once.
+    Prepare = 2,
+    /// Count for `FT.INFO`.
+    Describe = 3,
+    /// Count the terms of the command in `args`.
+    Count = 4,
+    /// Answer the hits of the command in `args`.
+    Search = 5,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Request {
+    #[prost(enumeration = "Task", tag = "1")]
+    pub task: i32,
+    #[prost(uint32, tag = "2")]
+    pub db: u32,
+    /// The client's command.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub args: Vec<Bytes>,
+    /// As in [`Entry`].
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub definition: Vec<Bytes>,
+    /// The record keys `[start, end)` that are asked for. The range holds `start`.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub start: Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub end: Bytes,
+    /// The rules of a user who may not read all keys, which are never none.
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub rules: Vec<Bytes>,
+    /// Of all ranges, if scores are needed.
+    #[prost(message, optional, tag = "8")]
+    pub statistics: Option<Statistics>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Response {
+    /// The client's reply, if that is an error.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub error: Bytes,
+    /// The response covers the keys before this one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub entries: Vec<Entry>,
+    #[prost(message, optional, tag = "4")]
+    pub statistics: Option<Statistics>,
+    /// How many documents match.
+    #[prost(uint64, tag = "5")]
+    pub total: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub hits: Vec<Hit>,
+}
+
+/// The record of a database's indexes.
+#[derive(Clone, Message)]
+pub(crate) struct Catalog {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: Vec<Entry>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Entry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub aliases: Vec<Bytes>,
+    /// The arguments of `FT.CREATE` behind the name, and then the fields of each `FT.ALTER`.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub definition: Vec<Bytes>,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Statistics {
+    #[prost(uint64, tag = "1")]
+    pub documents: u64,
+    /// The sum of their lengths.
+    #[prost(double, tag = "2")]
+    pub length: f64,
+    /// For each term of the query: the documents that have it.
+    #[prost(uint64, repeated, tag = "3")]
+    pub with_term: Vec<u64>,
+    /// Keys with a value that its field can't take; one of them, and why.
+    #[prost(uint64, tag = "4")]
+    pub failures: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub failed_key: Bytes,
+    #[prost(string, tag = "6")]
+    pub failure: String,
+    #[prost(uint64, tag = "7")]
+    pub memory_bytes: u64,
+    /// Ranges that have no memory for their shards.
+    #[prost(uint64, tag = "8")]
+    pub scanned_ranges: u64,
+    #[prost(uint64, tag = "9")]
+    pub documents_in_graphs: u64,
+}
+
+#[derive(Clone, Message)]
+pub(crate) struct Hit {
+    /// The record key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// What decides whether it is among the first.
+    #[prost(message, required, tag = "2")]
+    pub rank: Cell,
+    /// The value of `SORTBY`.
+    #[prost(message, required, tag = "3")]
+    pub sort: Cell,
+    #[prost(double, tag = "4")]
+    pub score: f64,
+    #[prost(message, repeated, tag = "5")]
+    pub cells: Vec<Cell>,
+}
+
+/// A [`Value`] that is no list, and perhaps its name.
+#[derive(Clone, Message)]
+pub(crate) struct Cell {
+    #[prost(bytes = "bytes", tag = "1")]
+    name: Bytes,
+    #[prost(double, optional, tag = "2")]
+    number: Option<f64>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    text: Option<Bytes>,
+}
+
+impl Cell {
+    pub fn new(name: Bytes, value: Value) -> Cell {
+        match value {
+            Value::Number(number) => Cell {
+                name,
+                number: Some(number),
+                text: None,
+            },
+            other => Cell {
+                name,
+                number: None,
+                text: other.text(),
+            },
+        }
+    }
+
+    pub fn value(&self) -> Value {
+        self.number
+            .map(Value::Number)
+            .or_else(|| self.text.clone().map(Value::Text))
+            .unwrap_or_default()
+    }
+}
+
+impl Hit {
+    pub fn row(&self) -> Row {
+        Row(self
+            .cells
+            .iter()
+            .map(|cell| (cell.name.clone(), cell.value()))
+            .collect())
+    }
+}
+
+impl Statistics {
+    pub fn add(&mut self, other: Statistics) {
+        self.documents += other.documents;
+        self.length += other.length;
+        self.with_term
+            .resize(self.with_term.len().max(other.with_term.len()), 0);
+        self.with_term
+            .iter_mut()
+            .zip(other.with_term)
+            .for_each(|(sum, count)| *sum += count);
+        if other.failures > 0 {
+            (self.failures, self.failed_key, self.failure) = (
+                self.failures + other.failures,
+                other.failed_key,
+                other.failure,
+            );
+        }
+        self.memory_bytes += other.memory_bytes;
+        self.scanned_ranges += other.scanned_ranges;
+        self.documents_in_graphs += other.documents_in_graphs;
+    }
+}

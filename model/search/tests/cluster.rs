@@ -1,0 +1,300 @@
+//! Ranges over one map, with journals. Nothing fails, and the routes are out of date.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model::eval::{Context, Evaluator, Txn, SEED_STEP};
+use rangekv_model::journal::{Bounds, Changes, Filter, Journal, Journals};
+use rangekv_model_redis::acl::Rights;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::search::Command;
+use rangekv_model_redis::table::action::{Action, NodeCommand};
+use rangekv_model_redis::table::spec;
+use rangekv_model_redis::RedisModel;
+use rangekv_model_search::door::{self, Cursors};
+use rangekv_model_search::{Indexes, SearchModel};
+use rangekv_proto::reservation::{Pool, Reservation};
+use rangekv_proto::{ClusterVersion, EvaluatorId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+struct Written(Filter, Mutex<BTreeSet<Bytes>>);
+
+#[derive(Default)]
+pub struct State {
+    records: Arc<BTreeMap<Bytes, Bytes>>,
+    journals: Vec<Weak<Written>>,
+    /// The slots at which ranges begin, and those that the door knows.
+    pub cuts: BTreeSet<u16>,
+    pub known_cuts: BTreeSet<u16>,
+    pub now_ms: u64,
+    seed: u64,
+}
+
+#[derive(Clone, Default)]
+pub struct Store(pub Arc<Mutex<State>>);
+
+impl Journals for Store {
+    fn led(&self) -> Vec<Bounds> {
+        let cuts = self.0.lock().cuts.clone();
+        let bounds = Vec::from_iter(
+            [0].into_iter()
+                .chain(cuts)
+                .chain([keys::SLOTS])
+                .map(keys::slot_start),
+        );
+        bounds
+            .windows(2)
+            .map(|pair| (pair[0].clone(), pair[1].clone()))
+            .collect()
+    }
+
+    fn open(&self, (start, end): &Bounds, filter: Filter) -> Option<Box<dyn Journal>> {
+        let span = start.clone()..end.clone();
+        let written = Arc::new(Written(
+            Box::new(move |key| filter(key).filter(|_| span.start <= key && key < span.end)),
+            Mutex::default(),
+        ));
+        self.0.lock().journals.push(Arc::downgrade(&written));
+        Some(Box::new(Open(self.clone(), written)))
+    }
+}
+
+struct Open(Store, Arc<Written>);
+
+impl Journal for Open {
+    fn backlog(&self) -> Option<usize> {
+        Some(self.1 .1.lock().len())
+    }
+
+    /// A few keys never settle.
+    fn changes(&self) -> Option<Changes> {
+        let (unsettled, settled) = self
+            .1
+             .1
+            .lock()
+            .iter()
+            .cloned()
+            .partition(|key| key.ends_with(b"17\0\x01"));
+        Some(Changes {
+            state: self.0 .0.lock().records.clone(),
+            settled,
+            unsettled,
+            number: 0,
+        })
+    }
+
+    fn forget(&self, changes: &Changes) {
+        *self.1 .1.lock() = changes.unsettled.iter().cloned().collect();
+    }
+
+    fn recheck(&self, _: &[u8]) {}
+}
+
+/// Each reservation may grow by so many bytes at a time.
+struct Steps(usize);
+
+impl Pool for Steps {
+    fn take(&self, bytes: usize) -> bool {
+        bytes <= self.0
+    }
+
+    fn give_back(&self, _: usize) {}
+}
+
+pub struct Cluster {
+    pub store: Store,
+    pub model: SearchModel,
+    cursors: Cursors,
+    pub protocol: Protocol,
+    pub rights: Option<Rights>,
+    pub reply_bytes_max: usize,
+}
+
+/// The words of a line. Backticks enclose one that has blanks.
+pub fn words(mut line: &str) -> Vec<Bytes> {
+    std::iter::from_fn(|| {
+        line = Some(line.trim_start()).filter(|it| !it.is_empty())?;
+        let word;
+        (word, line) = line.strip_prefix('`').map_or_else(
+            || line.split_once(' ').unwrap_or((line, "")),
+            |rest| rest.split_once('`').unwrap(),
+        );
+        Some(Bytes::from(word.to_owned()))
+    })
+    .collect()
+}
+
+/// A reply in short: `[…]` for arrays, `{…}` for maps.
+fn show(reply: &mut &[u8]) -> String {
+    let end = reply.windows(2).position(|it| it == b"\r\n").unwrap();
+    let (kind, line) = (
+        reply[0],
+        String::from_utf8_lossy(&reply[1..end]).into_owned(),
+    );
+    *reply = &reply[end + 2..];
+    let mut elements = |each: usize| {
+        Vec::from_iter((0..each * line.parse::<usize>().unwrap()).map(|_| show(reply))).join(" ")
+    };
+    match kind {
+        b'_' => "nil".into(),
+        _ if line == "-1" && kind != b':' => "nil".into(),
+        b'*' | b'~' => format!("[{}]", elements(1)),
+        b'%' => format!("{{{}}}", elements(2)),
+        b'$' => String::from_utf8_lossy(
+            reply
+                .split_off(..line.parse::<usize>().unwrap() + 2)
+                .unwrap(),
+        )
+        .trim_end_matches("\r\n")
+        .into(),
+        b'-' => format!("-{line}"),
+        _ => line,
+    }
+}
+
+impl Cluster {
+    /// Three ranges, whose shards may take `memory_bytes`.
+    pub fn new(memory_bytes: usize) -> Cluster {
+        let store = Store::default();
+        *store.0.lock() = State {
+            cuts: [5_000, 11_000].into(),
+            known_cuts: [3_000, 11_000].into(),
+            now_ms: 1_000_000,
+            ..State::default()
+        };
+        let indexes = Arc::new(Indexes::new(
+            Box::new(store.clone()),
+            memory_bytes,
+            Box::new(|| ()),
+        ));
+        let model = SearchModel {
+            indexes,
+            closed: Box::new(|| 0),
+        };
+        Cluster {
+            store,
+            model,
+            cursors: Cursors::new(0),
+            protocol: Protocol::Resp2,
+            rights: None,
+            reply_bytes_max: usize::MAX,
+        }
+    }
+
+    pub fn run(&self, line: &str) -> String {
+        self.run_args(words(line))
+    }
+
+    pub fn run_args(&self, args: Vec<Bytes>) -> String {
+        let reply = match spec::lookup(&args[0]).map(|spec| spec.action) {
+            Some(Action::Node(NodeCommand::Search(name))) => {
+                let command = Command {
+                    name,
+                    args,
+                    db: 0,
+                    protocol: self.protocol,
+                    rights: self.rights.clone(),
+                };
+                futures::executor::block_on(door::run(self, &self.cursors, &command))
+            }
+            _ => self.evaluate_in(
+                &(keys::slot_start(0), Bytes::new()),
+                &RedisModel,
+                &encode_command(self.protocol, 0, &args),
+            ),
+        };
+        let (mut rest, mut shown) = (&reply[..], Vec::new());
+        while !rest.is_empty() {
+            shown.push(show(&mut rest));
+        }
+        shown.join(" and ")
+    }
+
+    fn evaluate_in(&self, (start, end): &Bounds, model: &dyn Evaluator, command: &Bytes) -> Bytes {
+        let (records, now_ms, seed) = {
+            let mut state = self.store.0.lock();
+            state.seed = state.seed.wrapping_add(SEED_STEP);
+            (state.records.clone(), state.now_ms, state.seed)
+        };
+        let mut txn = Txn::new(&*records);
+        let reply = model.evaluate(
+            &Context {
+                now_ms,
+                latest_ms: now_ms,
+                seed,
+                start,
+                end,
+                cluster: ClusterVersion::CURRENT,
+            },
+            command,
+            &mut txn,
+        );
+        let (writes, mut state) = (txn.into_writes(), self.store.0.lock());
+        drop(records);
+        state.journals.retain(|it| it.strong_count() > 0);
+        for (key, value) in writes {
+            for journal in state.journals.iter().filter_map(Weak::upgrade) {
+                journal
+                    .1
+                    .lock()
+                    .extend(journal.0(&key).map(Bytes::copy_from_slice));
+            }
+            let records = Arc::make_mut(&mut state.records);
+            match value {
+                Some(value) => records.insert(key, value),
+                None => records.remove(&key),
+            };
+        }
+        reply
+    }
+}
+
+impl door::Cluster for Cluster {
+    async fn evaluate(
+        &self,
+        at: Bytes,
+        evaluator: EvaluatorId,
+        _: bool,
+        command: Bytes,
+    ) -> Result<Bytes, Bytes> {
+        let range = self
+            .store
+            .led()
+            .into_iter()
+            .find(|(_, end)| at < *end)
+            .unwrap();
+        Ok(self.evaluate_in(
+            &range,
+            if evaluator == EvaluatorId::REDIS {
+                &RedisModel
+            } else {
+                &self.model
+            },
+            &command,
+        ))
+    }
+
+    fn starts(&self) -> Vec<Bytes> {
+        self.store
+            .0
+            .lock()
+            .known_cuts
+            .iter()
+            .copied()
+            .map(keys::slot_start)
+            .collect()
+    }
+
+    fn reservation(&self) -> Reservation {
+        Reservation::new(Arc::new(Steps(self.reply_bytes_max)))
+    }
+
+    fn compute<T>(&self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.store.0.lock().now_ms
+    }
+}

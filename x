@@ -157,6 +157,12 @@ python_clients() {
     python_packages "$CARGO_TARGET_DIR/applications" tests/redis/applications/requirements.txt
 }
 
+# The libraries that need JSON and search take 500 MB, so only the long tier installs them.
+search_libraries() {
+    python_packages "$CARGO_TARGET_DIR/search" tests/redis/applications/search/requirements.txt
+    python_packages "$CARGO_TARGET_DIR/llama-index" tests/redis/applications/search/requirements-llama-index.txt
+}
+
 python_packages() {
     local kept=$1 wanted=$2
     cmp -s "$wanted" "$kept/installed" && return
@@ -282,6 +288,7 @@ run_tests() {
     conda_program redis redis-server=8.8
     if [ $tier != quick ] && [ "${part:-process}" = process ]; then
         setup_for_processes
+        [ $tier != long ] || search_libraries
     fi
     export RANGEKV_TEST_RESULTS=$CARGO_TARGET_DIR/test-results
     rm -rf "$RANGEKV_TEST_RESULTS"

@@ -31,6 +31,10 @@ class Library:
 # Every crate that links native code, with the libraries that it brings. These crates also hold code that is not
 # compiled, so their subdirectories are not searched. Of a header file, the comments with a licence are taken.
 NATIVE = {
+    # The licences of these crates cover their C++, and the C++ library is the system's.
+    "cxx": [],
+    "link-cplusplus": [],
+    "usearch": [],
     "libmimalloc-sys": [Library("mimalloc", "MIT", "libmimalloc-sys", ["c_src/mimalloc/v2/LICENSE"])],
     "librocksdb-sys": [
         Library("RocksDB, copyright Meta Platforms, Inc. and affiliates", "Apache-2.0 (chosen instead of GPL-2.0-only)",

@@ -19,12 +19,10 @@
 //! waits for it.
 
 pub mod affinity;
-mod backups;
 pub mod bootstrap;
 pub mod catching_up;
 pub mod client;
 pub mod config;
-mod credentials;
 pub mod gateway;
 pub mod hints;
 pub mod keys;
@@ -43,5 +41,4 @@ pub mod view;
 pub mod zones;
 
 mod data_founding;
-mod tables;
 mod wire;

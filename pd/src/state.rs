@@ -18,9 +18,13 @@
 //! This module doesn't check whether a store may be removed while it still holds replicas. That
 //! needs the soft state; see [`Leader::check_removal`](crate::leader::Leader::check_removal).
 
+mod backups;
+mod credentials;
+mod tables;
+
 use crate::bootstrap::FIRST_ALLOCATED_ID;
 use crate::config::Config;
-use crate::{backups, config, credentials, data_founding, hints, keys, tables, version};
+use crate::{config, data_founding, hints, keys, version};
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn, View};

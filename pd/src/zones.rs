@@ -90,23 +90,19 @@ impl ClusterView {
         self.misfit(range, voters) <= self.misfit(range, &range.expected_voters())
     }
 
-    /// The zone whose loss would take the majority of `range`, if there is one.
-    fn vital_zone(&self, range: &RangeView) -> Option<&str> {
+    /// The zones whose loss would take the majority of `range`.
+    fn vital_zones(&self, range: &RangeView) -> impl Iterator<Item = &str> {
         let voters = BTreeSet::from_iter(range.voters().map(|it| it.store));
-        let mut counts = self.by_zone(&voters).into_iter();
+        let counts = self.by_zone(&voters).into_iter();
         counts
-            .find(|(_, count)| 2 * count >= voters.len())
+            .filter(move |(_, count)| 2 * count >= voters.len())
             .map(|(zone, _)| zone)
     }
 
     /// A sentence for each way in which the ranges don't lie as the zones demand.
     pub fn zone_warnings(&self) -> Vec<String> {
         let mut at_risk = BTreeMap::<_, usize>::new();
-        for zone in self
-            .ranges
-            .iter()
-            .filter_map(|range| self.vital_zone(range))
-        {
+        for zone in self.ranges.iter().flat_map(|range| self.vital_zones(range)) {
             *at_risk.entry(zone).or_default() += 1;
         }
         let all = self.ranges.len();
@@ -168,12 +164,14 @@ impl ClusterView {
             zone => format!("{} in {zone}", self.name(store)),
         };
         let voters = Vec::from_iter(range.voters().map(|it| place(it.store))).join(", ");
-        let mut all = vec![match self.vital_zone(range) {
-            Some(zone) => format!(
-                "its voters are {voters}. The loss of zone {zone} would stop it{}",
+        let vital = Vec::from_iter(self.vital_zones(range)).join(" or ");
+        let mut all = vec![match (&vital[..], range.voters().count()) {
+            ("", ..3) => format!("its voters are {voters}. The loss of any of them would stop it"),
+            ("", _) => format!("its voters are {voters}. It survives the loss of any one zone"),
+            _ => format!(
+                "its voters are {voters}. The loss of zone {vital} would stop it{}",
                 self.remedy()
             ),
-            None => format!("its voters are {voters}. It survives the loss of any one zone"),
         }];
         let zone = &self.config.leader_zone;
         if let Some(leader) = range

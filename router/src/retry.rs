@@ -18,6 +18,9 @@ pub struct Policy {
     pub backoff_min_ms: u64,
     /// The wait doubles up to this. Half of it adds to the time of a failover.
     pub backoff_max_ms: u64,
+    /// A write is not sent again after a wait if less than this is left of its time. An answer that came too late would turn a certain
+    /// refusal into an unknown outcome.
+    pub last_try_ms: u64,
     /// Most retries in a row without a wait. Two stores that name each other as leader must not
     /// cause a busy loop.
     pub immediate_max: u32,
@@ -44,6 +47,7 @@ impl Default for Policy {
         Policy {
             backoff_min_ms: 2,
             backoff_max_ms: 32,
+            last_try_ms: 200,
             immediate_max: 4,
             busy_tries_max: 4,
             busy_wait_max_ms: 500,
@@ -240,7 +244,8 @@ impl Policy {
     }
 
     fn at(&self, when_ms: u64, ask: Ask, error: &RequestError, attempt: &Attempt) -> Action {
-        if when_ms >= attempt.deadline_ms {
+        let is_risky = !attempt.read_only && when_ms > attempt.now_ms;
+        if when_ms + if is_risky { self.last_try_ms } else { 0 } >= attempt.deadline_ms {
             return Action::GiveUp(DoorError::Unavailable(error.to_string()));
         }
         Action::RetryAt { when_ms, ask }

@@ -65,6 +65,10 @@ impl ReplySink for Responses {
         self.arrived.lock().push_back((token, response));
         self.wake.notify_one();
     }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
+    }
 }
 
 impl Calls {

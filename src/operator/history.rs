@@ -7,6 +7,7 @@ use crate::clock;
 use crate::node::activity::history::{Answered, Column, Happening, Heat, History};
 use crate::node::running::Running;
 use futures::future::join_all;
+use rangekv_proto::StoreId;
 use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RECORD_EVERY: Duration = Duration::from_secs(1);
+
+/// A process that has just started asks so often for the history of the others.
+const TAKEOVER_TRIES: u32 = 20;
 
 /// All nodes have ended a column so long after this one.
 const ENDED_AFTER: Duration = Duration::from_millis(1_200);
@@ -37,7 +41,7 @@ pub struct Period {
     pub requests: u64,
     /// Those that got an error.
     pub errors: u64,
-    /// Half of them were answered within this time; `None` = there were none.
+    /// Half of them were answered within this time, blocking commands left out; `None` = there were none.
     pub p50_us: Option<u64>,
     /// The same for 99 in a hundred.
     pub p99_us: Option<u64>,
@@ -67,7 +71,12 @@ impl From<Column> for Period {
         Column {
             start_ms,
             length_ms,
-            answered: Answered { errors, latencies },
+            answered:
+                Answered {
+                    requests,
+                    errors,
+                    latencies,
+                },
             heat,
             events,
         }: Column,
@@ -76,7 +85,7 @@ impl From<Column> for Period {
         Period {
             start_ms,
             length_ms,
-            requests: latencies.iter().sum(),
+            requests,
             errors,
             p50_us,
             p99_us,
@@ -113,44 +122,53 @@ impl Cluster<'_> {
 
 /// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the doors' counters.
 pub async fn keep(node: Arc<Running>, answered: impl Fn() -> Answered) {
-    let mut is_first = true;
+    let mut tries_left = TAKEOVER_TRIES;
     loop {
         if node
             .activity
             .record(&node, node.shared.time_ms(clock::now()), &answered)
         {
-            tokio::spawn(fetch(node.clone(), std::mem::take(&mut is_first)));
+            tokio::spawn(fetch(node.clone()));
+        }
+        if tries_left > 0 {
+            tries_left = if take_over(&node).await {
+                0
+            } else {
+                tries_left - 1
+            };
         }
         tokio::time::sleep(RECORD_EVERY).await;
     }
 }
 
-/// Adds the new columns of all stores to the history. A process that has just started first takes over the history of another one.
-async fn fetch(node: Arc<Running>, is_first: bool) {
+fn connected(node: &Running) -> Vec<StoreId> {
+    let mut others = node.book.others(node.identity.store_id());
+    others.retain(|store| node.stores.transport.is_connected(*store));
+    others
+}
+
+/// Takes the longest history of the other stores, if this one's is shorter. Returns whether it has.
+async fn take_over(node: &Running) -> bool {
+    let ask = |store| Cluster::of(node).ask_store::<History>(store, CtlCommand::NodeHistory);
+    let all = join_all(connected(node).into_iter().map(ask)).await;
+    let mut own = node.activity.history.lock();
+    let longest = all.into_iter().flatten().max_by_key(|it| it.columns.len());
+    let longer = longest.filter(|it| it.columns.len() > own.columns.len());
+    longer.map(|it| *own = it).is_some()
+}
+
+/// Adds the new columns of all stores to the history.
+async fn fetch(node: Arc<Running>) {
     tokio::time::sleep(ENDED_AFTER).await;
     let (cluster, history, me) = (
         Cluster::of(&node),
         &node.activity.history,
         node.identity.store_id(),
     );
-    let mut others = node.book.others(me);
-    others.retain(|store| node.stores.transport.is_connected(*store));
-    if is_first {
-        let all = join_all(
-            others
-                .iter()
-                .map(|store| cluster.ask_store::<History>(*store, CtlCommand::NodeHistory)),
-        )
-        .await;
-        *history.lock() = all
-            .into_iter()
-            .flatten()
-            .max_by_key(|it| it.columns.len())
-            .unwrap_or_default();
-    }
+    let others = connected(&node);
     let added_ms = history.lock().added_ms.clone();
     let after_ms = |store: u64| added_ms.get(&store).copied().unwrap_or(0);
-    let ask = |store: &rangekv_proto::StoreId| {
+    let ask = |store: &StoreId| {
         cluster.ask_store::<Vec<Column>>(
             *store,
             CtlCommand::NodeColumns {

@@ -8,7 +8,6 @@
 //! Comments name invariants such as `applied-before-advertised`. `docs/design/invariants.md` states
 //! each of them.
 
-pub mod activity;
 pub mod admin;
 pub mod backlog;
 pub mod bugs;
@@ -19,11 +18,10 @@ pub mod counted;
 pub mod engine;
 pub mod event;
 pub mod journal;
-pub mod load;
 pub mod locks;
 pub mod log;
+pub mod measure;
 pub mod meta;
-pub mod meter;
 pub mod metrics;
 pub mod moment;
 pub mod notices;
@@ -34,7 +32,6 @@ pub mod reader;
 pub mod recover;
 pub mod replica;
 pub mod shared;
-pub mod size;
 pub mod storage;
 mod sync;
 pub mod timing;

@@ -8,7 +8,7 @@
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
 use crate::event::Now;
-use crate::load::FirstKey;
+use crate::measure::load::FirstKey;
 use crate::moment::Moment;
 use crate::shared::{RangeCell, StoreShared};
 use crate::sync::AtomicU64;

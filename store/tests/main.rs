@@ -25,6 +25,6 @@ mod support;
 
 // `threads` includes files of `src/`, which look for these modules in `crate`.
 use rangekv_store::{
-    bugs, clocks, counted, engine, event, journal, load, meta, meter, metrics, notices, worker,
+    bugs, clocks, counted, engine, event, journal, measure, meta, metrics, notices, worker,
 };
 use threads::{moment, reader, shared, sync};

@@ -37,7 +37,7 @@ def fill(client):
 def drill(cluster):
     """Types the lines of the guides. Only the place and the time are others."""
     def lines(name):
-        [block] = [it for it in re.findall(r"^```\n(.*?)^```", (ROOT / name).read_text(), re.M | re.S) if "14:02:59" in it]
+        [block] = [it for it in re.findall(r"^```\w*\n(.*?)^```", (ROOT / name).read_text(), re.M | re.S) if "14:02:59" in it]
         return [line.split("  #")[0].rstrip() for line in block.splitlines()]
     typed, client, door = lines("docs/OPERATIONS.md"), cluster.redis(), cluster.nodes[0]
     assert typed == lines("deploy/README.ja.md")

@@ -14,6 +14,7 @@ pub mod jsonpath;
 pub mod lua;
 pub mod rdb;
 pub mod resp;
+pub mod search;
 
 // The binary has no library, and it needs RocksDB. So its parsers are included, under the names that they have there.
 #[path = "../../src/doors"]
@@ -43,6 +44,8 @@ mod cluster;
 mod common;
 #[path = "../../router/dynamo/tests/leaders.rs"]
 mod leaders;
+#[path = "../../model/search/tests/cluster.rs"]
+mod search_cluster;
 
 #[test]
 fn the_corpora_are_replayed() {
@@ -71,4 +74,5 @@ fn the_corpora_are_replayed() {
     replay("lua", lua::check);
     replay("rdb", rdb::check);
     replay("resp", resp::check);
+    replay("search", search::check);
 }

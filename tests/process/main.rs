@@ -38,8 +38,6 @@ mod backups;
 
 mod transfers;
 
-mod failover;
-
 mod acceptance;
 
 mod release;

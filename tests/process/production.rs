@@ -1,7 +1,10 @@
-//! What a team needs in its first month: a cache that evicts, zones, and a look at its load. The scripts in tests/production start their
-//! own nodes.
+//! What a team needs in its first month: clients that fail over, a cache that evicts, zones, a look at its load, and search. The scripts in
+//! tests/production start their own nodes.
 
+use crate::cluster::{until, Cluster, Node};
 use crate::interfaces::security::check;
+use ::redis::sentinel::{SentinelClient, SentinelServerType};
+use ::redis::{cmd, Connection, ConnectionAddr};
 
 #[test]
 fn keys_are_evicted_or_writes_refused_beyond_maxmemory() {
@@ -11,4 +14,85 @@ fn keys_are_evicted_or_writes_refused_beyond_maxmemory() {
 #[test]
 fn a_zone_is_lost_and_the_timeline_hot_keys_and_report_show_what_has_happened() {
     check("../production/insight.py");
+}
+
+#[test]
+fn searches_see_each_write_through_splits_kills_and_a_restore() {
+    check("../production/search.py");
+}
+
+#[test]
+#[ignore = "long tier"]
+fn seven_libraries_use_json_and_search() {
+    check("../redis/applications/search/run.py");
+}
+
+#[test]
+fn applications_go_on_when_their_node_is_drained_stopped_killed_or_cut_off() {
+    check("../production/failover.py");
+}
+
+#[test]
+fn redis_rs_finds_another_node_when_its_node_is_killed() {
+    let mut cluster = Cluster::serving(3);
+    let operator = ::redis::Client::open(format!("redis://{}", cluster.nodes[0].redis)).unwrap();
+    let rules = [
+        "SETUSER",
+        "sentinel",
+        "on",
+        ">word",
+        "+@connection",
+        "+sentinel",
+        "+role",
+    ];
+    until("the user is made", || {
+        let made = operator
+            .get_connection()
+            .and_then(|mut it| cmd("ACL").arg(&rules).exec(&mut it));
+        made.map_err(|e| e.to_string())
+    });
+    let sentinels: Vec<String> = cluster.nodes.iter().map(sentinel_url).collect();
+    let mut sentinels =
+        SentinelClient::build(sentinels, "mymaster", None, SentinelServerType::Master).unwrap();
+    let (first, mut connection) = connect(&mut sentinels);
+
+    let mut acknowledged = Vec::new();
+    for job in 0..200_u32 {
+        let mut push = cmd("RPUSH");
+        push.arg("jobs").arg(job);
+        if job == 100 {
+            let is_used = |node: &&mut Node| node.redis.to_string() == first;
+            cluster.nodes.iter_mut().find(is_used).unwrap().kill();
+        }
+        until("a job is added", || {
+            push.exec(&mut connection).map_err(|error| {
+                connection = connect(&mut sentinels).1;
+                error.to_string()
+            })
+        });
+        acknowledged.push(job);
+    }
+
+    let mut stored: Vec<u32> = until("the jobs are read", || {
+        let mut read = cmd("LRANGE");
+        read.arg("jobs").arg(0).arg(-1);
+        read.query(&mut connection).map_err(|e| e.to_string())
+    });
+    // A job whose reply was lost has been added again.
+    stored.dedup();
+    assert_eq!(stored, acknowledged);
+}
+
+fn sentinel_url(node: &Node) -> String {
+    format!("redis://sentinel:word@{}", node.redis)
+}
+
+/// The address of the master, and a connection to it.
+fn connect(sentinels: &mut SentinelClient) -> (String, Connection) {
+    until("the sentinels name a master", || {
+        let client = sentinels.get_client().map_err(|e| e.to_string())?;
+        let address: &ConnectionAddr = client.get_connection_info().addr();
+        let connection = client.get_connection().map_err(|e| e.to_string())?;
+        Ok((address.to_string(), connection))
+    })
 }

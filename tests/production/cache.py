@@ -80,6 +80,7 @@ def counting(cluster):
 
 def noeviction(cluster):
     client = begin(cluster, "noeviction")
+    client.rpush("{jobs}waiting", "job")
     refused("OutOfMemoryError", fill, client, "k", 100_000)
     until("all ranges refuse", lambda: all(used(cluster.redis(n)) > LIMIT for n in range(3)))
     refused("OutOfMemoryError", client.eval, "redis.call('set', KEYS[1], 1)", 1, "new")
@@ -87,8 +88,13 @@ def noeviction(cluster):
     refused("OutOfMemoryError", client.set, "new", "x" * 1_000_000)
     assert client.eval("return redis.call('strlen', KEYS[1])", 1, "k0") == len(VALUE)
     assert left(client, "k", 2000) == 2000 and not client.keys("new*") and client.info("stats")["evicted_keys"] == 0
+    # A script that has written goes on, or it would lose the job.
+    assert client.eval("return redis.call('rpush', KEYS[2], redis.call('lpop', KEYS[1]))", 2, "{jobs}waiting", "{jobs}active") == 1
     client.delete(*client.keys("k*"))
     until("there is room", lambda: not is_full(client))
+    # A value that has begun to arrive is taken whole.
+    client.set("large", "x" * 4 * LIMIT)
+    until("it counts", lambda: is_full(client))
 
 
 def lru(cluster):
@@ -151,6 +157,10 @@ def volatile(cluster):
 
 def main():
     cluster = Cluster("n", 3)
+    # A new leader knows no uses of keys, so the leaders must stay.
+    for scheduler in "leader-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-gather", "range-merge":
+        cluster.ask(f"ctl config set {scheduler} off")
+    cluster.ask("ctl config set election-timeout 5s")
     for part in settings, counting, noeviction, lru, lfu, volatile:
         print(part.__name__)
         part(cluster)

@@ -1,6 +1,7 @@
 """Zones, the election timeout, the timeline, hot keys and the report, on one cluster of five stores."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -78,14 +79,18 @@ def hot_keys(cluster):
         hottest = [(it["place"], it["key"]) for it in keys["hottest"]]
         return hottest[:2] == [("database 0", "hot"), ("database 0", "warm")] and ("table orders", '{"id":{"N":"7"}}') in hottest and keys["waited_for"]
 
+    def is_found_by_redis_cli():
+        """It asks the key's present leader, which may be new."""
+        said = subprocess.check_output(["redis-cli", "-u", f"redis://{cluster.nodes[2].address('Redis')}", "--hotkeys"], text=True)
+        return re.search(r'summary[^:]*: \d+\s+keyname: "?hot', said)
+
     with Clients(load, transfer, transfer, lambda: put(dynamo, "orders", 7, 7)):
         waited = until("the hot keys show", shown)
+        until("redis-cli finds the hottest", is_found_by_redis_cli)
     assert {it["key"] for it in waited} & {"from", "to", "fee", "log"}, waited
     largest = cluster.ask("ctl hot-keys --largest")["largest"][0]
     assert largest["key"] == "backlog" and 500_000 < largest["size_bytes"] < 600_000, largest
     assert "hot" in cluster.text("ctl hot-keys") and get(cluster.nodes[4], "/hot-keys")["hottest"][0]["key"] == "hot"
-    said = subprocess.run(["redis-cli", "-u", f"redis://{cluster.nodes[2].address('Redis')}", "--hotkeys"], capture_output=True, text=True, check=True).stdout
-    assert '"hot"' in said.split("hot key found")[1] or "keyname: hot" in said.split("hot key found")[1], said
 
 
 def timeline(cluster):

@@ -92,7 +92,15 @@ const MODULES: &[(&str, &[&str])] = &[
     (
         "start",
         &[
-            "backup", "doors", "node", "trace", "terminal", "pages", "secure",
+            "backup",
+            "doors",
+            "operator",
+            "node",
+            "trace",
+            "terminal",
+            "pages",
+            "secure",
+            "recent_log",
         ],
     ),
     ("backup", &["ctl", "node", "terminal", "clock"]),
@@ -102,7 +110,10 @@ const MODULES: &[(&str, &[&str])] = &[
             "operator", "node", "trace", "clock", "hex", "procfs", "pages", "secure",
         ],
     ),
-    ("operator", &["node", "clock", "hex"]),
+    (
+        "operator",
+        &["node", "clock", "hex", "procfs", "recent_log"],
+    ),
     (
         "node",
         &[
@@ -117,6 +128,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("clock", &[]),
     ("hex", &[]),
     ("procfs", &[]),
+    ("recent_log", &[]),
     ("pages", &[]),
 ];
 

@@ -72,6 +72,9 @@ class Writer:
         if "ZRANGESTORE" in template and self.version == "redis-6.2":
             # It crashes that server.
             return self.command()
+        if template.endswith("0.002") and self.version == "valkey-9":
+            # After a blocking command's timeout, that server may never run the rest of the pipeline.
+            return self.command()
         line = re.sub(r"\(([^)]*)\)", lambda found: self.random.choice(found[1].split("|")), template)
         return [it for word in line.split() for it in self.words(word)]
 

@@ -99,10 +99,11 @@ pub fn cut_over(
                 name,
                 ..request.clone()
             };
+            let order = order::Kind::CutOver(withdrawn);
             drop(
                 process
                     .runtime
-                    .block_on(site.destination.order(order::Kind::CutOver(withdrawn))),
+                    .block_on(async { site.destination.order(order).await }),
             );
         }
     })

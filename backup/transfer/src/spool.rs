@@ -245,7 +245,7 @@ mod tests {
     fn bytes_keep_their_order_over_several_files_and_the_error_comes_last() {
         let mut reader = Reader::new(&std::env::temp_dir(), Stop::default());
         let (spool, byte) = (reader.spool.clone(), |at: u64| (at % 251) as u8);
-        let frames = (0..400).map(|n: u64| n * n * 7 % 800_000);
+        let frames = (0..480).map(|n: u64| n * n * 7 % 800_000);
         let total: u64 = frames.clone().sum();
         assert!(total > 2 * FILE_BYTES);
         let writer = std::thread::spawn(move || {

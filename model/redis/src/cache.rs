@@ -9,7 +9,7 @@
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
 use crate::events::{self, Classes};
-use crate::internal::Internal;
+use crate::internal::{upload, Internal};
 use crate::layout::keys;
 use crate::layout::value::Value;
 use crate::reply;
@@ -155,12 +155,18 @@ pub fn set_time(now_ms: u64) {
     CLOCK.store((now_ms / TICK_MS) as u32 & CLOCK_MAX, Relaxed);
 }
 
-/// Whether a command is refused for `maxmemory`.
+/// Whether a command is refused for `maxmemory`. A large value is refused only at its beginning, since its chunks would stay.
 #[inline]
 pub(crate) fn refuses(args: &[Bytes]) -> bool {
     STATE.load(Relaxed) & MAY_BE_FULL != 0
         && crate::may_grow(args)
-        && HOST.get().is_some_and(|host| host.is_full())
+        && !upload::continues(args)
+        && is_full()
+}
+
+/// Whether writes are refused for `maxmemory`.
+pub fn is_full() -> bool {
+    STATE.load(Relaxed) & MAY_BE_FULL != 0 && HOST.get().is_some_and(|host| host.is_full())
 }
 
 /// What the table knows of a key.

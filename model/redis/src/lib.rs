@@ -144,6 +144,11 @@ fn evaluate(context: &Context<'_>, encoded: &Bytes, txn: &mut Txn<'_>) -> Bytes 
     if txn.subscriptions() & UNITS != 0 {
         txn.set_author(codec::split_author(encoded).0);
     }
+    // The commands within a transaction or a script are not asked again: it must not stop halfway.
+    if cache::refuses(&command.args) {
+        txn.refuse();
+        return CommandError::MemoryExceeded.to_reply();
+    }
     let size_max = (WRITTEN_RECORDS_FREE, WRITTEN_BYTES_MAX);
     match txn.bounded(size_max, |txn| run(context, &command, txn)) {
         Some(Ran::Done(reply)) => answer::done(&txn.take_messages(), reply),
@@ -216,10 +221,6 @@ enum Ran {
 }
 
 fn run(context: &Context<'_>, command: &codec::Command, txn: &mut Txn<'_>) -> Ran {
-    if cache::refuses(&command.args) {
-        txn.refuse();
-        return Ran::Done(CommandError::MemoryExceeded.to_reply());
-    }
     let mut call = Call::new(context, command.protocol, command.db, &command.args, txn);
     let outcome = dispatch(&mut call);
     if call.outside {

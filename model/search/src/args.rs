@@ -38,6 +38,17 @@ pub(crate) fn number<T: FromStr>(text: &[u8], of: &str) -> Result<T> {
     })
 }
 
+/// The weight of a field, or of a part of a query. It is bounded, so that scores stay numbers.
+pub(crate) fn weight(text: &[u8], of: &str) -> Result<f64> {
+    let weight = Some(number(text, of)?).filter(|it| (0.0..=1e9).contains(it));
+    weight.ok_or_else(|| {
+        format!(
+            "ERR Bad arguments for {of}: {} is not from 0 to 1e9",
+            quoted(text)
+        )
+    })
+}
+
 pub(crate) fn unsupported(what: &str) -> String {
     format!("ERR {what} is not supported")
 }

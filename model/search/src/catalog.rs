@@ -99,7 +99,9 @@ impl Catalog {
                 quoted(&args[2])
             )),
             Search::DropIndex => {
-                self.entries.remove(self.find(name)?);
+                // Redis OM for Node.js expects exactly these words.
+                self.entries
+                    .remove(self.find(name).map_err(|_| "Unknown Index name")?);
                 Ok(None)
             }
             Search::AliasDel => self

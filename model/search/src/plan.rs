@@ -51,6 +51,8 @@ pub(crate) enum Column {
     Distance(usize),
     /// The first value of a field of the schema; a number if the field is `NUMERIC`.
     Field(usize),
+    /// The same in lower case.
+    Folded(usize),
     /// As the record has it.
     Stored(Location),
 }
@@ -174,6 +176,18 @@ fn renamed(list: &[Bytes], of: &str) -> Result<Vec<(Bytes, Bytes)>> {
     Ok(all)
 }
 
+/// The column by which a field is sorted and grouped. As in Redis, that of a `SORTABLE` field of a hash is in lower case.
+fn sortable(schema: &Schema, name: &[u8]) -> Option<Column> {
+    let number = schema.find(name)?;
+    let has = |flag| schema.fields[number].has(flag);
+    let is_folded = has("SORTABLE") && !schema.is_json && !has("UNF") && !has("CASESENSITIVE");
+    Some(if is_folded {
+        Column::Folded(number)
+    } else {
+        Column::Field(number)
+    })
+}
+
 pub(crate) fn not_loaded(name: &[u8]) -> String {
     format!("ERR Property {} not loaded nor in schema", quoted(name))
 }
@@ -239,7 +253,7 @@ impl Plan {
         if let Some((name, is_descending)) = &sort {
             plan.sort = Some((
                 plan.computed(name)
-                    .or(schema.find(name).map(Column::Field))
+                    .or(sortable(schema, name))
                     .ok_or_else(|| not_loaded(name))?,
                 *is_descending,
             ));
@@ -290,6 +304,8 @@ impl Plan {
                 .into_iter()
                 .chain(plan.distances()),
         );
+        // Steps compute with a value, not with the array of all matches.
+        let used = Step::inputs(&steps, Vec::new())?;
         for (name, shown) in implied
             .into_iter()
             .map(|name| (name.clone(), name))
@@ -297,7 +313,7 @@ impl Plan {
         {
             let field = schema
                 .find(&name)
-                .filter(|_| !plan.all_matches)
+                .filter(|_| !plan.all_matches || used.contains(&shown))
                 .map(Column::Field);
             let column = plan
                 .computed(&name)
@@ -306,10 +322,7 @@ impl Plan {
             plan.add(shown, column);
         }
         for name in Step::inputs(&steps, plan.columns.iter().map(|it| it.0.clone()).collect())? {
-            match plan
-                .computed(&name)
-                .or(schema.find(&name).map(Column::Field))
-            {
+            match plan.computed(&name).or(sortable(schema, &name)) {
                 Some(column) => plan.add(name, column),
                 None if loads_all => {}
                 None => return Err(not_loaded(&name)),

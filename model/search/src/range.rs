@@ -29,6 +29,9 @@ use std::sync::Arc;
 /// A page of an aggregation's rows ends after so many bytes.
 const PAGE_BYTES: usize = 4 << 20;
 
+/// A plan compares the names in its arguments with each other, and can't be interrupted.
+const ARGUMENTS_MAX: usize = 10_000;
+
 /// Evaluates the requests of the [door](crate::door).
 pub struct SearchModel {
     /// The store's shards.
@@ -66,6 +69,12 @@ impl Evaluator for SearchModel {
 
 /// The plan of an `FT.SEARCH` or `FT.AGGREGATE`.
 pub(crate) fn plan(args: &[Bytes], schema: &Schema) -> Result<Plan> {
+    if args.len() > ARGUMENTS_MAX {
+        return Err(format!(
+            "ERR a search has at most {ARGUMENTS_MAX} arguments, not {}",
+            args.len()
+        ));
+    }
     match name_of(args)? {
         Search::Search => Plan::search(&args[2..], schema),
         Search::Aggregate => Plan::aggregate(&args[2..], schema),
@@ -83,6 +92,9 @@ impl SearchModel {
         txn.spend((command.len() / BYTES_PER_STEP) as u64);
         let malformed = "ERR a range was sent a search that it can't read";
         let request = Request::decode(command.clone()).map_err(|_| malformed)?;
+        // A plan compares the names in its arguments with each other, and stems the words of its query.
+        let query_bytes = request.args.get(2).map_or(0, Bytes::len);
+        txn.spend((request.args.len().pow(2) / 128 + query_bytes / 2) as u64);
         let db = u8::try_from(request.db)
             .ok()
             .filter(|db| *db < keys::DATABASES)
@@ -330,6 +342,12 @@ impl<'a> Searching<'a> {
             Column::Stored(location) => self
                 .source(document, source)?
                 .value(location, self.plan.all_matches),
+            Column::Folded(number) => {
+                match self.value(&Column::Field(*number), document, source)? {
+                    Value::Text(text) => Some(Value::Text(lower(&text).into())),
+                    other => Some(other),
+                }
+            }
             Column::Field(number) => {
                 let field = &self.matcher.schema.fields[*number];
                 let stored = || self.source(document, source)?.value(&field.location, false);
@@ -342,18 +360,7 @@ impl<'a> Searching<'a> {
         }
     }
 
-    /// A value to sort by. As in Redis, a `SORTABLE` text is in lower case, unless it is `UNF`.
     fn rank(&self, column: &Column, document: &Document, source: &Lazy<'a>) -> Value {
-        let is_folded = |field: &crate::schema::Field| {
-            field.has("SORTABLE") && !field.has("UNF") && !field.has("CASESENSITIVE")
-        };
-        match (column, self.value(column, document, source)) {
-            (Column::Field(number), Some(Value::Text(text)))
-                if is_folded(&self.matcher.schema.fields[*number]) =>
-            {
-                Value::Text(lower(&text).into())
-            }
-            (_, value) => value.unwrap_or_default(),
-        }
+        self.value(column, document, source).unwrap_or_default()
     }
 }

@@ -9,8 +9,15 @@ use rangekv_model_redis::types::json::Path;
 
 const FIELDS_MAX: usize = 1_024;
 
-/// Options by which Redis saves memory. They change nothing here.
-const HINTS: [&str; 5] = ["MAXTEXTFIELDS", "NOFIELDS", "NOFREQS", "NOHL", "NOOFFSETS"];
+/// Options by which Redis saves memory or time. They change nothing here.
+const HINTS: [&str; 6] = [
+    "ASYNC",
+    "MAXTEXTFIELDS",
+    "NOFIELDS",
+    "NOFREQS",
+    "NOHL",
+    "NOOFFSETS",
+];
 
 #[derive(Debug)]
 pub(crate) struct Schema {
@@ -152,7 +159,9 @@ impl Field {
                         }
                     }
                 }
-                Kind::Text { weight } if args.take("WEIGHT") => *weight = args.number("WEIGHT")?,
+                Kind::Text { weight } if args.take("WEIGHT") => {
+                    *weight = crate::args::weight(args.value("WEIGHT")?, "WEIGHT")?
+                }
                 Kind::Text { .. } if args.take("PHONETIC") => return Err(unsupported("PHONETIC")),
                 _ => match known.iter().find(|flag| args.take(flag)) {
                     Some(flag) => flags.push(*flag),
@@ -200,7 +209,7 @@ impl Schema {
                         quoted(args.value("ON")?)
                     ))
                 }
-                "PREFIX" => schema.prefixes = args.list("PREFIX")?.to_vec(),
+                "PREFIX" => schema.prefixes.extend_from_slice(args.list("PREFIX")?),
                 "FILTER" => {
                     let text = args.value("FILTER")?;
                     schema.filter = Some((text.clone(), Expression::parse(text)?));

@@ -56,6 +56,8 @@ fn queries() {
         FT.SEARCH shop `@name:bike red` NOCONTENT DIALECT 2 → [1 p:2]
         FT.SEARCH shop `@name|about:(light)` NOCONTENT → [1 p:1]
         FT.SEARCH shop `the` NOCONTENT → [0]
+        FT.SEARCH shop `runners' apple\.pie $` NOCONTENT DIALECT 2 → [1 p:3]
+        FT.SEARCH shop `@price:[( -$p 80]` NOCONTENT PARAMS 2 p -4.5 → [1 p:1]
         FT.SEARCH shop `@tags:{e\-bike | RED}` NOCONTENT → [2 p:1 p:2]
         FT.SEARCH shop `@tags:{$t} -@tags:{"e-bike"}` NOCONTENT PARAMS 2 t sport DIALECT 2 → [1 p:1]
         FT.SEARCH shop `ismissing(@tags)` NOCONTENT → [1 p:3]
@@ -94,7 +96,7 @@ fn errors_quote_what_is_wrong() {
         FT.CREATE i SCHEMA v VECTOR FLAT 4 TYPE FLOAT32 DIM 0 → -ERR Bad arguments for vector similarity: DIM can't be '0'
         FT.AGGREGATE shop * APPLY `1 +` AS x → -Syntax error at offset 3: a value is missing, in the expression '1 +'
         FT.AGGREGATE shop * GROUPBY 0 REDUCE COUNT 0 FILTER @price>1 → -ERR Property 'price' not loaded nor in schema
-        FT.AGGREGATE shop @price:[80] APPLY @name*2 AS x → -ERR Could not convert 'Running shoes' to a number
+        FT.AGGREGATE shop @price:[80] APPLY @name*2 AS x → -ERR Could not convert 'running shoes' to a number
         FT._LIST → [shop]
     ",
     );
@@ -179,7 +181,7 @@ fn aggregations() {
         FT.AGGREGATE shop * APPLY split(lower(@tags)) AS t GROUPBY 1 @t REDUCE SUM 1 @price AS s FILTER `@s > 80 && exists(@t)` SORTBY 2 @s DESC → [2 [t sport s 980] [t e-bike s 900]]
         FT.AGGREGATE shop * GROUPBY 0 REDUCE FIRST_VALUE 4 @__key BY @price DESC AS top REDUCE TOLIST 1 @price AS all → [1 [top p:2 all [4.5 80 900]]]
         FT.AGGREGATE shop bike ADDSCORES SCORER DISMAX APPLY `2 ^ 3 - @__score * -2` AS x → [1 [__score 3 x 14]]
-        FT.AGGREGATE shop @price:[80] APPLY `format('%s %s', substr(@name, 0, 3), timefmt(day(@price * 1e5)))` AS x → [1 [name Running shoes price 80 x Run 1970-04-03T00:00:00Z]]
+        FT.AGGREGATE shop @price:[80] APPLY `format('%s %s', substr(@name, 0, 3), timefmt(day(@price * 1e5)))` AS x → [1 [name running shoes price 80 x run 1970-04-03T00:00:00Z]]
         FT.AGGREGATE shop * SORTBY 1 @price LIMIT 1 1 → [3 [price 80]]
         FT.AGGREGATE shop * SORTBY 1 @price WITHCURSOR COUNT 1 MAXIDLE 50 → [[3 [price 4.5]] 1]
         FT.CURSOR READ shop 1 COUNT 5 → [[3 [price 80] [price 900]] 0]

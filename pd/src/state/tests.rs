@@ -269,11 +269,11 @@ fn refusals() {
     assert!(range
         .run(set_config("nonsense", "1"))
         .error
-        .contains("known names: heartbeat"));
+        .contains("known names: election"));
     assert!(range
         .run(set_config("nonsense", "default"))
         .error
-        .contains("known names: heartbeat"));
+        .contains("known names: election"));
 
     let bump = |expected| Kind::BumpCatalog(BumpCatalog { expected });
     assert_eq!(range.run(bump(1)).state.unwrap().catalog_version, 2);

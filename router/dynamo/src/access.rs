@@ -19,8 +19,8 @@ type Result<T> = std::result::Result<T, DynamoError>;
 
 /// The groups of actions. Each has DescribeTable, because libraries call it before they use a table.
 const GROUPS: [(&str, &str); 4] = [
-    ("read", "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeStream DescribeTable DescribeTimeToLive \
-         GetItem GetRecords GetShardIterator ListBackups ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
+    ("read", "BatchGetItem ConditionCheckItem DescribeBackup DescribeContinuousBackups DescribeExport DescribeImport DescribeStream \
+         DescribeTable DescribeTimeToLive GetItem GetRecords GetShardIterator ListBackups ListExports ListImports ListStreams ListTables ListTagsOfResource PartiQLSelect Query Scan"),
     ("write", "BatchWriteItem ConditionCheckItem DeleteItem DescribeTable PartiQLDelete PartiQLInsert PartiQLUpdate \
          PutItem UpdateItem"),
     ("manage", "CreateTable DeleteTable DescribeContinuousBackups DescribeTable DescribeTimeToLive ListTables \

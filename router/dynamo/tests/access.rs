@@ -46,6 +46,10 @@ fn every_operation_needs_a_grant_for_its_own_table() {
                 ("BackupArn", json!(format!("{ARN}/backup/1")))
             }
             "RestoreTableToPointInTime" => ("SourceTableArn", json!(ARN)),
+            "ExportTableToPointInTime" | "ListExports" | "ListImports" => ("TableArn", json!(ARN)),
+            "DescribeExport" => ("ExportArn", json!(format!("{ARN}/export/1"))),
+            "DescribeImport" => ("ImportArn", json!(format!("{ARN}/import/1"))),
+            "ImportTable" => ("TableCreationParameters", json!({ "TableName": "tab" })),
             "GetRecords" => ("ShardIterator", json!("tab/1/0/0/0")),
             _ => ("TableName", json!(ARN)),
         };

@@ -7,7 +7,7 @@ use prost::Message;
 use rangekv_model::eval::{Context, Evaluator, Txn};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_pd::state::{encode, PlacementModel};
-use rangekv_proto::backup::{StoredPoints, TableBackup};
+use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::{PlacementReply, TableRecord};
 use rangekv_proto::*;
@@ -52,6 +52,7 @@ pub struct Cluster {
     /// The restore points of the continuous backup, if there is one.
     pub points: Mutex<Option<StoredPoints>>,
     pub backups: Mutex<BTreeMap<String, TableBackup>>,
+    pub transfers: Mutex<Vec<TableTransfer>>,
 }
 
 /// When clusters begin, in milliseconds since the Unix epoch.
@@ -360,6 +361,25 @@ impl Backend for Cluster {
             all.insert(new.id.clone(), new.clone());
         }
         Ok(all.get(&new.id) == Some(new))
+    }
+
+    fn has_bucket(&self, name: &str) -> bool {
+        name == "bucket"
+    }
+
+    async fn transfers(&self) -> Result<Vec<TableTransfer>, DynamoError> {
+        Ok(self.transfers.lock().clone())
+    }
+
+    async fn replace_transfer(
+        &self,
+        old: Option<&TableTransfer>,
+        new: Option<&TableTransfer>,
+    ) -> Result<bool, DynamoError> {
+        let mut all = self.transfers.lock();
+        all.retain(|it| Some(it) != old);
+        all.extend(new.cloned());
+        Ok(true)
     }
 
     async fn pause(&self) {}

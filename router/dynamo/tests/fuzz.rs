@@ -208,6 +208,21 @@ fn requests() -> Vec<(&'static str, Json)> {
             "RestoreTableToPointInTime",
             json!({ "SourceTableArn": arn, "TargetTableName": "new", "RestoreDateTime": 1_700_000_002.5 }),
         ),
+        ("ExportTableToPointInTime", export()),
+        ("ImportTable", import("new")),
+        (
+            "DescribeExport",
+            json!({ "ExportArn": format!("{arn}/export/01700000002000-00000000") }),
+        ),
+        (
+            "DescribeImport",
+            json!({ "ImportArn": "arn:aws:dynamodb:x:0:table/imported/import/01700000001000-00000000" }),
+        ),
+        ("ListExports", json!({ "TableArn": arn, "MaxResults": 1 })),
+        (
+            "ListImports",
+            json!({ "PageSize": 1, "NextToken": "01700000009000-00000000==" }),
+        ),
         ("DescribeContinuousBackups", json!({ "TableName": "tab" })),
         (
             "ExecuteStatement",
@@ -503,6 +518,19 @@ fn streamed(name: &str) -> Json {
     table
 }
 
+fn export() -> Json {
+    let arn = "arn:aws:dynamodb:eu-north-1:000000000000:table/tab";
+    json!({ "TableArn": arn, "S3Bucket": "bucket", "S3Prefix": "a/b", "ExportTime": 1_700_000_002, "ExportFormat": "DYNAMODB_JSON" })
+}
+
+fn import(name: &str) -> Json {
+    json!({
+        "ClientToken": name, "S3BucketSource": { "S3Bucket": "bucket", "S3KeyPrefix": "a/" }, "InputCompressionType": "GZIP",
+        "InputFormat": "CSV", "InputFormatOptions": { "Csv": { "Delimiter": ";", "HeaderList": ["pk"] } },
+        "TableCreationParameters": super::cluster::create(name, "pk", None),
+    })
+}
+
 /// A cluster with an item in its first table.
 fn with_item() -> Cluster {
     let c = Cluster::with_table();
@@ -517,7 +545,9 @@ fn with_item() -> Cluster {
         "CreateBackup",
         json!({ "TableName": "tab", "BackupName": "first" }),
     );
+    c.ok("ImportTable", import("imported"));
     c.ok("UpdateContinuousBackups", recovery("tab", true));
+    c.ok("ExportTableToPointInTime", export());
     c
 }
 

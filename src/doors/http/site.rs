@@ -23,6 +23,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{get, MethodRouter};
 use axum::{Extension, Router};
+use rangekv_model_redis::table::spec;
 use rangekv_net::tls::Role;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::Door;
@@ -123,9 +124,18 @@ impl Site {
             .chain([self.dynamo.metrics.figures()])
         {
             sum.add(&Answered {
+                requests: figures.latency_buckets.iter().sum(),
                 errors: figures.errors.iter().map(|it| it.1).sum(),
                 latencies: figures.latency_buckets,
             });
+        }
+        // An idle worker's `BRPOP` takes seconds.
+        let all = spec::all().iter().enumerate();
+        for (index, _) in all.filter(|(_, it)| it.flags.contains(spec::Flags::BLOCKING)) {
+            let waits = self.redis().map(|door| door.metrics.latencies(index));
+            for (count, waits) in sum.latencies.iter_mut().zip(waits.into_iter().flatten()) {
+                *count = count.saturating_sub(waits);
+            }
         }
         sum
     }

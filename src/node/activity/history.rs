@@ -41,13 +41,15 @@ pub fn band_of(key: &[u8]) -> Option<String> {
 /// What clients were answered.
 #[derive(Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answered {
+    pub requests: u64,
     pub errors: u64,
-    /// The answers in each bucket of [`LATENCY_BOUNDS_US`](rangekv_router_redis::metrics::LATENCY_BOUNDS_US).
+    /// The answers to commands that do not block, in each bucket of [`LATENCY_BOUNDS_US`](rangekv_router_redis::metrics::LATENCY_BOUNDS_US).
     pub latencies: Vec<u64>,
 }
 
 impl Answered {
     pub fn add(&mut self, other: &Answered) {
+        self.requests += other.requests;
         self.errors += other.errors;
         self.latencies
             .resize(self.latencies.len().max(other.latencies.len()), 0);
@@ -61,12 +63,13 @@ impl Answered {
     pub fn since(&self, earlier: &Answered) -> Answered {
         let before = earlier.latencies.iter().chain(std::iter::repeat(&0));
         Answered {
+            requests: self.requests - earlier.requests,
             errors: self.errors - earlier.errors,
             latencies: self
                 .latencies
                 .iter()
                 .zip(before)
-                .map(|(now, before)| now - before)
+                .map(|(now, before)| now.saturating_sub(*before))
                 .collect(),
         }
     }

@@ -5,7 +5,7 @@ use crate::node::running::Running;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::layout::value::Value;
+use rangekv_model_redis::layout::value::{Kind, Value};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,6 +56,8 @@ struct Unit {
     bytes: u64,
     /// It is no garbage, and has not expired.
     exists: bool,
+    /// Further records are garbage of an earlier value.
+    is_one_record: bool,
 }
 
 impl Largest {
@@ -86,10 +88,13 @@ fn read(node: &Running, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Byt
             unit.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
                 it == key && !Value::parse(record).is_expired(now_ms)
             });
-            unit.bytes = 0;
+            let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
+            unit.is_one_record = own.is_some_and(|it| it.kind == Kind::String || it.is_packed());
+            unit.bytes = if unit.is_one_record { bytes } else { 0 };
             prefix.unwrap_or(key).clone_into(&mut unit.key);
         }
-        (unit.bytes, read_bytes) = (unit.bytes + bytes, read_bytes + bytes + RECORD_BYTES);
+        unit.bytes += if unit.is_one_record { 0 } else { bytes };
+        read_bytes += bytes + RECORD_BYTES;
         ControlFlow::Continue(())
     });
     next

@@ -1,6 +1,6 @@
 //! What this store has lately done: the [columns](history) of its load, and the keys that were used most in the last minute.
 //!
-//! It all comes from the [notes](rangekv_store::activity) of the leaders, and lies in memory. [`largest`] finds the largest keys.
+//! It all comes from the [notes](rangekv_store::measure::activity) of the leaders, and lies in memory. [`largest`] finds the largest keys.
 
 pub mod history;
 pub mod largest;
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use history::{add_heat, band_of, Answered, Column, Happening, Heat, History, COLUMN_MS};
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
-use rangekv_store::activity::{Change, Note};
-use rangekv_store::load::SAMPLED;
+use rangekv_store::measure::activity::{Change, Note};
+use rangekv_store::measure::load::SAMPLED;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 /// Keys are remembered for so many columns, beside the present one.
@@ -54,7 +54,16 @@ impl Recent {
             .front_mut()
             .filter(|it| it.len() < KEYS_MAX || it.contains_key(&unit))
         {
-            add_heat(keys.entry(unit).or_default(), heat);
+            // One of many keys in a request stands for its neighbours, too. Only a second sample shows that it is used so often itself.
+            let neighbours = if keys.contains_key(&unit) {
+                1
+            } else {
+                ((heat[0] + heat[1]) / SAMPLED).max(1)
+            };
+            add_heat(
+                keys.entry(unit).or_default(),
+                heat.map(|it| it / neighbours),
+            );
         }
     }
 }

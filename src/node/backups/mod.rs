@@ -1,7 +1,7 @@
 //! What every node does for backups: it [holds] still for a cut, heeds what restores have closed, and knows the newest restore
 //! point. `src/backup/` has the work itself.
 //!
-//! Range 1 keeps these records (`pd/src/backups.rs`):
+//! Range 1 keeps these records (`pd/src/state/backups.rs`):
 //!
 //! ```text
 //! status/continuous   ContinuousBackup: who runs the continuous backup, and how far it is

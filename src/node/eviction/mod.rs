@@ -34,6 +34,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A store that refuses writes asks so often whether others have made room, ms.
 const FULL_REPORT_EVERY_MS: u64 = 200;
 
+/// For so long after other stores have evicted keys, a store that can evict none lets the data grow a fifth beyond the limit, ms.
+const RELIEF_MS: u64 = 3_000;
+
 /// Each write looks at the balance when less than this is left below the limit, bytes.
 const NEAR_BYTES: u64 = 32 << 20;
 
@@ -66,6 +69,8 @@ struct State {
     freed_bytes: u64,
     evicted_keys: u64,
     evicted_elsewhere: u64,
+    /// Until then, other stores are taken to be making room, monotonic ms.
+    relieved_until_ms: u64,
     /// The policy allows none of the keys here to be evicted.
     is_stuck: bool,
 }
@@ -199,7 +204,10 @@ impl Eviction {
     /// Takes in the reply to the heartbeat with `report`.
     pub fn hear(&self, report: Report, reply: &HeartbeatReply) {
         let mut state = self.state.lock();
-        state.evicted_elsewhere = reply.evicted_keys.saturating_sub(report.evicted_keys);
+        let elsewhere = reply.evicted_keys.saturating_sub(report.evicted_keys);
+        if elsewhere > std::mem::replace(&mut state.evicted_elsewhere, elsewhere) {
+            state.relieved_until_ms = clock::now_ms() + RELIEF_MS;
+        }
         if let Some(total) = reply.redis_bytes.filter(|_| state.limit > 0) {
             state.heard = Some((total, report));
             self.changed.notify_one();
@@ -209,6 +217,14 @@ impl Eviction {
     /// The bytes of Redis's records in the whole cluster; `None` = they are not counted.
     pub fn used_bytes(&self) -> Option<u64> {
         self.state.lock().balance().map(|it| it.estimate())
+    }
+
+    /// Whether more than half of `maxmemory` is used.
+    pub fn is_half_full(&self) -> bool {
+        self.state
+            .lock()
+            .balance()
+            .is_some_and(|it| it.estimate() > it.limit / 2)
     }
 
     /// The keys that the running processes of the cluster have evicted.
@@ -229,7 +245,11 @@ struct Host(Arc<Running>);
 impl cache::Host for Host {
     fn is_full(&self) -> bool {
         let state = self.0.heartbeats.eviction.state.lock();
-        state.may_refuse() && state.balance().is_some_and(|it| it.estimate() > it.limit)
+        let is_relieved = state.policy.is_some() && clock::now_ms() < state.relieved_until_ms;
+        let most = state
+            .limit
+            .saturating_add(if is_relieved { state.limit / 5 } else { 0 });
+        state.may_refuse() && state.balance().is_some_and(|it| it.estimate() > most)
     }
 
     fn sampled_uses(&self, key: &[u8]) -> u64 {

@@ -17,7 +17,7 @@ use rangekv_proto::internal::HeartbeatReply;
 use rangekv_proto::{Mark, RangeDescriptor, Request};
 use rangekv_router::cache::SharedCache;
 use rangekv_store::engine::StateEngine;
-use rangekv_store::size::split_key;
+use rangekv_store::measure::size::split_key;
 use std::sync::Arc;
 use std::time::Duration;
 

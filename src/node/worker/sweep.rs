@@ -13,6 +13,7 @@ use crate::clock;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model::eval::UNITS;
+use rangekv_model_redis::cache;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
@@ -75,11 +76,19 @@ pub async fn run(node: Arc<Running>) {
         tokio::time::sleep(LOOK_EVERY).await;
         // A pass leaves closed databases out (closed-while-loading).
         let now_closed = node.backups.closed.redis();
-        if std::mem::replace(&mut closed, now_closed) != now_closed {
+        let has_opened = std::mem::replace(&mut closed, now_closed) != now_closed;
+        // Uploads are given up sooner while writes are refused.
+        if has_opened || cache::is_full() {
             swept.clear();
         }
         let led = node.led_data();
-        let every_ms = pass_every_ms(node.shared.subscriptions());
+        // Garbage counts towards `maxmemory`.
+        let is_urgent = node.heartbeats.eviction.is_half_full();
+        let every_ms = if is_urgent {
+            0
+        } else {
+            pass_every_ms(node.shared.subscriptions())
+        };
         swept.retain(|id, _| led.iter().any(|(range, _)| range.id == *id));
         for (range, term) in led {
             let Some(cell) = node.shared.cell(range.id) else {

@@ -235,7 +235,7 @@ impl LookupCounters {
 #[derive(Debug)]
 pub struct Metrics {
     /// Which keys are used, and waited for.
-    pub activity: crate::activity::Activity,
+    pub activity: crate::measure::activity::Activity,
     /// How long writes take, by stage.
     pub write: WriteStages,
     /// Durations of syncs of the raft log.

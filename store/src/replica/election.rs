@@ -17,9 +17,9 @@
 //! own clock or by the store's silence ([`super::quiesce`]). If the connection to the leader's store has ended, it is only the promise.
 
 use super::Replica;
-use crate::activity::Change;
 use crate::config::Config;
 use crate::event::Now;
+use crate::measure::activity::Change;
 use raft::StateRole;
 use rangekv_proto::{ReplicaId, ReplicaRole};
 

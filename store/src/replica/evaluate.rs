@@ -21,7 +21,7 @@ use super::touching::{self, Touching};
 use super::{outcomes, Completions, Ctx, Held, Lead, Pending, Replica, Sent, Waiter};
 use crate::bugs::{self, Bug};
 use crate::engine::StateEngine;
-use crate::load::FirstKey;
+use crate::measure::load::FirstKey;
 use crate::metrics::{ReadPath, Refusal};
 use crate::notices::NOTES;
 use crate::payload::{self, Limits};

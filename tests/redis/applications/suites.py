@@ -39,6 +39,8 @@ TALKING = " ".join(
     }.items()
     for name in names.split()
 )
+# Its tests of JSON and search.
+MODULES = "tests/test_json.py tests/test_search.py tests/test_asyncio/test_json.py tests/test_asyncio/test_search.py"
 # In the place of clients of servers that don't run.
 NOBODY = "__import__('unittest.mock').mock.Mock()"
 
@@ -91,6 +93,12 @@ SUITES = {
         "pytest test -m real --ignore test/test_stack",
         {"6390": "6379"},
     ),
+    "fakeredis-json": Suite(
+        "fakeredis==2.41.0",
+        f"{PYTEST} pytest-mock valkey redis<9 sortedcontainers jsonpath-ng numpy",
+        "pytest test/test_stack/test_json*.py -m real",
+        {"6390": "6379"},
+    ),
     "Flask-Caching": Suite(
         "Flask-Caching==2.5.1",
         "pytest pytest-timeout pytest-xprocess redis asgiref",
@@ -124,10 +132,32 @@ SUITES = {
         {"7379": "6379", "7001": "6379", "7006": "6379"},
     ),
     "pottery": Suite("pottery==3.0.1", f"{PYTEST} redis hiredis uvloop", "pytest tests -o asyncio_mode=auto"),
+    "redis-om": Suite(
+        "redis-om==1.2.0",
+        f"{PYTEST} email-validator",
+        "pytest tests_sync",
+        # The archive lacks the asynchronous tests, from which these import a helper.
+        {"6380": "6379", "from tests._compat": "from tests_sync._compat"},
+        REDIS_OM_URL="redis://localhost:6379?decode_responses=True",
+    ),
     "redis-py": Suite(
         "redis==8.2.1",
         f"{PYTEST} numpy pybreaker xxhash cachetools",
         f"pytest {TALKING} -m 'not redismod and not onlycluster and not ssl'",
+    ),
+    **{
+        f"redis-py-modules-resp{protocol}": Suite(
+            "redis==8.2.1",
+            f"{PYTEST} numpy pybreaker ujson",
+            f"pytest {MODULES} -m 'not onlycluster' --protocol {protocol} --redis-mod-url redis://localhost:6379",
+        )
+        for protocol in (2, 3)
+    },
+    "redisvl": Suite(
+        "redisvl==0.30.0",
+        f"{PYTEST} sql-redis fastmcp<4 pydantic-settings",
+        # The others test providers of models.
+        "pytest tests/integration -o log_cli=false -k 'not vectorizers and not reranker and not ollama and not langcache'",
     ),
     "rq": Suite("rq==3.1.0", f"{PYTEST} psutil", "pytest tests"),
     "saq": Suite(

@@ -47,8 +47,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) enum Caller {
     Client(usize),
     Admin,
-    /// A task of [`crate::tables`].
-    Tables,
+    /// A task of [`crate::tasks`].
+    Tasks,
     Door(DoorCall),
     /// A request of a store to itself: an order, or a read of the placement state. With the store's
     /// incarnation.
@@ -61,7 +61,7 @@ impl Caller {
         match self {
             Caller::Door(call) => call.connection == NO_CONNECTION,
             Caller::Order(..) => true,
-            Caller::Client(_) | Caller::Admin | Caller::Tables => false,
+            Caller::Client(_) | Caller::Admin | Caller::Tasks => false,
         }
     }
 }
@@ -233,7 +233,7 @@ pub struct Counts {
     pub queued: u64,
     /// Entries of streams that were given to consumers.
     pub delivered: u64,
-    /// Entries of secondary indexes that were checked.
+    /// Entries of secondary indexes, and hits of searches, that were checked.
     pub entries: u64,
     /// Items that backfills have looked at.
     pub backfilled: u64,
@@ -281,7 +281,7 @@ pub struct Cluster {
     /// Names of all keys that may exist.
     pub(crate) scan_names: BTreeSet<Bytes>,
     pub(crate) workload: Workload,
-    pub(crate) tables: Option<crate::tables::Tables>,
+    pub(crate) tasks: Option<crate::tasks::Tasks>,
     pub(crate) backups: Option<Backups>,
     pub(crate) admin: Admin,
     /// Ids that range 1 has handed out.
@@ -435,7 +435,7 @@ impl Cluster {
             checks: Checks::default(),
             clients,
             workload,
-            tables: None,
+            tasks: None,
             backups: None,
             admin: Admin::new(stream(seed, "admin"), FIRST_ALLOCATED_ID),
             ids_given: BTreeSet::new(),

@@ -40,7 +40,7 @@ impl Cluster {
         self.set_all_again();
         self.clients_stopped = true;
         let stopped_at = self.schedule.now();
-        self.end_tables()?;
+        self.end_tasks()?;
         let deadline = healed_at + WELL_WITHIN + (self.schedule.now() - stopped_at);
         self.run_until_well(deadline)?;
         self.end_backups()?;

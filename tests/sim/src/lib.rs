@@ -10,7 +10,7 @@
 //!   product's real timing.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
-//!   the clients with the stores. `tables` is a DynamoDB table with indexes, and `backups` a continuous backup.
+//!   the clients with the stores. `tasks` has a DynamoDB table with indexes and Redis's search, and `backups` a continuous backup.
 //! - [`placement`] is the placement driver. [`versions`] simulates rolling upgrades. [`admin`] changes ranges, too.
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
@@ -42,7 +42,7 @@ pub mod requests;
 pub mod run;
 pub mod snapshots;
 pub mod stores;
-mod tables;
+mod tasks;
 pub mod timing;
 pub mod versions;
 pub mod workloads;

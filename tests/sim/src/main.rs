@@ -59,6 +59,9 @@ struct Args {
     /// Let clients use a DynamoDB table and its stream while indexes are added, filled and removed.
     #[arg(long, conflicts_with_all = ["items", "cross_range", "queues"])]
     tables: bool,
+    /// Let clients write hashes, and check what searches find.
+    #[arg(long, conflicts_with_all = ["items", "cross_range", "queues", "tables", "backup"])]
+    search: bool,
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
@@ -93,6 +96,7 @@ impl Args {
             cross_range: self.cross_range,
             queues: self.queues,
             tables: self.tables,
+            search: self.search,
             backup: self.backup,
             real_timing: self.real_timing,
             without: self.without.clone(),

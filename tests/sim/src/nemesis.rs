@@ -193,8 +193,8 @@ impl Cluster {
                 let upto = self.rng.random_range(0..=unflushed);
                 self.nodes[node].engine.complete_flush(upto);
             }
-            Trouble::Split if self.tables.is_some() => {
-                let (led, cuts) = (self.led(), self.table_cuts());
+            Trouble::Split if self.tasks.is_some() => {
+                let (led, cuts) = (self.led(), self.task_cuts());
                 // Most tries choose a slot of Redis that lies in another range.
                 let command = (0..8).find_map(|_| self.admin.split(&led, &cuts));
                 self.ask(command, Trouble::Split);

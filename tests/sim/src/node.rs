@@ -16,6 +16,7 @@ use rand::rngs::SmallRng;
 use rand::Rng;
 use rangekv_model::eval::View;
 use rangekv_model_redis::RedisModel;
+use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_pd::pace::Pacer;
 use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, ReplySink, Response, StoreId};
@@ -24,7 +25,9 @@ use rangekv_store::config::Config;
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::mem::MemEngine;
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
+use rangekv_store::engine::StateEngine;
 use rangekv_store::event::{Event, Now, Offloaded, Outbox};
+use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::{Crash, SimDisk, Torn};
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
 use rangekv_store::log::SyncJob;
@@ -91,6 +94,8 @@ pub struct Process {
     /// The same, behind the record cache.
     cached: Arc<Cached<Buffered<MemEngine>>>,
     reader: LocalReader,
+    /// Its shards of search indexes.
+    pub indexes: Arc<Indexes>,
     shared: Arc<StoreShared>,
     sink: Arc<Responses>,
     inbox: Vec<Event>,
@@ -263,12 +268,18 @@ impl Node {
         };
         // The nemesis stands for the thread that moves the write buffer's records to the engine.
         let state = Arc::new(Buffered::new(self.engine.clone(), bounds, seed, || {}));
+        let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
+        let indexes = self.indexes(shared.clone(), engine.clone());
+        let search = SearchModel {
+            indexes: indexes.clone(),
+            closed: Box::new(|| 0),
+        };
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, Arc::new(PlacementModel) as _),
             (EvaluatorId::REDIS, Arc::new(RedisModel) as _),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
+            (EvaluatorId::SEARCH, Arc::new(search) as _),
         ]);
-        let engine = Arc::new(Cached::new(state.clone(), CACHE_BYTES, seed));
         let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
         let least = self.tuning.election_ticks;
         let draw = Box::new(move |_: RangeId| draws.random_range(least..2 * least));
@@ -295,6 +306,7 @@ impl Node {
             state,
             cached: engine,
             reader,
+            indexes,
             shared,
             sink: Arc::default(),
             inbox: Vec::new(),
@@ -312,6 +324,25 @@ impl Node {
             serving: Serving::default(),
         });
         Ok(())
+    }
+
+    /// In some seeds, shards soon run out of memory.
+    fn indexes(&self, shared: Arc<StoreShared>, engine: Arc<dyn StateEngine>) -> Arc<Indexes> {
+        let journals = StoreJournals {
+            store: self.store,
+            shared,
+            engine,
+        };
+        let memory_bytes = if self.seed.is_multiple_of(7) {
+            4 << 10
+        } else {
+            1 << 30
+        };
+        Arc::new(Indexes::new(
+            Box::new(journals),
+            memory_bytes,
+            Box::new(|| ()),
+        ))
     }
 
     /// Checks that the log still has everything that was durable.

@@ -38,9 +38,9 @@ use rangekv_proto::{
 use rangekv_router::cache::SentTo;
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::event::Event as StoreEvent;
-use rangekv_store::meter::Meter;
+use rangekv_store::measure::meter::Meter;
+use rangekv_store::measure::size::split_key;
 use rangekv_store::shared::StoreShared;
-use rangekv_store::size::split_key;
 use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
 

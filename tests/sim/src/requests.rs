@@ -214,8 +214,8 @@ impl Cluster {
                     None => Ok(()),
                 }
             }
-            Caller::Tables => {
-                self.tables_hear(token, response);
+            Caller::Tasks => {
+                self.tasks_hear(token, response);
                 Ok(())
             }
             Caller::Admin => {

@@ -23,6 +23,8 @@ pub struct Run {
     pub queues: bool,
     /// Clients use a DynamoDB table with indexes.
     pub tables: bool,
+    /// Clients write hashes, and search them.
+    pub search: bool,
     /// A continuous backup runs beside the clients.
     pub backup: bool,
     /// The stores have the product's [real timing](crate::timing).
@@ -44,6 +46,7 @@ impl Run {
             cross_range: false,
             queues: false,
             tables: false,
+            search: false,
             backup: false,
             real_timing: false,
             without: Vec::new(),
@@ -84,6 +87,14 @@ impl Run {
         }
     }
 
+    /// The run of `seed` with a search index.
+    pub fn of_search(seed: u64) -> Run {
+        Run {
+            search: true,
+            ..Run::of(seed)
+        }
+    }
+
     /// The run of `seed` with a backup, and with clients of one of four kinds.
     pub fn of_backups(seed: u64) -> Run {
         let run = match seed % 8 {
@@ -109,7 +120,7 @@ impl Run {
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
-        if self.cross_range || self.queues || self.tables || self.backup {
+        if self.cross_range || self.queues || self.tables || self.search || self.backup {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
@@ -121,7 +132,7 @@ impl Run {
         };
         let mut faults = Faults::draw_with(self.seed, with, &without);
         faults.real_timing = self.real_timing.then(|| RealTiming::draw(self.seed));
-        if self.tables && !without.contains(&Class::Split) {
+        if (self.tables || self.search) && !without.contains(&Class::Split) {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
@@ -143,6 +154,9 @@ impl Run {
         }
         if self.tables {
             command += " --tables";
+        }
+        if self.search {
+            command += " --search";
         }
         if self.backup {
             command += " --backup";
@@ -221,13 +235,15 @@ pub fn run(run: &Run) -> Report {
                 cross_range: true, ..
             } => Workload::cross_range(run.seed),
             Run { queues: true, .. } => Workload::queues(run.seed),
-            Run { tables: true, .. } => Workload::beside_tables(run.seed),
+            Run { tables: true, .. } | Run { search: true, .. } => {
+                Workload::beside_tables(run.seed)
+            }
             _ => Workload::draw(run.seed),
         };
         let new = Cluster::with_workload(run.seed, run.faults(), workload, run.trace)?;
         let cluster = cluster.insert(new);
-        if run.tables {
-            cluster.begin_tables();
+        if run.tables || run.search {
+            cluster.begin_tasks(run.search);
         }
         if run.backup {
             cluster.begin_backups();

@@ -241,6 +241,20 @@ fn a_hundred_seeds_of_tables() {
     ]);
 }
 
+/// A search sees each write that was acknowledged before it.
+#[test]
+fn forty_seeds_of_search() {
+    let sum = sums(40, Run::of_search);
+    at_least(&[
+        ("hits", sum(|r| r.counts.entries), 5_000),
+        ("transactions", sum(|r| r.counts.cross_range), 1_000),
+        ("splits", sum(|r| r.counts.splits), 30),
+        ("absorbed ranges", sum(|r| r.counts.absorbed), 5),
+        ("snapshots", sum(|r| r.counts.snapshots), 5),
+        ("crashes", sum(|r| r.counts.crashes), 30),
+    ]);
+}
+
 /// Each restore point is a state that the cluster had between the first hold of its cut and the first release.
 #[test]
 fn eighty_seeds_of_backups() {
@@ -355,6 +369,7 @@ fn a_seed_does_the_same_each_time() {
         6 => run(&Run::of_tables(seed)),
         5 => run(&Run::of_backups(seed)),
         4 => run(&Run::of_real_timing(seed)),
+        3 => run(&Run::of_search(seed)),
         _ => run(&Run::of(seed)),
     };
     let (first, second) = (run_all(1..13, once), run_all(1..13, once));

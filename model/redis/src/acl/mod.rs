@@ -91,6 +91,19 @@ impl Rights {
         Err(Denial { lack, object })
     }
 
+    /// Only the selectors that allow a command, which finds its keys as it runs.
+    pub fn narrowed(&self, spec: &'static Spec, args: &[Bytes]) -> Rights {
+        let needs = Needs::of(spec, args);
+        let mut kept = self
+            .selectors()
+            .filter(|it| it.check(&needs).is_ok())
+            .cloned();
+        Rights {
+            root: kept.next().unwrap_or_default(),
+            others: kept.collect(),
+        }
+    }
+
     /// The error for a `SORT` with patterns, unless the user may read all keys. `None` for other commands.
     pub fn sort_refusal(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
         let needs = spec.is_sort().then(|| Needs::of(spec, args))?;

@@ -39,6 +39,9 @@ use rangekv_model::eval::View;
 /// How long an upload without new chunks is kept, ms.
 pub const KEEP_MS: u64 = 10 * 60 * 1000;
 
+/// The same while `maxmemory` refuses writes. The upload may be the cause.
+const KEEP_IF_FULL_MS: u64 = 30_000;
+
 /// The longest key, in bytes, whose value can be uploaded: every piece repeats the key.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 
@@ -77,6 +80,14 @@ pub fn part(key: &Bytes, upload: Option<u64>, offset: u64, bytes: Bytes) -> [Byt
     });
     let offset = Bytes::from(offset.to_string());
     [Internal::Upload.arg(), key.clone(), version, offset, bytes]
+}
+
+/// Whether a command goes on with an upload that has begun.
+pub(crate) fn continues(args: &[Bytes]) -> bool {
+    match Internal::parse(&args[0]) {
+        Some(Internal::Upload) => args.get(2).is_some_and(|version| !version.is_empty()),
+        other => matches!(other, Some(Internal::With)),
+    }
 }
 
 /// The index of the key whose value is at `position` among a command's arguments. `None` if that value can't be
@@ -136,7 +147,12 @@ fn uploaded(call: &Call<'_, '_>, key: &[u8], version: u64) -> Result<u64, Comman
 /// If `record` is the mark of an upload: until when the upload is kept, ms since the Unix epoch.
 pub(crate) fn kept_until_ms(key: &[u8], record: &[u8]) -> Option<u64> {
     let (_, touched_ms) = two_numbers(record).filter(|_| keys::is_upload(key))?;
-    Some(touched_ms.saturating_add(KEEP_MS))
+    let keep_ms = if crate::cache::is_full() {
+        KEEP_IF_FULL_MS
+    } else {
+        KEEP_MS
+    };
+    Some(touched_ms.saturating_add(keep_ms))
 }
 
 /// `\0UPLOAD key version offset bytes`.

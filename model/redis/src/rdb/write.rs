@@ -5,6 +5,7 @@ use crate::float;
 use crate::number::parse_int;
 use crate::types::data_type::DUMP_BYTES_MAX;
 use crate::types::stream::dump as stream;
+use rangekv_model::memory::make;
 use std::io;
 
 /// A file's bytes are passed on when there are so many.
@@ -90,6 +91,14 @@ impl Writer {
             file.kind = kind;
             self.text(&file.key);
             self.file = Some(file);
+        }
+        self
+    }
+
+    /// Says that so many bytes follow which are not read from records. A payload [asks](make) for their memory.
+    pub fn expect(&mut self, bytes: u64) -> &mut Self {
+        if self.file.is_none() {
+            make(bytes.min(DUMP_BYTES_MAX as u64) as usize);
         }
         self
     }

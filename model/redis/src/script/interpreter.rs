@@ -747,9 +747,9 @@ fn natives(lua: &Lua, now: &Rc<Now>, json: &Rc<Cell<json::Settings>>) -> mlua::R
         // A line end would let a script write what looks like a line of the node.
         let text = text.replace(char::is_control, " ");
         match level as i64 {
-            3 => tracing::warn!("script: {text}"),
-            2 => tracing::info!("script: {text}"),
-            _ => tracing::debug!("script: {text}"),
+            3 => tracing::warn!(name: "script", "script: {text}"),
+            2 => tracing::info!(name: "script", "script: {text}"),
+            _ => tracing::debug!(name: "script", "script: {text}"),
         }
         Ok(())
     };

@@ -640,7 +640,7 @@ pub(crate) static TABLE: &[Spec] = &[
         (Server, "2.6.0", "Answers the server's time."))
         .in_scripts(InScript::Time),
     in_range("touch", -2, READ_FAST,
-        several(MANY, All(LOOKS), Plan::AddIntegers), keyspace::exists,
+        several(MANY, All(LOOKS), Plan::AddIntegers), keyspace::touch,
         (Generic, "3.2.1", "Counts which of the given keys exist.")),
     in_range("ttl", 2, READ_FAST, one(READS), |c| expire::ttl(c, Seconds, Now),
         (Generic, "1.0.0", "Answers in how many seconds a key expires.")),

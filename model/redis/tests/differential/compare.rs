@@ -7,7 +7,7 @@ use bytes::Bytes;
 const CLOCK_SKEW_MS_MAX: i64 = 10_000;
 
 /// Fields of `XINFO STREAM` that are new in Redis 8. The model has them only for a stream that uses `XNACK`, or idempotent ids.
-const NEW_FIELDS: &[&str] = &[
+pub const NEW_FIELDS: &[&str] = &[
     "nacked-count",
     "idmp-duration",
     "idmp-maxsize",

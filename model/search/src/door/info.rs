@@ -1,4 +1,4 @@
-//! The reply to `FT.INFO`. It leaves out Redis's figures about structures that RangeKV does not have.
+//! The reply to `FT.INFO`. It has Redis's order, because node-redis 4 reads it by position.
 
 use crate::schema::{Field, Kind, Schema};
 use crate::text::default_stop_words;
@@ -8,7 +8,13 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::Reply;
 
+/// Redis's figures about structures that RangeKV does not have. Each is a null.
+const FOREIGN: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
+    doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg \
+    offset_bits_per_record_avg";
+
 enum Info {
+    Null,
     Text(Vec<u8>),
     Whole(u64),
     Number(f64),
@@ -32,6 +38,7 @@ impl Info {
                 .for_each(|(name, it)| it.write(protocol, reply.simple(name)))
         };
         match self {
+            Info::Null => _ = reply.nil(),
             Info::Text(text) => _ = reply.bulk(text),
             Whole(number) => _ = reply.int(*number as i64),
             Number(number) => _ = reply.double(*number),
@@ -147,24 +154,31 @@ pub(super) fn reply(
             List(schema.fields.iter().map(attribute).collect()),
         ),
         ("num_docs", Whole(statistics.documents)),
-        (
-            "total_index_memory_sz_mb",
-            Number(statistics.memory_bytes as f64 / f64::from(1 << 20)),
-        ),
+    ];
+    all.extend(FOREIGN.split_whitespace().map(|name| (name, Info::Null)));
+    all.extend([
         ("hash_indexing_failures", Whole(statistics.failures)),
         // Each range has answered with all its documents.
         ("indexing", Whole(0)),
         ("percent_indexed", Number(1.0)),
-        ("docs_in_graphs", Whole(statistics.documents_in_graphs)),
-        ("ranges_without_memory", Whole(statistics.scanned_ranges)),
-        ("Index Errors", Map(errors)),
-    ];
+        ("gc_stats", Map(Vec::new())),
+        ("cursor_stats", Map(Vec::new())),
+    ]);
     all.extend((schema.stop_words != default_stop_words()).then(|| {
         (
             "stopwords_list",
             List(schema.stop_words.iter().map(text).collect()),
         )
     }));
+    all.extend([
+        (
+            "total_index_memory_sz_mb",
+            Number(statistics.memory_bytes as f64 / f64::from(1 << 20)),
+        ),
+        ("docs_in_graphs", Whole(statistics.documents_in_graphs)),
+        ("ranges_without_memory", Whole(statistics.scanned_ranges)),
+        ("Index Errors", Map(errors)),
+    ]);
     let mut reply = Reply::new(protocol);
     Map(all).write(protocol, &mut reply);
     reply.finish()

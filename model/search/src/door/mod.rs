@@ -230,7 +230,10 @@ impl<C: Cluster> Running<'_, C> {
 
     async fn query(&self) -> Result<Bytes> {
         let (entry, args) = (self.entry().await?, &self.command.args);
-        let plan = crate::range::plan(args, &Schema::parse(&entry.definition)?)?;
+        let schema = Schema::parse(&entry.definition)?;
+        let plan = self.compute(args.len() + args[2].len() / 20, || {
+            crate::range::plan(args, &schema)
+        })?;
         let (mut request, memory) = (
             self.request(Task::Search, &entry, args),
             self.cluster.reservation(),

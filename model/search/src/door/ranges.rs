@@ -6,7 +6,7 @@
 use super::{Cluster, Failure, Result};
 use crate::wire::{Request, Response, Task};
 use bytes::Bytes;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::{FuturesOrdered, StreamExt};
 use prost::Message;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::EvaluatorId;
@@ -33,7 +33,7 @@ pub(super) async fn ask(cluster: &impl Cluster, request: Request) -> Result<Resp
     }
 }
 
-/// Gives all responses to `take`, in the order of their arrival.
+/// Gives all responses to `take`, in the order of their keys. So the rows of an aggregation always come in the same order.
 pub(super) async fn ask_all(
     cluster: &impl Cluster,
     request: Request,
@@ -54,7 +54,7 @@ pub(super) async fn ask_all(
             .rev()
             .map(|pair| (pair[0].clone(), pair[1].clone())),
     );
-    let mut in_flight = FuturesUnordered::new();
+    let mut in_flight = FuturesOrdered::new();
     loop {
         let spans = std::iter::from_fn(|| due.pop()).take(IN_FLIGHT_MAX - in_flight.len());
         in_flight.extend(spans.map(|(start, end)| {
@@ -71,7 +71,15 @@ pub(super) async fn ask_all(
             return Ok(());
         };
         if !response.end.is_empty() && response.end < end {
-            due.push((response.end.clone(), end));
+            let start = response.end.clone();
+            in_flight.push_front(ask_up_to(
+                cluster,
+                Request {
+                    start,
+                    end,
+                    ..request.clone()
+                },
+            ));
         }
         take(response)?;
     }

@@ -44,6 +44,8 @@ pub(crate) struct Corpus<'a> {
     bounds: Bounds,
     /// They are all keys of the range.
     is_whole: bool,
+    /// They include its first key.
+    is_first: bool,
     rights: Option<Rights>,
     /// `None` = the range is scanned.
     version: Option<Version>,
@@ -77,6 +79,7 @@ impl<'a> Corpus<'a> {
             spend,
             now_ms: context.now_ms,
             is_whole: bounds == whole,
+            is_first: bounds.0 == whole.0,
             bounds,
             rights,
             version,
@@ -123,17 +126,20 @@ impl<'a> Corpus<'a> {
             && self.is_asked(&document.key)
     }
 
-    /// The number of documents and the sum of their lengths, if that is known without a visit. Keys that have just expired may count.
+    /// The number of documents and the sum of their lengths, if that is known without a visit. They may lack the latest changes.
     pub fn totals(&self) -> Option<(u64, f64)> {
         let version = self
             .version
             .as_ref()
-            .filter(|_| self.is_whole && self.rights.is_none() && self.ahead.is_empty())?;
+            .filter(|_| self.is_whole && self.rights.is_none())?;
         Some((version.contents.totals.0 as u64, version.contents.totals.1))
     }
 
-    /// Its figures about memory.
+    /// The range's figures about memory. A door with old routes asks a range several times, and gets them once.
     pub fn usage(&self) -> Statistics {
+        if !self.is_first {
+            return Statistics::default();
+        }
         let Some(Version { contents, .. }) = &self.version else {
             return Statistics {
                 scanned_ranges: 1,

@@ -81,9 +81,9 @@ impl<'a> Parser<'a> {
                 }));
             }
         }
-        let values = words
-            .into_iter()
-            .map(|word| self.resolved(word))
+        let bounds = words.chunk_by(|word, _| *word == b"(");
+        let values = bounds
+            .map(|parts| self.resolved(&parts.concat()))
             .collect::<Result<Vec<_>>>()?;
         let Some(field) = self.field(
             name,
@@ -146,7 +146,12 @@ impl<'a> Parser<'a> {
     fn resolved(&self, word: &[u8]) -> Result<Bytes> {
         Ok(
             match word.split_at(word.iter().take_while(|it| b"(+-".contains(it)).count()) {
-                (before, [b'$', name @ ..]) => [before, self.parameter(name)?].concat().into(),
+                (before, [b'$', name @ ..]) => {
+                    let (([before @ .., b'-'], [b'-', value @ ..])
+                    | ([before @ .., b'+'], value)
+                    | (before, value)) = (before, &self.parameter(name)?[..]);
+                    [before, value].concat().into()
+                }
                 _ => Bytes::copy_from_slice(word),
             },
         )

@@ -63,7 +63,13 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
         return Err(parser.error("a query has at most 4 MiB"));
     }
     if parser.peek().is_some() {
-        let root = parser.union()?.unwrap_or(Node::NOTHING);
+        let root = parser.union()?;
+        // Stop words alone find nothing, and filter no neighbours.
+        let root = root.unwrap_or(if parser.peek() == Some(b'=') {
+            Node::ALL
+        } else {
+            Node::NOTHING
+        });
         parser.query.root = near(root, options.slop, options.in_order);
     }
     if parser.take("=>") {
@@ -126,13 +132,23 @@ impl<'a> Parser<'a> {
         loop {
             match self.rest {
                 [b'=', b'>', ..] => return Some(b'='),
-                [byte, ..] if word_bytes(self.rest) > 0 || b"()[]{}|@*%\"'$~-:".contains(byte) => {
+                [b'$', name @ ..] if word_bytes(name) > 0 => return Some(b'$'),
+                [b'\'', rest @ ..] if self.may_quote() && rest.contains(&b'\'') => {
+                    return Some(b'\'')
+                }
+                [byte, ..] if word_bytes(self.rest) > 0 || b"()[]{}|@*%\"~-:".contains(byte) => {
                     return Some(*byte)
                 }
                 [_, rest @ ..] => self.rest = rest,
                 [] => return None,
             }
         }
+    }
+
+    /// Whether an apostrophe here may begin a phrase. Otherwise it is punctuation, as in `what's`.
+    fn may_quote(&self) -> bool {
+        let before = self.whole[..self.whole.len() - self.rest.len()].last();
+        self.options.dialect > 1 && !before.is_some_and(|byte| text::is_in_word(*byte))
     }
 
     /// Takes `token` if it comes next, behind blanks.
@@ -266,7 +282,7 @@ impl<'a> Parser<'a> {
         let (mut weight, mut slop, mut in_order) = (None, None, false);
         for (name, value) in attributes {
             match (&name[..], &node) {
-                ("WEIGHT", _) => weight = Some(number(value, "$weight")?),
+                ("WEIGHT", _) => weight = Some(crate::args::weight(value, "$weight")?),
                 ("SLOP", _) => slop = usize::try_from(number::<i64>(value, "$slop")?).ok(),
                 ("INORDER", _) if value.eq_ignore_ascii_case(b"true") => in_order = true,
                 ("INORDER" | "PHONETIC", _) if value.eq_ignore_ascii_case(b"false") => {}

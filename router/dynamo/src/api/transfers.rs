@@ -430,6 +430,9 @@ pub(crate) async fn export<B: Backend>(
     {
         return Err(unsupported("the ExportType INCREMENTAL_EXPORT"));
     }
+    if request.has("FilterSpecification") {
+        return Err(unsupported("a FilterSpecification"));
+    }
     if request.choice("S3SseAlgorithm", &["AES256", "KMS"])? == "KMS"
         || request.has("S3SseKmsKeyId")
     {

@@ -381,7 +381,7 @@ impl Cluster {
     /// Notes when the holds and the releases of a cut leave.
     fn note_cut(&mut self, tailer: Rc<str>, question: &question::Kind) {
         self.position += 1;
-        let (position, table) = (self.position, || self.tables.as_ref()?.usable_record());
+        let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
         let cuts = &mut self.backups.as_mut().expect("a run with a backup").cuts;
         match question {
             question::Kind::Hold(hold) => {

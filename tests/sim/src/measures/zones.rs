@@ -9,6 +9,7 @@ use crate::history::{Outcome, Record};
 use crate::timing::RealTiming;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
+use bytes::Bytes;
 use rangekv_proto::internal::placement_command::{Kind, SetConfig};
 use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
@@ -133,9 +134,11 @@ impl Cluster {
         };
         loop {
             self.run_until(self.schedule.now() + STEP)?;
-            let unserved = self.history.keys().find(|(_, all)| !all.iter().any(is_new));
-            let why = unserved
-                .map(|(key, _)| format!("key {} is not written", key.escape_ascii()))
+            let is_in_use = |name: &Bytes| self.workload.current().any(|key| key.name == name);
+            let mut in_use = self.history.keys().filter(|(name, _)| is_in_use(name));
+            let why = in_use
+                .find(|(_, all)| !all.iter().any(is_new))
+                .map(|(key, all)| format!("key {key:?} is not written; at last {:?}", all.last()))
                 .or_else(|| self.leaderless())
                 .or((self.counts.heartbeats == heartbeats).then(|| "range 1 is silent".into()));
             let took = self.schedule.now() - began;

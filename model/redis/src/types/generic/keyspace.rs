@@ -25,12 +25,21 @@ pub(crate) fn del(call: &mut Call<'_, '_>) -> Outcome {
     Ok(reply::int(deleted))
 }
 
-/// `EXISTS key …`, `TOUCH key …`: returns how many keys exist. A key named twice counts twice.
+/// `EXISTS key …`: returns how many keys exist. A key named twice counts twice.
 pub(crate) fn exists(call: &mut Call<'_, '_>) -> Outcome {
+    count(call, |call, key| call.inspect(key).is_some())
+}
+
+/// `TOUCH key …`: as `EXISTS`, and it counts as a use of the keys.
+pub(crate) fn touch(call: &mut Call<'_, '_>) -> Outcome {
+    count(call, |call, key| call.read(key).is_some())
+}
+
+fn count(call: &mut Call<'_, '_>, exists: fn(&mut Call<'_, '_>, &Bytes) -> bool) -> Outcome {
     let mut found = 0;
     for index in 1..call.args.len() {
         let key = call.key(index);
-        found += i64::from(call.read(&key).is_some());
+        found += i64::from(exists(call, &key));
     }
     Ok(reply::int(found))
 }

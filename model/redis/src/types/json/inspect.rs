@@ -10,9 +10,8 @@ use super::work::Work;
 use super::{integer, path_at, type_name, wrong_type, Json, Path, NO_KEY};
 use crate::call::{Call, Outcome};
 use crate::codec::Protocol;
-use crate::error::CommandError;
+use crate::error::{printable, CommandError};
 use crate::reply::{self, Reply};
-use crate::table::{spec, subcommands};
 use crate::types::data_type::Checked;
 use std::cmp::Ordering;
 
@@ -225,14 +224,27 @@ pub(super) fn write_resp(work: &Work<'_>, value: &Json, reply: &mut Reply) -> Ch
 
 /// `JSON.DEBUG MEMORY key [path]`, which answers the bytes of compact text, and `JSON.DEBUG HELP`.
 pub(crate) fn debug(call: &mut Call<'_, '_>) -> Outcome {
-    let spec = spec::lookup(&call.args[0]).ok_or(CommandError::Syntax)?;
-    subcommands::check(spec, call.args)?;
-    if call.args[1].eq_ignore_ascii_case(b"help") {
-        let lines = [
-            "MEMORY <key> [path] - answers the bytes of a value",
-            "HELP                - answers this text",
-        ];
-        return Ok(reply::lines(call.protocol, &lines));
+    match (&call.args[1].to_ascii_lowercase()[..], call.args.len()) {
+        (b"memory", 3..) => {}
+        (b"help", 2) => {
+            let lines = [
+                "MEMORY <key> [path] - answers the bytes of a value",
+                "HELP                - answers this text",
+            ];
+            return Ok(reply::lines(call.protocol, &lines));
+        }
+        (known @ (b"memory" | b"help"), _) => {
+            return Err(CommandError::Arity(format!(
+                "json.debug|{}",
+                printable(known)
+            )))
+        }
+        _ => {
+            return Err(CommandError::UnknownSubcommand {
+                command: "JSON.DEBUG",
+                subcommand: printable(&call.args[1]),
+            })
+        }
     }
     inspect(
         call,

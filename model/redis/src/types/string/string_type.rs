@@ -53,7 +53,7 @@ impl DataType for Strings {
             out.text(whole);
             return Ok(());
         }
-        out.number(text.len());
+        out.expect(text.len()).number(text.len());
         let mut written = 0;
         let mut write = |at: u64, piece: &[u8]| {
             while written < at && out.goes_on() {

@@ -24,6 +24,7 @@ use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::search;
 use rangekv_model_redis::table::action::{NodeCommand, Search};
+use rangekv_model_redis::table::spec;
 use rangekv_model_redis::wait::Wanted;
 use rangekv_proto::StoreId;
 use rangekv_router::stores::Stores;
@@ -213,9 +214,16 @@ impl Session {
         db: u8,
         protocol: Protocol,
     ) -> NodeRequest {
+        // A cursor goes on with the rights of its aggregation.
+        let command = if name == Search::Cursor {
+            b"ft.aggregate"
+        } else {
+            &args[0][..]
+        };
+        let spec = spec::lookup(command).expect("it has a row");
         let rights = Some(&self.login.user.rights)
             .filter(|it| !it.allow_everything())
-            .cloned();
+            .map(|it| it.narrowed(spec, args));
         NodeRequest::Search(search::Command {
             name,
             args: args.to_vec(),

@@ -4,7 +4,7 @@
 //! Work is counted in [steps](rangekv_model::eval::Txn::with_steps), which need no clock. A request on one key counts as
 //! one step, so nothing more is counted for it.
 
-use crate::load::{self, Samples};
+use crate::measure::load::{self, Samples};
 use crate::shared::RangeCell;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -61,7 +61,7 @@ impl TransactionCounters {
         }
     }
 
-    /// Counts a command of a transaction across ranges. Returns whether it is one for [`crate::activity`].
+    /// Counts a command of a transaction across ranges. Returns whether it is one for [`crate::measure::activity`].
     pub fn is_sampled(&self) -> bool {
         let count = self.commands.fetch_add(1, Relaxed) + 1;
         load::is_sampled(count)

@@ -1,4 +1,4 @@
-//! The backend of DynamoDB's door in the simulation.
+//! The backend of DynamoDB's door, and of search's, in the simulation.
 //!
 //! Commands and transactions go to the router of a simulated node. The catalog is the product's, over a map in memory.
 //! A door may stand still for seconds before any call, and a stale door never reads the catalog again.
@@ -121,7 +121,8 @@ impl Door {
         Ok(serde_json::from_str(&body).expect("the door answers JSON"))
     }
 
-    async fn call(&self, call: Call) -> Response {
+    /// Waits for the answer to a call.
+    pub async fn call(&self, call: Call) -> Response {
         let (sender, response) = channel();
         self.world().calls.push((call, sender));
         response.await.expect("each call is answered")

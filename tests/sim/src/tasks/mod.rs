@@ -1,11 +1,12 @@
-//! A DynamoDB table with indexes and a stream, used through the product's own door code: requests in JSON, and upkeep.
+//! Clients that use the product's asynchronous door code: those of a DynamoDB table with indexes and a stream, and those of search.
 //!
-//! That code is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered.
-//! `door.rs` is the backend that makes these calls. `clients.rs` and `consumer.rs` have the tasks and what they check.
+//! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `door.rs` is the backend that makes these
+//! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search.
 
 mod clients;
 mod consumer;
 mod door;
+mod search;
 
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::world::schedule::{Time, MS, SEC};
@@ -15,6 +16,8 @@ use door::{Call, Door};
 use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
+use futures::FutureExt;
+use rand::Rng;
 use rangekv_model::eval::{Evaluator, View};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_proto::internal::TableRecord;
@@ -26,8 +29,9 @@ use std::rc::Rc;
 /// A call without an answer counts as lost after this time.
 const ANSWER_TIME_MAX: Time = 3 * SEC;
 
-/// The tasks of a run with a table.
-pub(crate) struct Tables {
+/// The tasks of a run with a table, or with search.
+pub(crate) struct Tasks {
+    searches: bool,
     pool: LocalPool,
     door: Door,
     notes: Rc<Notes>,
@@ -35,7 +39,7 @@ pub(crate) struct Tables {
     open: BTreeMap<u64, Sender<Response>>,
 }
 
-impl Tables {
+impl Tasks {
     /// The table's record, once clients can use the table.
     pub(crate) fn usable_record(&self) -> Option<TableRecord> {
         self.door.records().pop().filter(|record| !record.creating)
@@ -43,37 +47,40 @@ impl Tables {
 }
 
 impl Cluster {
-    /// Adds a table and its clients to the run. What they find wrong ends the run with a panic.
-    pub(crate) fn begin_tables(&mut self) {
+    /// Adds a search index or a table to the run, with its clients. What they find wrong ends the run with a panic.
+    pub(crate) fn begin_tasks(&mut self, searches: bool) {
         let (pool, door, notes) = (
             LocalPool::new(),
             Door::new(self.seed),
             Rc::<Notes>::default(),
         );
-        let all = clients::run(door.clone(), notes.clone());
+        let all = if searches {
+            search::run(door.clone(), notes.clone()).boxed_local()
+        } else {
+            clients::run(door.clone(), notes.clone()).boxed_local()
+        };
         pool.spawner().spawn_local(all).expect("the pool is there");
-        self.tables = Some(Tables {
+        self.tasks = Some(Tasks {
+            searches,
             pool,
             door,
             notes,
             open: BTreeMap::new(),
         });
         self.admin.ranges_max += 4;
-        self.run_tables();
+        self.run_tasks();
     }
 
-    /// Stops the table's clients, and waits for their last checks.
-    pub(crate) fn end_tables(&mut self) -> Result<(), String> {
-        let Some(notes) = self.tables.as_ref().map(|tables| tables.notes.clone()) else {
+    /// Stops the clients, and waits for their last checks.
+    pub(crate) fn end_tasks(&mut self) -> Result<(), String> {
+        let Some(notes) = self.tasks.as_ref().map(|tasks| tasks.notes.clone()) else {
             return Ok(());
         };
         notes.stop.set(true);
         let deadline = self.schedule.now() + 120 * SEC;
         while !notes.done.get() {
             if self.schedule.now() > deadline {
-                return Err(
-                    "the clients of the table, or its upkeep, do not come to an end".into(),
-                );
+                return Err("the tasks of the clients do not come to an end".into());
             }
             self.run_until(self.schedule.now() + 100 * MS)?;
         }
@@ -84,8 +91,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Keys of the table's records at which a range may be split.
-    pub(crate) fn table_cuts(&self) -> Vec<Bytes> {
+    /// Keys of the clients' records at which a range may be split.
+    pub(crate) fn task_cuts(&self) -> Vec<Bytes> {
+        if self.tasks.as_ref().is_some_and(|tasks| tasks.searches) {
+            return search::cuts();
+        }
         let mut cuts = Vec::new();
         for node in &self.nodes {
             node.settled().scan(&[keys::TAG], &[0xff], &mut |key, _| {
@@ -97,33 +107,41 @@ impl Cluster {
     }
 
     /// Answers a call. Only the first answer counts.
-    pub(crate) fn tables_hear(&mut self, token: u64, response: Response) {
-        if let Some(caller) = self.tables.as_mut().and_then(|t| t.open.remove(&token)) {
-            trace!(self, "the table's clients hear ({token}) {response:?}");
+    pub(crate) fn tasks_hear(&mut self, token: u64, response: Response) {
+        if let Some(caller) = self.tasks.as_mut().and_then(|t| t.open.remove(&token)) {
+            trace!(self, "a task hears ({token}) {response:?}");
             // A task that was cut off no longer waits.
             let _ = caller.send(response);
-            self.run_tables();
+            self.run_tasks();
         }
     }
 
-    fn run_tables(&mut self) {
-        let mut tables = self.tables.take().expect("a run with a table");
-        tables.door.world().now = self.schedule.now();
-        tables.pool.run_until_stalled();
-        let calls = std::mem::take(&mut tables.door.world().calls);
+    fn run_tasks(&mut self) {
+        let mut tasks = self.tasks.take().expect("a run with tasks");
+        if tasks.searches && self.rng.random_ratio(1, 8) {
+            // This stands for the thread that keeps a store's shards.
+            let node = self.rng.random_range(0..self.nodes.len());
+            self.nodes[node]
+                .process
+                .iter()
+                .for_each(|it| it.indexes.tick());
+        }
+        tasks.door.world().now = self.schedule.now();
+        tasks.pool.run_until_stalled();
+        let calls = std::mem::take(&mut tasks.door.world().calls);
         for (call, caller) in calls {
             let token = self.token();
-            tables.open.insert(token, caller);
+            tasks.open.insert(token, caller);
             let lost = Err(RequestError::OutcomeUnknown("no answer".into()));
             let (wait, response) = match call {
                 Call::Sleep(time) => (time, Ok(Bytes::new())),
                 Call::Ask(request) => {
-                    tables.door.world().led = self.led();
-                    self.ask_door(Caller::Tables, token, request);
+                    tasks.door.world().led = self.led();
+                    self.ask_door(Caller::Tasks, token, request);
                     (ANSWER_TIME_MAX, lost)
                 }
             };
-            let caller = Caller::Tables;
+            let caller = Caller::Tasks;
             self.schedule.after(
                 wait,
                 Event::Response {
@@ -133,6 +151,6 @@ impl Cluster {
                 },
             );
         }
-        self.tables = Some(tables);
+        self.tasks = Some(tasks);
     }
 }

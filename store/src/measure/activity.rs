@@ -1,12 +1,13 @@
 //! What a store's leaders have lately done, for the heat map and the lists of hot keys. The process takes it every second.
 //!
-//! Requests are those that are [sampled](crate::load) for splits by load, so the others pay nothing more.
+//! Requests are those that are [sampled](crate::measure::load) for splits by load, so the others pay nothing more.
 
-use crate::load::SAMPLED;
+use crate::measure::load::SAMPLED;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model::eval::{Evaluator, SEED_STEP};
 use rangekv_proto::RangeId;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// So many notes wait at most. Later ones are dropped.
 const NOTES_MAX: usize = 1 << 15;
@@ -48,7 +49,11 @@ pub enum Note {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub struct Activity(Mutex<Vec<Note>>);
+pub struct Activity {
+    notes: Mutex<Vec<Note>>,
+    /// Uses that samples have had so far.
+    uses: AtomicU64,
+}
 
 /// A copy, so that no request's buffer is kept.
 fn copy_of(unit: &[u8]) -> Bytes {
@@ -57,7 +62,7 @@ fn copy_of(unit: &[u8]) -> Bytes {
 
 impl Activity {
     fn add(&self, note: Note) {
-        let mut notes = self.0.lock();
+        let mut notes = self.notes.lock();
         if notes.len() < NOTES_MAX {
             notes.push(note);
         }
@@ -69,9 +74,10 @@ impl Activity {
         let uses = model.uses(command, writes);
         let bytes = ((command.len() + reply_bytes) / uses.len().max(1)) as u64;
         let every = uses.len().div_ceil(USES_MAX) as u64;
-        // Not at equal distances: a pipeline may repeat a pattern.
+        // Not at equal distances, nor at the same places each time: requests repeat patterns.
+        let first = self.uses.fetch_add(uses.len() as u64, Relaxed);
         let is_noted = |at: u64| (at.wrapping_mul(SEED_STEP) >> 32) * every < 1 << 32;
-        for (_, (unit, writes)) in (0..).zip(uses).filter(|(at, _)| is_noted(*at)) {
+        for (_, (unit, writes)) in (first..).zip(uses).filter(|(at, _)| is_noted(*at)) {
             self.add(Note::Use {
                 unit: copy_of(&unit),
                 writes,
@@ -95,6 +101,6 @@ impl Activity {
 
     /// The notes since the last call, oldest first.
     pub fn take(&self) -> Vec<Note> {
-        std::mem::take(&mut self.0.lock())
+        std::mem::take(&mut self.notes.lock())
     }
 }

@@ -1,0 +1,381 @@
+//! Hashes with a search index, and clients that check what the product's `FT.SEARCH` finds.
+//!
+//! Each write has a number, and puts it into the first and the last field of its hash. Some writes change two hashes in one transaction,
+//! some have so many fields that they travel in chunks, and some clear a span of keys. The index is created beside them. The checks:
+//! - A search shows each hash as a write has left it that no other had certainly replaced before the search began.
+//! - No hash is found twice, or half written, or without matching the query.
+
+use super::clients::Notes;
+use super::door::{Call, Door};
+use crate::workloads::once::DoorRequest;
+use crate::world::schedule::{Time, MS};
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::join;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::search::Command;
+use rangekv_model_redis::table::action::Search;
+use rangekv_model_search::door::{self, Cursors};
+use rangekv_proto::reservation::Reservation;
+use rangekv_proto::{EvaluatorId, RequestError, Response};
+use rangekv_router::cache::Routes;
+use rangekv_router::dispatch::{Destination, RangeCommand};
+use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+use rangekv_router_redis::reply;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Other clients count the keys of database 0.
+const DATABASE: u8 = 3;
+
+/// So many hashes, of which every [`SLOTS`]th lies in the same slot.
+const HASHES: usize = 24;
+const SLOTS: usize = 6;
+
+fn name(hash: usize) -> String {
+    format!("doc:{{{}}}{hash}", hash % SLOTS)
+}
+
+/// The record key of a hash.
+fn record(hash: usize) -> Bytes {
+    keys::record_key(DATABASE, name(hash).as_bytes())
+}
+
+/// Where ranges may be split.
+pub(super) fn cuts() -> Vec<Bytes> {
+    (0..HASHES).map(record).collect()
+}
+
+fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+/// What a write does to one hash.
+#[derive(Debug)]
+struct Write {
+    hash: usize,
+    /// `None` = it deletes the hash.
+    number: Option<u64>,
+    began: Time,
+    /// It has taken effect before this time; `Time::MAX` = that is not known.
+    ended: Time,
+}
+
+struct Clients {
+    door: Door,
+    notes: Rc<Notes>,
+    /// All that may have taken effect, by their order of beginning.
+    writes: RefCell<BTreeMap<u64, Write>>,
+    last_number: Cell<u64>,
+}
+
+/// All tasks, up to their last checks.
+pub(super) async fn run(door: Door, notes: Rc<Notes>) {
+    let clients = Clients {
+        door,
+        notes,
+        writes: RefCell::default(),
+        last_number: Cell::new(0),
+    };
+    for hash in 0..HASHES {
+        let absent = Write {
+            hash,
+            number: None,
+            began: 0,
+            ended: 0,
+        };
+        clients.writes.borrow_mut().insert(clients.next(), absent);
+    }
+    let searchers = async {
+        clients.door.rest(1_000 * MS).await;
+        clients.create().await;
+        join!(clients.keep_searching(), clients.keep_searching());
+    };
+    join!(join_all((0..4).map(|_| clients.keep_writing())), searchers);
+    while !clients.search().await {}
+    clients.notes.done.set(true);
+}
+
+impl Clients {
+    fn next(&self) -> u64 {
+        self.last_number.replace(self.last_number.get() + 1)
+    }
+
+    fn now(&self) -> Time {
+        self.door.world().now
+    }
+
+    async fn ask(&self, name: Search, line: &str) -> Bytes {
+        let command = Command {
+            name,
+            args: words(line),
+            db: DATABASE,
+            protocol: Protocol::Resp2,
+            rights: None,
+        };
+        door::run(&self.door, &Cursors::new(0), &command).await
+    }
+
+    async fn create(&self) {
+        let line = "FT.CREATE i PREFIX 1 doc: SCHEMA first NUMERIC parity TAG last NUMERIC";
+        loop {
+            let reply = self.ask(Search::Create, line).await;
+            if !reply.starts_with(b"-TRYAGAIN") {
+                let exists = String::from_utf8_lossy(&reply).contains("already exists");
+                return assert!(exists || reply == "+OK\r\n", "{reply:?}");
+            }
+        }
+    }
+
+    async fn keep_writing(&self) {
+        while !self.notes.stop.get() {
+            self.door.rest(150 * MS).await;
+            let hash = self.door.draw(HASHES as u64) as usize;
+            match self.door.draw(20) {
+                0 => self.clear(hash).await,
+                1..4 => {
+                    let request = single(hash, words(&format!("DEL {}", name(hash))));
+                    self.write(&[hash], None, request, |_| true).await;
+                }
+                4..10 => {
+                    let (number, both) = (self.next(), [hash, (hash + 1) % HASHES]);
+                    let asks = both.map(|hash| Ask {
+                        units: vec![(record(hash), true)],
+                        command: encode_command(Protocol::Resp2, DATABASE, &self.set(hash, number)),
+                    });
+                    let request = DoorRequest::Transaction(Box::new(Together(asks.into())));
+                    self.write(&both, Some(number), request, |_| true).await;
+                }
+                _ => {
+                    let number = self.next();
+                    let request = single(hash, self.set(hash, number));
+                    self.write(&[hash], Some(number), request, |_| true).await;
+                }
+            }
+        }
+    }
+
+    fn set(&self, hash: usize, number: u64) -> Vec<Bytes> {
+        // A long value gives each field a record of its own.
+        let others = if self.door.draw(4) == 0 { 12 } else { 0 };
+        let others = String::from_iter((0..others).map(|n| format!(" g{n} {number:070}")));
+        let (key, parity) = (name(hash), number % 2);
+        words(&format!(
+            "HSET {key} first {number} parity p{parity}{others} last {number}"
+        ))
+    }
+
+    /// Sends a page of `FLUSHDB` that covers only `hash`.
+    async fn clear(&self, hash: usize) {
+        let (start, end) = (record(hash), keys::after_user_key(&record(hash)));
+        let page = vec![
+            Internal::Flush.name().into(),
+            start.clone(),
+            "1000".into(),
+            "ONE".into(),
+            end.clone(),
+        ];
+        let request = command(
+            start,
+            EvaluatorId::REDIS,
+            false,
+            encode_command(Protocol::Resp2, DATABASE, &page),
+        );
+        let is_whole = |page: &Bytes| {
+            let next = reply::array(page).and_then(|it| reply::bulk(&it[0])?);
+            next.is_some_and(|next| next.is_empty() || next >= end)
+        };
+        self.write(&[hash], None, request, is_whole).await;
+    }
+
+    /// Sends a write and notes it. `is_whole` says of a reply whether the write is complete.
+    async fn write(
+        &self,
+        hashes: &[usize],
+        number: Option<u64>,
+        request: DoorRequest,
+        is_whole: impl Fn(&Bytes) -> bool,
+    ) {
+        let ids = Vec::from_iter(hashes.iter().map(|_| self.next()));
+        for (id, &hash) in ids.iter().zip(hashes) {
+            let write = Write {
+                hash,
+                number,
+                began: self.now(),
+                ended: Time::MAX,
+            };
+            self.writes.borrow_mut().insert(*id, write);
+        }
+        let response = self.door.call(Call::Ask(request)).await;
+        let mut writes = self.writes.borrow_mut();
+        for id in ids {
+            match &response {
+                Ok(reply) => {
+                    assert!(!reply::is_error(reply), "{reply:?}");
+                    let write = writes.get_mut(&id).expect("it was noted");
+                    if is_whole(reply) {
+                        write.ended = write.ended.min(self.now());
+                    }
+                }
+                Err(RequestError::OutcomeUnknown(_)) => {}
+                Err(error) => {
+                    let ended = writes.remove(&id).map(|it| it.ended);
+                    assert_eq!(
+                        ended,
+                        Some(Time::MAX),
+                        "a search has found a write that failed: {error}"
+                    );
+                }
+            }
+        }
+    }
+
+    async fn keep_searching(&self) {
+        while !self.notes.stop.get() {
+            self.door.rest(100 * MS).await;
+            self.search().await;
+        }
+    }
+
+    /// Returns whether there was an answer.
+    async fn search(&self) -> bool {
+        let (parity, least) = (self.door.draw(2), self.last_number.get().saturating_sub(40));
+        let (query, matches): (String, &dyn Fn(u64) -> bool) = match self.door.draw(3) {
+            0 => ("*".into(), &|_| true),
+            1 => (format!("@parity:{{p{parity}}}"), &|n| n % 2 == parity),
+            _ => (format!("@last>={least}"), &|n| n >= least),
+        };
+        let line = format!("FT.SEARCH i {query} RETURN 2 first last LIMIT 0 100 DIALECT 2");
+        let began = self.now();
+        let answer = self.ask(Search::Search, &line).await;
+        if answer.starts_with(b"-TRYAGAIN") {
+            return false;
+        }
+        let found = numbers(&answer).unwrap_or_else(|| panic!("{line} is answered {answer:?}"));
+        let mut writes = self.writes.borrow_mut();
+        for hash in 0..HASHES {
+            let shown = found.get(name(hash).as_bytes()).copied();
+            let mut own = Vec::from_iter(writes.values_mut().filter(|it| it.hash == hash));
+            // What had ended before this time is replaced.
+            let newest = own.iter().filter(|it| it.ended < began).map(|it| it.began);
+            let newest = newest.max().unwrap_or(0);
+            own.retain(|it| it.ended >= newest);
+            let Some(at) = own
+                .iter()
+                .position(|it| it.number.filter(|n| matches(*n)) == shown)
+            else {
+                panic!(
+                    "{line}, sent at {began}, shows {shown:?} for {}, after {own:?}",
+                    name(hash)
+                );
+            };
+            if shown.is_some() {
+                own[at].ended = own[at].ended.min(self.now());
+            }
+        }
+        self.notes
+            .entries
+            .set(self.notes.entries.get() + found.len() as u64);
+        true
+    }
+}
+
+/// The hashes in the reply to a search, with their numbers. `None` if one is there twice or half written, or the total is wrong.
+fn numbers(answer: &Bytes) -> Option<BTreeMap<Bytes, u64>> {
+    let (parts, mut found) = (reply::array(answer)?, BTreeMap::new());
+    for hit in parts[1..].chunks(2) {
+        let fields = reply::array(hit.get(1)?)?;
+        let number = |at: usize| {
+            str::from_utf8(&reply::bulk(fields.get(at)?)??)
+                .ok()?
+                .parse()
+                .ok()
+        };
+        let whole = number(1).filter(|first: &u64| Some(*first) == number(3))?;
+        found.insert(reply::bulk(&hit[0])??, whole);
+    }
+    (reply::int(&parts[0])? as usize == found.len() && parts.len() == 1 + 2 * found.len())
+        .then_some(found)
+}
+
+fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -> DoorRequest {
+    DoorRequest::Command(RangeCommand {
+        to: Destination::At(at),
+        evaluator,
+        read_only,
+        command,
+    })
+}
+
+/// A write to one hash.
+fn single(hash: usize, args: Vec<Bytes>) -> DoorRequest {
+    let encoded = encode_command(Protocol::Resp2, DATABASE, &args);
+    command(record(hash), EvaluatorId::REDIS, false, encoded)
+}
+
+/// Commands that take effect together.
+struct Together(Vec<Ask>);
+
+impl Work for Together {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, _: u32) {}
+
+    fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> Next {
+        match replies.into_iter().next() {
+            None => Next::Commit(self.0.clone()),
+            Some(first) => Next::Reply(first),
+        }
+    }
+
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        panic!("a transaction is refused: {votes:?}")
+    }
+}
+
+impl door::Cluster for Door {
+    async fn evaluate(
+        &self,
+        at: Bytes,
+        evaluator: EvaluatorId,
+        read_only: bool,
+        encoded: Bytes,
+    ) -> Result<Bytes, Bytes> {
+        let response: Response = self
+            .call(Call::Ask(command(at, evaluator, read_only, encoded)))
+            .await;
+        response.map_err(|error| match error {
+            RequestError::Invalid(why) => panic!("a store calls a search invalid: {why}"),
+            other => format!("-TRYAGAIN {other}\r\n").into(),
+        })
+    }
+
+    fn starts(&self) -> Vec<Bytes> {
+        let mut starts = Vec::from_iter(
+            self.world()
+                .led
+                .iter()
+                .map(|(range, _)| range.start.clone()),
+        );
+        starts.sort();
+        starts.dedup();
+        starts
+    }
+
+    fn reservation(&self) -> Reservation {
+        Reservation::default()
+    }
+
+    fn compute<T>(&self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.world().now / MS
+    }
+}

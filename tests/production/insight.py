@@ -97,6 +97,9 @@ def timeline(cluster):
     """It has what all stores have done, also at a store that has restarted since."""
     for typed in "149ms", "11s", "soon":
         assert f'"{typed}"' in cluster.ask(f"ctl config set election-timeout {typed}", 1)
+    # Only a leader notes a split, so it must stay for a second.
+    for scheduler in "leader-balance", "hot-leader-spread", "range-gather", "slow-store-relief":
+        cluster.ask(f"ctl config set {scheduler} off")
     until("the split", lambda: cluster.ask("ctl range split --key hot"))
 
     def has(*kinds, node=cluster.nodes[0]):
@@ -105,13 +108,13 @@ def timeline(cluster):
         return set(kinds) <= {kind for it in periods for kind in it["events"]} and reads > 0 and sum(it["requests"] for it in periods) > 0
 
     cluster.ask("ctl config set election-timeout 10s")
-    until("the split shows", lambda: has("split", "move", "transfer"))
+    until("the split shows", lambda: has("split", "move", "transfer") and all(has("split", node=it) for it in cluster.nodes))
     cluster.ask("ctl config set election-timeout 300ms")
     victim = next(node for node in cluster.nodes[1:] if any(f"n{it['leader']}" == node.name for it in cluster.ask("ctl range list")))
     victim.process.send_signal(signal.SIGSTOP)
     until("the others serve", lambda: cluster.redis().exists(*range(100)) == 100)
     victim.process.kill()
-    cluster.ask("ctl config set election-timeout default")
+    until("the timeout is reset", lambda: cluster.ask("ctl config set election-timeout default"))
 
     cluster.redis().config_set("requirepass", "a secret password")
     answer = cluster.ask("ctl report out.tar.gz")

@@ -59,6 +59,8 @@ class Load:
 
 def under_changes(cluster):
     client, load = cluster.redis(), Load(cluster)
+    # It would merge away the ranges that are named below.
+    cluster.ask("ctl config set range-gather off")
     with client.pipeline(transaction=False) as batch:
         for n in range(OLD):
             batch.hset(f"item:{n}", "tag", "old")

@@ -33,8 +33,8 @@ def type_guide(name, variables, after=lambda command: None):
 
         if "--follow" in command:
             running.append(spawn(["bash", "-c", f"exec {command}"], log, env=environment))
-        # A reader would wait a moment before these. The others must succeed at once.
-        if re.search("--follow|ctl status", command):
+        # A reader would wait a moment before these, and repeat a cut-over that a busy machine has refused. The others must succeed at once.
+        if re.search("--follow|ctl status|import cutover", command):
             until(command, has_shown)
         else:
             assert has_shown(), log.read_text()

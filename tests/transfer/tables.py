@@ -43,7 +43,8 @@ def follow(cluster, source, url, name):
         assert ours.describe_table(TableName=name)["Table"]["TableStatus"] == "CREATING"
         assert ours.describe_time_to_live(TableName=name)["TimeToLiveDescription"]["TimeToLiveStatus"] == "DISABLED"
         refused("ResourceNotFound", put, ours, name, 1, 1)
-        clients.wait(100)
+        # Writes that change nothing leave no record.
+        clients.wait(130)
     result = importer.cut_over(f"--table {name}")
     assert result["changes"] >= 100 and result["differences"] == 0, result
 

@@ -108,13 +108,19 @@ fn differs(server: &mut Server, seed: u64, commands: &[Command]) -> Option<Strin
             break;
         }
     }
-    server.change_connection();
-    server.run(&[
-        words(&[b"PUNSUBSCRIBE", b"end"]),
-        words(&[b"PUNSUBSCRIBE", b"__keyevent@*"]),
-    ]);
-    server.change_connection();
+    unsubscribe(server);
     found
+}
+
+/// Leaves nothing unread on the subscriber's connection. A key may expire after the last command, so messages may precede the replies.
+fn unsubscribe(server: &mut Server) {
+    server.change_connection();
+    let mut last = server.run(&[words(&[b"PUNSUBSCRIBE"])]).remove(0);
+    // A message has four elements. The last reply has three, and counts no subscriptions.
+    while !(last.starts_with(b"*3") && last.ends_with(b":0\r\n")) {
+        last = server.read();
+    }
+    server.change_connection();
 }
 
 /// Whether it is a `SET` whose time may be over. Redis 7 writes such a key and lets it expire; Redis 8 only deletes.

@@ -1,7 +1,7 @@
 //! Zones: the failure domains of stores, such as racks or data centres.
 //!
 //! A range survives the loss of a zone if less than half of its voters lie there. A store without a zone counts as a zone of its own. So a
-//! cluster without zones is never [crowded](Misfit::crowded).
+//! cluster without zones is never [crowded](ZoneViolations::crowded).
 
 use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
@@ -23,7 +23,7 @@ pub fn check_name(typed: &str) -> Result<String, String> {
 
 /// How badly some voters lie. Less is better, and the default is as good as can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Misfit {
+pub struct ZoneViolations {
     /// Voters that would have to leave their zones, so that the range survives the loss of any zone.
     pub crowded: usize,
     /// None of them lies in `leader-zone`.
@@ -68,13 +68,13 @@ impl ClusterView {
     }
 
     /// How badly `range` would lie on `voters`, which may be fewer or more than it is to have.
-    pub fn misfit(&self, range: &RangeView, voters: &BTreeSet<StoreId>) -> Misfit {
+    pub fn zone_violations(&self, range: &RangeView, voters: &BTreeSet<StoreId>) -> ZoneViolations {
         let (counts, zone) = (self.by_zone(voters), &self.config.leader_zone[..]);
         if counts.is_empty() && zone.is_empty() {
-            return Misfit::default();
+            return ZoneViolations::default();
         }
         let most = share_max(self.target(range));
-        Misfit {
+        ZoneViolations {
             crowded: counts
                 .values()
                 .map(|count| count.saturating_sub(most))
@@ -87,7 +87,7 @@ impl ClusterView {
 
     /// Whether `range` would lie at least as well on `voters` as it does.
     pub fn fits_as_well(&self, range: &RangeView, voters: &BTreeSet<StoreId>) -> bool {
-        self.misfit(range, voters) <= self.misfit(range, &range.expected_voters())
+        self.zone_violations(range, voters) <= self.zone_violations(range, &range.expected_voters())
     }
 
     /// The zones whose loss would take the majority of `range`.

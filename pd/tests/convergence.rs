@@ -211,10 +211,10 @@ proptest! {
         for range in view.ranges.iter().filter(|r| able.len() >= view.target(r)) {
             let choices = (0u32..1 << able.len()).filter(|bits| bits.count_ones() as usize == view.target(range));
             let stores = |bits: u32| (0..able.len()).filter(|n| bits >> n & 1 == 1).map(|n| able[n]).collect();
-            let best = choices.map(|bits| view.misfit(range, &stores(bits))).min();
-            let misfit = view.misfit(range, &range.expected_voters());
-            prop_assert_eq!(Some(misfit), best, "{:?} on {:?}", range, view.stores);
-            if range.range.id.0 > 1 && !view.config.leader_zone.is_empty() && !misfit.lacks_leader_zone {
+            let best = choices.map(|bits| view.zone_violations(range, &stores(bits))).min();
+            let violations = view.zone_violations(range, &range.expected_voters());
+            prop_assert_eq!(Some(violations), best, "{:?} on {:?}", range, view.stores);
+            if range.range.id.0 > 1 && !view.config.leader_zone.is_empty() && !violations.lacks_leader_zone {
                 prop_assert!(view.can_lead_data().any(|s| Some(s) == range.leader), "{range:?} on {:?}", view.stores);
             }
         }

@@ -4,7 +4,7 @@ use super::names::Names;
 use super::wire::CtlCommand;
 use super::Cluster;
 use crate::clock;
-use crate::node::activity::history::{Answered, Column, Happening, Heat, History};
+use crate::node::activity::history::{Answered, Column, Heat, History, RangeEvent};
 use crate::node::running::Running;
 use futures::future::join_all;
 use rangekv_proto::StoreId;
@@ -48,7 +48,7 @@ pub struct Period {
     /// Reads, writes, bytes, and µs of waits for locks, by band.
     pub heat: BTreeMap<String, Heat>,
     /// The ids of ranges, 32 at most of each kind.
-    pub events: BTreeMap<Happening, BTreeSet<u64>>,
+    pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
 }
 
 /// The upper bound of the bucket that has the answer at `percent`. The last bucket has none, and gets that of the one before it.

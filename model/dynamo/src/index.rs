@@ -64,7 +64,7 @@ impl Index {
 
     /// The key of the entry of `item`. `None`: it has no entry, because a key attribute is absent or does not fit.
     pub fn key_of(&self, table: &KeySchema, item: &Item) -> Option<Bytes> {
-        if self.misfits(|name| item.get(name)).next().is_some() {
+        if self.invalid_keys(|name| item.get(name)).next().is_some() {
             return None;
         }
         let value = |a: &KeyAttribute| item.get(&a.name).filter(|value| a.kind.fits(value));
@@ -78,7 +78,7 @@ impl Index {
 
     /// Refuses a whole item with a value that can't be a key of this index. Errors here and below are in DynamoDB's words.
     pub fn check(&self, item: &Item) -> Result<(), String> {
-        match self.misfits(|name| item.get(name)).next() {
+        match self.invalid_keys(|name| item.get(name)).next() {
             Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => self.check_sums(item),
         }
@@ -94,8 +94,8 @@ impl Index {
                 _ => None,
             })
         };
-        let mut misfits = self.misfits(assigned);
-        match misfits.find(|(.., invalid_key)| !matches!(invalid_key, InvalidKey::Empty(_))) {
+        let mut invalid_keys = self.invalid_keys(assigned);
+        match invalid_keys.find(|(.., invalid_key)| !matches!(invalid_key, InvalidKey::Empty(_))) {
             Some((key, value, invalid_key)) => Err(self.refusal(key, value, &invalid_key)),
             None => Ok(()),
         }
@@ -110,7 +110,7 @@ impl Index {
         };
         let too_large =
             || format!("{ATTEMPTED} the secondary index key beyond allowed size limits");
-        match self.misfits(changed).next().map(|(.., invalid_key)| invalid_key) {
+        match self.invalid_keys(changed).next().map(|(.., invalid_key)| invalid_key) {
             Some(InvalidKey::Type) => Err(format!("{ATTEMPTED} the secondary index key to unsupported type")),
             Some(InvalidKey::Empty(what)) => Err(format!(
                 "One or more parameter values are not valid. {ATTEMPTED} a secondary index key to a value that is not supported. {EMPTY_KEY} {what} value."
@@ -118,7 +118,7 @@ impl Index {
             Some(InvalidKey::Size(_)) => Err(too_large()),
             None if self.attributes().all(|key| changed(&key.name).is_none()) => Ok(()),
             // An item with an older value that does not fit gets no entry.
-            None if self.misfits(|name| item.get(name)).next().is_some() => Ok(()),
+            None if self.invalid_keys(|name| item.get(name)).next().is_some() => Ok(()),
             None => self.check_sums(item).map_err(|_| too_large()),
         }
     }
@@ -139,7 +139,7 @@ impl Index {
     }
 
     /// The key attributes for which `value_of` has a value that does not fit.
-    fn misfits<'a>(
+    fn invalid_keys<'a>(
         &'a self,
         value_of: impl Fn(&str) -> Option<&'a Value> + 'a,
     ) -> impl Iterator<Item = (&'a KeyAttribute, &'a Value, InvalidKey)> {

@@ -108,13 +108,14 @@ impl<'a> Chooser<'a> {
         let stays = |s: &&StoreId| {
             !view.is_lost(**s) && !view.is_draining(**s) && view.belongs(range.range.id, **s)
         };
-        let misfit = |s: &StoreId| {
-            view.misfit(
+        let violations = |s: &StoreId| {
+            view.zone_violations(
                 range,
                 &taken.iter().filter(stays).chain([s]).copied().collect(),
             )
         };
-        let best = free.min_by_key(|s| (misfit(s), !has_learner(range, *s), self.replicas[s], *s));
+        let best =
+            free.min_by_key(|s| (violations(s), !has_learner(range, *s), self.replicas[s], *s));
         best.ok_or(refusals)
     }
 
@@ -160,7 +161,7 @@ impl<'a> Chooser<'a> {
         let leads = range.expected_leader() == Some(store);
         let left = self
             .view
-            .misfit(range, &(voters - &BTreeSet::from([store])));
+            .zone_violations(range, &(voters - &BTreeSet::from([store])));
         (
             lost,
             silent,

@@ -1,13 +1,13 @@
 //! Moves voters so that each range survives the loss of a [zone](crate::zones), and has a voter in `leader-zone`.
 //!
-//! One voter of a range moves at a time, and each move lessens its [`Misfit`]. No other scheduler raises that, except to repair or to
+//! One voter of a range moves at a time, and each move lessens its [`ZoneViolations`]. No other scheduler raises those, except to repair or to
 //! drain. So the moves end. With two zones, the voters are spread as evenly as can be.
 
 use super::members::{is_free, Chooser};
 use super::Verdict;
 use crate::operator::{Goal, Proposal, Scheduler};
 use crate::view::{ClusterView, RangeView};
-use crate::zones::Misfit;
+use crate::zones::ZoneViolations;
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -22,8 +22,8 @@ pub fn schedule(view: &ClusterView) -> Verdict {
     let (mut verdict, mut chooser, mut affected) = (Verdict::default(), Chooser::new(view), 0);
     for range in &view.ranges {
         let (id, voters) = (range.range.id, range.expected_voters());
-        let misfit = view.misfit(range, &voters);
-        if misfit == Misfit::default() {
+        let violations = view.zone_violations(range, &voters);
+        if violations == ZoneViolations::default() {
             continue;
         }
         affected += 1;
@@ -38,7 +38,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         {
             continue;
         }
-        let Some((from, to)) = best_move(view, &chooser, range, misfit) else {
+        let Some((from, to)) = best_move(view, &chooser, range, violations) else {
             verdict.because_of(
                 ME,
                 id,
@@ -47,7 +47,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
             continue;
         };
         chooser.take(range, to);
-        let reason = match misfit.crowded {
+        let reason = match violations.crowded {
             0 => format!(
                 "no voter lies in the leader-zone {}",
                 view.config.leader_zone
@@ -86,12 +86,12 @@ pub(super) fn moved(voters: &BTreeSet<StoreId>, from: StoreId, to: StoreId) -> B
         .collect()
 }
 
-/// The move that lessens `misfit` most. It keeps the leader if it can, and goes from a store with many replicas to one with few.
+/// The move that lessens `violations` most. It keeps the leader if it can, and goes from a store with many replicas to one with few.
 fn best_move(
     view: &ClusterView,
     chooser: &Chooser<'_>,
     range: &RangeView,
-    misfit: Misfit,
+    violations: ZoneViolations,
 ) -> Option<(StoreId, StoreId)> {
     let voters = range.expected_voters();
     let targets = view
@@ -101,7 +101,7 @@ fn best_move(
         .filter(|to| chooser.refusal(range, &voters, *to).is_none());
     let moves = targets.flat_map(|to| voters.iter().map(move |from| (*from, to)));
     let judge = |(from, to)| {
-        let after = view.misfit(range, &moved(&voters, from, to));
+        let after = view.zone_violations(range, &moved(&voters, from, to));
         (
             after,
             range.leader == Some(from),
@@ -112,5 +112,5 @@ fn best_move(
         )
     };
     let (after, .., from, to) = moves.map(judge).min()?;
-    (after < misfit).then_some((from, to))
+    (after < violations).then_some((from, to))
 }

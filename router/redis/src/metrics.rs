@@ -161,6 +161,18 @@ impl DoorMetrics {
         counts
     }
 
+    /// The sums of the [`latencies`](Self::latencies) of all names that `counts` accepts.
+    pub fn latencies_where(&self, counts: impl Fn(&str) -> bool) -> Vec<u64> {
+        let names = self.names.iter().copied().chain([OTHER]).enumerate();
+        let mut sums = vec![0; BUCKETS];
+        for (index, _) in names.filter(|(_, name)| counts(name)) {
+            for (sum, count) in sums.iter_mut().zip(self.latencies(index)) {
+                *sum += count;
+            }
+        }
+        sums
+    }
+
     /// The sums over all stripes.
     pub fn figures(&self) -> DoorFigures {
         let sum = |counter: &dyn Fn(&Stripe) -> &AtomicU64| -> u64 {
@@ -171,12 +183,7 @@ impl DoorMetrics {
         };
         let names = self.names.iter().copied().chain([OTHER]).enumerate();
         let kinds = self.kinds.iter().copied().chain([OTHER]).enumerate();
-        let mut latency_buckets = vec![0; BUCKETS];
-        for name in 0..=self.names.len() {
-            for (sum, count) in latency_buckets.iter_mut().zip(self.latencies(name)) {
-                *sum += count;
-            }
-        }
+        let latency_buckets = self.latencies_where(|_| true);
         let outcomes = |i: usize| Outcomes {
             time_us: sum(&|s| &s.times_us[i]),
             rejected: sum(&|s| &s.rejected[i]),

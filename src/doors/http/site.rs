@@ -26,6 +26,7 @@ use axum::{Extension, Router};
 use rangekv_model_redis::table::spec;
 use rangekv_net::tls::Role;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use rangekv_router_redis::metrics::DoorMetrics;
 use rangekv_router_redis::session::Door;
 use serde_json::json;
 use std::future::Future;
@@ -116,26 +117,21 @@ impl Site {
 
     /// What the Redis and DynamoDB doors have answered so far.
     pub fn answered(&self) -> Answered {
-        let mut sum = Answered::default();
-        for figures in self
-            .redis()
-            .map(|door| door.metrics.figures())
-            .into_iter()
-            .chain([self.dynamo.metrics.figures()])
-        {
-            sum.add(&Answered {
+        let of = |metrics: &DoorMetrics, is_timed: fn(&str) -> bool| {
+            let figures = metrics.figures();
+            Answered {
                 requests: figures.latency_buckets.iter().sum(),
                 errors: figures.errors.iter().map(|it| it.1).sum(),
-                latencies: figures.latency_buckets,
-            });
-        }
-        // An idle worker's `BRPOP` takes seconds.
-        let all = spec::all().iter().enumerate();
-        for (index, _) in all.filter(|(_, it)| it.flags.contains(spec::Flags::BLOCKING)) {
-            let waits = self.redis().map(|door| door.metrics.latencies(index));
-            for (count, waits) in sum.latencies.iter_mut().zip(waits.into_iter().flatten()) {
-                *count = count.saturating_sub(waits);
+                latencies: metrics.latencies_where(is_timed),
             }
+        };
+        let mut sum = of(&self.dynamo.metrics, |_| true);
+        if let Some(door) = self.redis() {
+            // An idle worker's `BRPOP` takes seconds.
+            sum.add(&of(&door.metrics, |name| {
+                spec::lookup(name.as_bytes())
+                    .is_none_or(|it| !it.flags.contains(spec::Flags::BLOCKING))
+            }));
         }
         sum
     }

@@ -78,7 +78,7 @@ impl Answered {
 /// What has happened to a range.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "kebab-case")]
-pub enum Happening {
+pub enum RangeEvent {
     Election,
     /// Its leader has handed over.
     Transfer,
@@ -98,7 +98,7 @@ pub struct Column {
     /// By [`band_of`]. All but the waits follow from samples.
     pub heat: BTreeMap<String, Heat>,
     /// The ids of ranges.
-    pub events: BTreeMap<Happening, BTreeSet<u64>>,
+    pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
 }
 
 impl Column {
@@ -106,7 +106,7 @@ impl Column {
         add_heat(self.heat.entry(band).or_default(), heat);
     }
 
-    pub fn add_event(&mut self, what: Happening, range: u64) {
+    pub fn add_event(&mut self, what: RangeEvent, range: u64) {
         let ranges = self.events.entry(what).or_default();
         if ranges.len() < RANGES_MAX {
             ranges.insert(range);

@@ -7,7 +7,7 @@ pub mod largest;
 
 use super::running::Running;
 use bytes::Bytes;
-use history::{add_heat, band_of, Answered, Column, Happening, Heat, History, COLUMN_MS};
+use history::{add_heat, band_of, Answered, Column, Heat, History, RangeEvent, COLUMN_MS};
 use parking_lot::Mutex;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole};
 use rangekv_store::measure::activity::{Change, Note};
@@ -69,12 +69,15 @@ impl Recent {
 }
 
 /// What has happened to a range between two of its descriptors.
-fn happenings(before: &RangeDescriptor, now: &RangeDescriptor) -> impl Iterator<Item = Happening> {
+fn events_between(
+    before: &RangeDescriptor,
+    now: &RangeDescriptor,
+) -> impl Iterator<Item = RangeEvent> {
     let has_shrunk = !now.end.is_empty() && (before.end.is_empty() || now.end < before.end);
     let reshaped = (now.end != before.end).then_some(if has_shrunk {
-        Happening::Split
+        RangeEvent::Split
     } else {
-        Happening::Merge
+        RangeEvent::Merge
     });
     let voters = |it: &RangeDescriptor| {
         Vec::from_iter(
@@ -86,7 +89,7 @@ fn happenings(before: &RangeDescriptor, now: &RangeDescriptor) -> impl Iterator<
     };
     reshaped
         .into_iter()
-        .chain((voters(before) != voters(now)).then_some(Happening::Move))
+        .chain((voters(before) != voters(now)).then_some(RangeEvent::Move))
 }
 
 impl Activity {
@@ -120,11 +123,11 @@ impl Activity {
                 ),
                 Note::Wait(unit, ns) => recent.add(unit, [0, 0, 0, ns / 1_000]),
                 Note::Led(range, Change::Election) => {
-                    recent.present.add_event(Happening::Election, range.0)
+                    recent.present.add_event(RangeEvent::Election, range.0)
                 }
                 // A new range gets its first leader in the same way.
                 Note::Led(range, Change::Transfer) if before.contains_key(&range) => {
-                    recent.present.add_event(Happening::Transfer, range.0)
+                    recent.present.add_event(RangeEvent::Transfer, range.0)
                 }
                 Note::Led(..) => {}
             }
@@ -133,7 +136,7 @@ impl Activity {
             let all = before
                 .get(&range.id)
                 .zip(recent.ranges.get(&range.id))
-                .map(|(before, now)| Vec::from_iter(happenings(before, now)));
+                .map(|(before, now)| Vec::from_iter(events_between(before, now)));
             all.into_iter()
                 .flatten()
                 .for_each(|what| recent.present.add_event(what, range.id.0));

@@ -108,10 +108,9 @@ impl Rights {
     pub fn sort_refusal(&self, spec: &'static Spec, args: &[Bytes]) -> Option<Bytes> {
         let needs = spec.is_sort().then(|| Needs::of(spec, args))?;
         let option = needs.sort_pattern()?;
-        let allows = |selector: &Selector| selector.reads_all() && selector.check(&needs).is_ok();
         let text =
             format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
-        (!self.selectors().any(allows)).then(|| reply::error(&text))
+        (!self.narrowed(spec, args).read_all()).then(|| reply::error(&text))
     }
 
     /// Whether a subscription to a channel, or to a pattern, may go on.

@@ -139,6 +139,7 @@ def failures(cluster):
     source.kill()
     source.start()
     assert "restarted or failed over" in importer.end(1)
+    assert "complete copy" in cluster.ask(f"import {source.url} --follow --scratch .", 1)
     assert status(cluster)[0]["keys"] == 2
     refused("BusyLoadingError", cluster.redis().get, "a")
     cluster.ask("import cutover --source-lost")

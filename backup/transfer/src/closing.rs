@@ -1,7 +1,7 @@
 //! Closes the Redis databases or the table of an import, and gives an import up.
 //!
 //! An import has the same record in the destination as a restore, and its process writes that record every second. If the process has
-//! ended, the same command takes the record over, and begins anew.
+//! ended, the same command takes the record over, and begins anew. But it never replaces a copy that could be opened.
 
 use crate::{Cluster, Error, Result};
 use rangekv_backup::replay::Mapping;
@@ -17,6 +17,10 @@ use std::time::Duration;
 
 /// A process that has not written its record for so long has ended, ms.
 pub(crate) const SILENT_MS: u64 = 5_000;
+
+/// What people can do with a copy that [may open alone](may_open_alone).
+pub(crate) const MAY_OPEN: &str = "The destination stays closed. If the source is lost, `rangekv import cutover --source-lost` opens the copy. \
+                                   Otherwise `rangekv import abort` removes it, and an import can begin anew";
 
 /// Some imports of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,6 +129,12 @@ fn take_over<'a>(
             return Err(Error::Refused(format!(
                 "the destination is closed for an import from {}. Give that up with `rangekv import abort`",
                 earlier.what
+            )));
+        }
+        // A service manager starts the same command again, also when the source has come back empty.
+        if may_open_alone(earlier) {
+            return Err(Error::Refused(format!(
+                "an earlier import has left a complete copy of {source}. {MAY_OPEN}"
             )));
         }
         check_ended(cluster, name, earlier)?;

@@ -67,9 +67,13 @@ pub struct Destination<'a> {
     requests: Sender<(Request, Sender<Page>)>,
     /// The end of the last write.
     written: Cell<Option<Receiver<Page>>>,
-    shared: &'a Mutex<Shared>,
+    shared: Arc<Mutex<Shared>>,
     /// The time of the cluster at an instant, ms since the Unix epoch.
     clock: (u64, Instant),
+}
+
+fn time_ms((then_ms, then): (u64, Instant)) -> u64 {
+    then_ms + then.elapsed().as_millis() as u64
 }
 
 impl Destination<'_> {
@@ -130,7 +134,7 @@ impl Destination<'_> {
 
     /// The time of the cluster, ms since the Unix epoch. It never runs backwards.
     pub fn time_ms(&self) -> u64 {
-        self.clock.0 + self.clock.1.elapsed().as_millis() as u64
+        time_ms(self.clock)
     }
 
     /// Changes what the cluster shows of the import.
@@ -159,12 +163,20 @@ impl Destination<'_> {
         Ok(())
     }
 
-    /// Fails if `request` has lapsed or was withdrawn.
-    pub fn check_wanted(&self, request: &Cutover) -> Result<()> {
-        match &self.shared.lock().cutover {
-            Some(it) if it.id == request.id && it.until_ms > self.time_ms() => Ok(()),
-            _ => Err(Error::Refused("`rangekv import cutover` has ended".into())),
+    /// Tells any thread whether `request` still holds. It lapses when its command ends, or the cluster does not answer.
+    pub fn is_wanted(&self, request: &Cutover) -> impl Fn() -> bool + Send + 'static {
+        let (shared, clock, id) = (self.shared.clone(), self.clock, request.id);
+        move || {
+            let shared = shared.lock();
+            let current = shared.cutover.as_ref();
+            current.is_some_and(|it| it.id == id && it.until_ms > time_ms(clock))
         }
+    }
+
+    /// Fails unless `request` [still holds](Self::is_wanted).
+    pub fn check_wanted(&self, request: &Cutover) -> Result<()> {
+        let ended = || Error::Refused("`rangekv import cutover` has ended".into());
+        self.is_wanted(request)().then_some(()).ok_or_else(ended)
     }
 
     /// Has `attempt` carry out the request to cut over, if there is one. `None` = the import goes on.
@@ -202,7 +214,7 @@ pub fn serve<T: Send>(
     (scope, loader): (&Scope, Option<&mut Loader<'_>>),
     work: impl FnOnce(&Destination<'_>) -> Result<T> + Send,
 ) -> Result<T> {
-    let (shared, (requests, queue)) = (Mutex::default(), mpsc::channel());
+    let (shared, (requests, queue)) = (Arc::<Mutex<Shared>>::default(), mpsc::channel());
     let stop = cluster.process.stop.child();
     let destination = Destination {
         process: Process {
@@ -211,7 +223,7 @@ pub fn serve<T: Send>(
         },
         requests,
         written: Cell::new(None),
-        shared: &shared,
+        shared: shared.clone(),
         clock: (closing::time_ms(cluster)?, Instant::now()),
     };
     let mut server = Server {
@@ -346,13 +358,11 @@ impl Shared {
 /// Ends an import that has failed. Half a copy is removed. A complete one stays closed, since its source may be lost.
 pub fn give_up(cluster: Cluster<'_>, mut loader: Loader<'_>, error: Error) -> Error {
     const STAYS: &str = "The destination stays closed. Run the command again to begin anew, or `rangekv import abort` to give up";
-    const MAY_OPEN: &str = "The destination stays closed. Run the command again to begin anew, or `rangekv import abort` to give up. \
-                            If the source is lost, `rangekv import cutover --source-lost` opens the copy";
     let may_open = closing::may_open_alone(&loader.record);
     let status = loader.record.import.get_or_insert_default();
     let after = if status.phase() == Phase::Following {
         status.trouble = format!("it has stopped: {error}");
-        let advice = if may_open { MAY_OPEN } else { STAYS };
+        let advice = if may_open { closing::MAY_OPEN } else { STAYS };
         cluster.process.wait(loader.note()).map(|()| advice)
     } else {
         closing::discard(cluster, loader).map(|()| "Nothing was imported")

@@ -21,6 +21,9 @@ const RECORDS_MAX: usize = 1_000;
 const READERS: usize = 16;
 const ANSWERS_MAX: usize = 8;
 
+/// A shard that has ended has children, which may be listed so much later. After a merge, one parent is never named.
+const CHILD_LAG_MAX: Duration = Duration::from_secs(10);
+
 /// How far the stream is read.
 #[derive(Clone, Copy)]
 pub struct Reached {
@@ -37,6 +40,8 @@ struct Shard {
     /// The sequence number of the last record.
     last: Option<String>,
     is_done: bool,
+    /// When it was read to its end. `None` also if it was closed before the reading began.
+    ended: Option<Instant>,
 }
 
 /// See the module's documentation.
@@ -96,6 +101,7 @@ impl<'a> Tail<'a> {
                     iterator: None,
                     last: None,
                     is_done: false,
+                    ended: None,
                 };
                 self.shards.entry(id.to_owned()).or_insert_with(new);
                 listed.insert(
@@ -108,6 +114,18 @@ impl<'a> Tail<'a> {
                 None => return Ok(listed),
             }
         }
+    }
+
+    fn awaits_child(&self) -> bool {
+        let has_child = |id| {
+            self.shards
+                .values()
+                .any(|it| it.parent.as_ref() == Some(id))
+        };
+        let is_recent = |it: &Shard| it.ended.is_some_and(|at| at.elapsed() < CHILD_LAG_MAX);
+        self.shards
+            .iter()
+            .any(|(id, it)| is_recent(it) && !has_child(id))
     }
 
     /// Reads until it fails or is stopped.
@@ -134,8 +152,7 @@ impl<'a> Tail<'a> {
                 Vec::from_iter(ready.into_iter().map(|it| it.0.clone())),
                 later.is_empty(),
             );
-            // A shard that has ended has children, which may not be listed yet.
-            is_whole &= !ready.is_empty();
+            is_whole &= !ready.is_empty() && !self.awaits_child();
             let (stream, count) = (self.stream, ready.len());
             let queue = Mutex::new(self.shards.iter_mut().filter(|it| ready.contains(it.0)));
             let next = || queue.lock().next();
@@ -225,6 +242,7 @@ impl Stream<'_> {
             }
             shard.iterator = answer["NextShardIterator"].as_str().map(str::to_owned);
             shard.is_done = shard.iterator.is_none();
+            shard.ended = shard.is_done.then(Instant::now);
             if shard.is_done || records.len() < RECORDS_MAX && lines.len() < FULL_BYTES {
                 return Ok(!shard.is_done);
             }

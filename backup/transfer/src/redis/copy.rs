@@ -30,6 +30,8 @@ pub enum Policy {
 pub struct Copier<'a> {
     pub replica: Replica<'a>,
     pub tally: Tally,
+    /// Of a snapshot. They are all that a comparison may miss: no summary is made of other things that are skipped.
+    pub skipped_libraries: u64,
     /// The one database that is wanted.
     only: Option<u8>,
     /// The stream may bring keys of other databases there.
@@ -67,6 +69,7 @@ impl<'a> Copier<'a> {
         Copier {
             replica,
             tally: Tally::default(),
+            skipped_libraries: 0,
             only,
             follows,
             policy,
@@ -148,9 +151,12 @@ impl<'a> Copier<'a> {
                 // Each shard has the same libraries.
                 match self.function(&["load".into(), "replace".into(), code]) {
                     Ok(()) => self.tally.libraries += u64::from(shard.is_none_or(|it| it.has(0))),
-                    Err(error) => self.unsupported(format!(
-                        "the library \"{first:.100}\" can't be loaded: {error}"
-                    ))?,
+                    Err(error) => {
+                        self.skipped_libraries += 1;
+                        self.unsupported(format!(
+                            "the library \"{first:.100}\" can't be loaded: {error}"
+                        ))?
+                    }
                 }
             }
             Entry::Unsupported {

@@ -4,7 +4,7 @@
 
 use super::copy::Copier;
 use super::link::{other_history, Link};
-use super::pause::{Halt, Masters};
+use super::pause::{Halt, Masters, Terms};
 use super::source::{read_snapshot, Live};
 use super::summaries::{self, Summarizer};
 use super::{resp, Run};
@@ -129,6 +129,12 @@ impl<'a> Follower<'a> {
 
     /// Runs the commands that have arrived, up to an offset for each shard, and sends one batch. Returns whether there were any.
     fn step(&mut self, limits: &[u64]) -> Result<bool> {
+        // Also after a failure: the copy may be all that is left of the source.
+        let (ran, sent) = (self.run_arrived(limits), self.send());
+        ran.and_then(|has_run| sent.map(|()| has_run))
+    }
+
+    fn run_arrived(&mut self, limits: &[u64]) -> Result<bool> {
         let (topology, began) = (&self.live.topology, Instant::now());
         let (is_old, mut has_run, mut has_more) = (topology.is_before_7(), false, true);
         // Commands that write nothing never fill a batch.
@@ -155,7 +161,6 @@ impl<'a> Follower<'a> {
                 }
             }
         }
-        self.send()?;
         Ok(has_run)
     }
 
@@ -304,7 +309,14 @@ impl<'a> Follower<'a> {
             }
         }
         or_refuse!(self.destination.check_wanted(request));
-        let mut halt = or_refuse!(Halt::begin(to_halt, request, LAST_CHANGES_MAX));
+        let began = Instant::now();
+        // `reach` may wait for the cluster, or for the rest of a command, beyond its deadline.
+        let terms = Terms {
+            step: LAST_CHANGES_MAX,
+            is_wanted: Box::new(move || began.elapsed() < LAST_CHANGES_MAX),
+            counts_writes: false,
+        };
+        let halt = or_refuse!(Halt::begin(to_halt, request, terms));
         let (deadline, offsets) = (
             Instant::now() + LAST_CHANGES_MAX,
             or_refuse!(self.offsets(&mut masters)),

@@ -8,7 +8,7 @@ use super::replica::Replica;
 use super::source::Opened;
 use super::summaries::{self, Summarizer};
 use super::topology::Topology;
-use super::{Imported, Options, Run, Tally};
+use super::{Imported, Options, Run};
 use crate::compare::{self, Compared, Side, Tolerance};
 use crate::destination::{self, Destination};
 use crate::{closing, Cluster, Error, Result};
@@ -143,7 +143,7 @@ impl Run<'_> {
             }
             _ => {
                 let compared = summarizer
-                    .map(|it| self.verify(it, destination, copier.tally))
+                    .map(|it| self.verify(it, destination, &copier))
                     .transpose()?;
                 (copier.tally, compared, None)
             }
@@ -163,19 +163,18 @@ impl Run<'_> {
         &self,
         source: Summarizer<'_>,
         destination: &Destination<'_>,
-        tally: Tally,
+        copier: &Copier<'_>,
     ) -> Result<Compared> {
         destination.report(|status| status.set_phase(Phase::Comparing));
         source.finish();
-        summaries::of_destination(destination, self.scratch.engine, 0, tally.keys)?;
+        summaries::of_destination(destination, self.scratch.engine, 0, copier.tally.keys)?;
         let compared = compare::list(
             self.scratch.engine,
             Tolerance::default(),
             summaries::name_of,
             destination.process.observer,
         );
-        // A library that was skipped is missing.
-        if compared.differences > tally.skipped {
+        if compared.differences > copier.skipped_libraries {
             return Err(Error::Refused(format!(
                 "{} keys differ after the copy",
                 compared.differences

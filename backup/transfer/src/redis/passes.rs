@@ -4,7 +4,7 @@
 //! pass, because they can be lost.
 
 use super::copy::Copier;
-use super::pause::{Halt, Masters};
+use super::pause::{Halt, Masters, Terms};
 use super::scan::Scanner;
 use super::source::Live;
 use super::summaries::{self, Summarizer};
@@ -45,7 +45,7 @@ impl Passes<'_> {
     pub fn follow(&mut self) -> Result<(Compared, Halt)> {
         let destination = self.destination;
         let (mut began, mut rest) = (Instant::now(), REST_MIN);
-        let (mut rested, mut answered) = (Instant::now(), Instant::now());
+        let (mut rested, mut away_since) = (Instant::now(), None);
         destination.announce(self.copier.tally.keys, 0)?;
         loop {
             destination.flush()?;
@@ -60,10 +60,12 @@ impl Passes<'_> {
             let this = Instant::now();
             let trouble = match self.pass() {
                 Ok(_) => {
-                    (began, answered) = (this, Instant::now());
+                    (began, away_since) = (this, None);
                     String::new()
                 }
-                Err(Error::Unavailable(why)) if answered.elapsed() < rest + AWAY_MAX => {
+                Err(Error::Unavailable(why))
+                    if away_since.get_or_insert_with(Instant::now).elapsed() < rest + AWAY_MAX =>
+                {
                     destination.process.observer.warn(&why);
                     why
                 }
@@ -99,6 +101,8 @@ impl Passes<'_> {
         summarizer.finish();
         copier.replica.flush()?;
         summaries::of_destination(destination, scratch.engine, 0, tally.keys)?;
+        // The source may have closed the idle connections meanwhile.
+        scanner = Scanner::connect(self.live.server, &topology, process)?;
 
         let deadline_ms = if topology.is_before_7() {
             RELATIVE_DEADLINE_MS
@@ -165,11 +169,18 @@ impl Passes<'_> {
             &now,
             stop
         )));
-        let mut halt = or_refuse!(Halt::begin(masters, request, PAUSE_STEP));
+        let terms = Terms {
+            step: PAUSE_STEP,
+            is_wanted: Box::new(self.destination.is_wanted(request)),
+            counts_writes: true,
+        };
+        let halt = or_refuse!(Halt::begin(masters, request, terms));
         let compared = match self.pass() {
             Err(Error::Unavailable(why)) => return Ok(Err(why)),
             passed => passed?,
         };
+        // Sentinels may have promoted a replica, which is not paused.
+        or_refuse!(self.live.again(stop));
         or_refuse!(self
             .destination
             .check_wanted(request)

@@ -1,7 +1,7 @@
 //! Stops the writes of a source for its cut-over, by `CLIENT PAUSE … WRITE`. This is the only change that an import makes there.
 //!
-//! A pause is short, and a thread renews it. So it ends by itself if the cut-over fails or the importer dies. `CLIENT UNPAUSE` is never
-//! sent: it would also end the pause of another import from the same server.
+//! A pause is short, and a thread renews it. So it ends by itself if the cut-over fails or stalls, or the importer dies.
+//! `CLIENT UNPAUSE` is never sent: it would also end the pause of another import from the same server.
 
 use super::connection::{Connection, Server};
 use super::topology::{master_of, Topology};
@@ -69,116 +69,137 @@ impl Masters {
     }
 }
 
-struct Pause {
-    masters: Masters,
-    /// No write was taken since the beginning, and none is until then.
-    end: Result<Instant>,
+/// What a way of following needs from a [`Halt`].
+pub struct Terms {
+    /// A pause ends so long after its last renewal.
+    pub step: Duration,
+    /// A pause is renewed only while this holds, until it is [prolonged](Halt::prolong).
+    pub is_wanted: Box<dyn Fn() -> bool + Send>,
+    /// Writes are counted even under a pause. A long pause tempts people to end it.
+    pub counts_writes: bool,
 }
 
-impl Pause {
-    fn check(&self) -> Result<Instant> {
-        match self.end.clone()? {
-            end if Instant::now() < end => Ok(end),
-            _ => Err(Error::Unavailable(
-                "the source's pause could not be renewed in time".into(),
-            )),
-        }
+/// What a halt shares with its thread.
+struct Guard {
+    masters: Masters,
+    terms: Terms,
+    /// No write is taken until then. `None` = people have stopped the writers.
+    paused_until: Option<Instant>,
+    /// The last [counts](Masters::changes). They are read often, since a save hides the writes around it.
+    changes: Option<Vec<u64>>,
+    /// The first sign that the source may have taken a write.
+    fault: Result<()>,
+}
+
+impl Guard {
+    /// Fails if the source may have taken a write. Otherwise it stays paused for `time` at least, if it is paused.
+    fn check(&mut self, time: Duration) -> Result<()> {
+        self.fault = self.fault.clone().and_then(|()| {
+            self.renew(time)?;
+            self.count()
+        });
+        self.fault.clone()
     }
 
     fn renew(&mut self, time: Duration) -> Result<()> {
-        let renewed = self.check().and_then(|_| self.masters.pause(time));
-        self.end = renewed.and_then(|end| Ok(end.max(self.check()?)));
-        self.end.clone().map(drop)
+        let Some(end) = self.paused_until else {
+            return Ok(());
+        };
+        let lapsed =
+            || Error::Unavailable("the source's pause has ended before the cut-over".into());
+        let holds = || (Instant::now() < end).then_some(()).ok_or_else(lapsed);
+        holds()?;
+        if !time.is_zero() {
+            self.paused_until = Some(end.max(self.masters.pause(time)?));
+        }
+        holds()
     }
-}
 
-enum Means {
-    /// Dropping the sender ends the renewals.
-    Paused(
-        Arc<Mutex<Pause>>,
-        #[allow(dead_code, reason = "it is only dropped")] mpsc::Sender<()>,
-    ),
-    /// People have stopped the writers. These were the counts of changes then.
-    Watched(Masters, Vec<u64>),
-    /// They have said so with `--force`.
-    Trusted,
+    fn count(&mut self) -> Result<()> {
+        let Some(before) = &mut self.changes else {
+            return Ok(());
+        };
+        let now = self.masters.changes()?;
+        if now.iter().zip(&*before).any(|(now, before)| now > before) {
+            return Err(Error::Refused(match self.paused_until {
+                Some(_) => "somebody has ended the source's pause, and clients have written",
+                None => "clients still write to the source. Stop them, or add --force if their writes may be lost",
+            }.into()));
+        }
+        *before = now;
+        Ok(())
+    }
 }
 
 /// A source that takes no writes, until this is dropped.
 pub struct Halt {
-    means: Means,
+    guard: Arc<Mutex<Guard>>,
+    /// Dropping it ends the thread.
+    _alive: mpsc::Sender<()>,
     began: Instant,
     /// How long the source is to stay paused when the destination opens.
     after: Duration,
 }
 
 impl Halt {
-    /// Stops the writes as `request` says. A pause ends `step` after the last renewal.
-    pub fn begin(mut masters: Masters, request: &Cutover, step: Duration) -> Result<Halt> {
-        let (began, mut after) = (Instant::now(), Duration::ZERO);
-        let means = if !request.writes_stopped {
-            let advise =
-                |why| format!("{why}. Stop all writers yourself, and add --writes-stopped");
-            let end = Ok(masters
-                .pause(step)
-                .map_err(|error| error.reworded(advise))?);
-            let (pause, (sender, dropped)) = (
-                Arc::new(Mutex::new(Pause { masters, end })),
-                mpsc::channel(),
-            );
-            let renewed = pause.clone();
-            std::thread::spawn(move || {
-                while dropped.recv_timeout(step / 8) == Err(RecvTimeoutError::Timeout)
-                    && renewed.lock().renew(step).is_ok()
-                {}
-            });
-            after = Duration::from_millis(request.pause_ms);
-            Means::Paused(pause, sender)
-        } else if request.force {
-            Means::Trusted
+    /// Stops the writes as `request` says.
+    pub fn begin(mut masters: Masters, request: &Cutover, terms: Terms) -> Result<Halt> {
+        let (began, step, pauses) = (Instant::now(), terms.step, !request.writes_stopped);
+        let advise = |why| format!("{why}. Stop all writers yourself, and add --writes-stopped");
+        let paused = pauses.then(|| masters.pause(step)).transpose();
+        let counts = if pauses {
+            terms.counts_writes
         } else {
-            let changes = masters.changes()?;
-            std::thread::sleep(WATCHED_MIN);
-            Means::Watched(masters, changes)
+            !request.force
         };
-        let mut halt = Halt {
-            means,
+        let guard = Arc::new(Mutex::new(Guard {
+            paused_until: paused.map_err(|error| error.reworded(advise))?,
+            changes: counts.then(|| masters.changes()).transpose()?,
+            masters,
+            terms,
+            fault: Ok(()),
+        }));
+        let (shared, (alive, dropped)) = (guard.clone(), mpsc::channel());
+        std::thread::spawn(move || {
+            while dropped.recv_timeout(step / 8) == Err(RecvTimeoutError::Timeout) {
+                let mut guard = shared.lock();
+                let time = if (guard.terms.is_wanted)() {
+                    step
+                } else {
+                    Duration::ZERO
+                };
+                if guard.check(time).is_err() {
+                    return;
+                }
+            }
+        });
+        if counts && !pauses {
+            std::thread::sleep(WATCHED_MIN);
+        }
+        let halt = Halt {
+            guard,
+            _alive: alive,
             began,
-            after,
+            after: Duration::from_millis(if pauses { request.pause_ms } else { 0 }),
         };
         halt.check().map(|()| halt)
     }
 
     /// Fails if the source may have taken a write since the beginning.
-    pub fn check(&mut self) -> Result<()> {
-        match &mut self.means {
-            Means::Paused(pause, _) => pause.lock().check().map(drop),
-            Means::Watched(masters, before) => {
-                if masters
-                    .changes()?
-                    .iter()
-                    .zip(before)
-                    .any(|(now, before)| now > before)
-                {
-                    let why = "clients still write to the source. Stop them, or add --force if their writes may be lost";
-                    return Err(Error::Refused(why.into()));
-                }
-                Ok(())
-            }
-            Means::Trusted => Ok(()),
-        }
+    fn check(&self) -> Result<()> {
+        self.guard.lock().check(Duration::ZERO)
     }
 
     /// Begins the long pause, which outlasts this process. The destination opens next.
-    pub fn prolong(&mut self) -> Result<()> {
-        self.check()?;
-        match &self.means {
-            Means::Paused(pause, _) if !self.after.is_zero() => {
-                let prolonged = pause.lock().renew(self.after);
-                prolonged.map_err(|error| error.reworded(|why| format!("{why}. {STAYS_PAUSED}")))
-            }
-            _ => Ok(()),
+    pub fn prolong(&self) -> Result<()> {
+        let mut guard = self.guard.lock();
+        guard.check(Duration::ZERO)?;
+        guard.terms.is_wanted = Box::new(|| true);
+        if !self.is_lasting() {
+            return Ok(());
         }
+        let prolonged = guard.check(self.after);
+        prolonged.map_err(|error| error.reworded(|why| format!("{why}. {STAYS_PAUSED}")))
     }
 
     /// Whether [`prolong`](Self::prolong) leaves the source paused.
@@ -187,15 +208,111 @@ impl Halt {
     }
 
     /// The destination is open. Returns for how long the source has been paused, if it has. Fails if writes may have got in.
-    pub fn opened(mut self) -> Result<Option<Duration>> {
+    pub fn opened(self) -> Result<Option<Duration>> {
+        if self.guard.lock().paused_until.is_none() {
+            return Ok(None);
+        }
         let warn =
             |why| format!("RangeKV is open, but writes may be missing: {why}. See --compare");
-        match self.means {
-            Means::Paused(..) => self
-                .check()
-                .map(|()| Some(self.began.elapsed()))
-                .map_err(|error| error.reworded(warn)),
-            _ => Ok(None),
+        self.check().map_err(|error| error.reworded(warn))?;
+        Ok(Some(self.began.elapsed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::{Child, Command, Stdio};
+
+    /// A real `redis-server`, until it is dropped.
+    struct Source(Child, Server, String, tempfile::TempDir);
+
+    impl Source {
+        fn start() -> Source {
+            // No other socket uses this address, so the port stays free.
+            let ip = format!("127.149.{}.1", std::process::id() % 256);
+            let address = std::net::TcpListener::bind((&ip[..], 0))
+                .and_then(|it| it.local_addr())
+                .unwrap();
+            let (port, directory) = (address.port().to_string(), tempfile::tempdir().unwrap());
+            let process = Command::new("redis-server")
+                .args([
+                    "--bind",
+                    &ip,
+                    "--port",
+                    &port,
+                    "--protected-mode",
+                    "no",
+                    "--save",
+                    "",
+                ])
+                .current_dir(directory.path())
+                .stdout(Stdio::null())
+                .spawn()
+                .unwrap();
+            let server = Server {
+                address: format!("redis://{address}").parse().unwrap(),
+                tls: None,
+                sentinel_password: None,
+            };
+            let mut source = Source(process, server, address.to_string(), directory);
+            while source.connect().is_err() {
+                assert_eq!(source.0.try_wait().unwrap(), None, "in {:?}", source.3);
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            source
         }
+
+        fn connect(&self) -> Result<Connection> {
+            self.1.connect(&self.2, &Stop::default())
+        }
+
+        fn run(&self, line: &str) {
+            let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+            self.connect().unwrap().call(&words).unwrap();
+        }
+
+        fn halt(&self, writes_stopped: bool, step_ms: u64, is_wanted: bool) -> Halt {
+            let request = Cutover {
+                writes_stopped,
+                ..Cutover::default()
+            };
+            let terms = Terms {
+                step: Duration::from_millis(step_ms),
+                is_wanted: Box::new(move || is_wanted),
+                counts_writes: true,
+            };
+            Halt::begin(Masters(vec![self.connect().unwrap()]), &request, terms).unwrap()
+        }
+    }
+
+    impl Drop for Source {
+        fn drop(&mut self) {
+            self.0.kill().and_then(|()| self.0.wait()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_halt_fails_if_the_source_may_have_taken_a_write() {
+        let source = Source::start();
+        let refusal = |halt: Halt| halt.prolong().unwrap_err().to_string();
+
+        // A cut-over that stalls lets the writers go on.
+        let halt = source.halt(false, 3_000, false);
+        source.run("SET a 1");
+        let why = refusal(halt);
+        assert!(why.contains("pause"), "{why}");
+
+        let halt = source.halt(false, 600_000, true);
+        source.run("CLIENT UNPAUSE");
+        source.run("MSET a 2 b 2 c 2");
+        assert!(refusal(halt).contains("clients have written"));
+
+        // A save takes the count below what it was at the beginning.
+        let halt = source.halt(true, 600_000, true);
+        source.run("SAVE");
+        halt.check().unwrap();
+        source.run("SET a 3");
+        assert!(refusal(halt).contains("still write"));
     }
 }

@@ -28,11 +28,26 @@ impl Running {
             .collect()
     }
 
+    fn reaches_majority(&self) -> bool {
+        let stores = self.stores_for_clients();
+        2 * stores.iter().filter(|it| self.reaches(**it)).count() > stores.len()
+    }
+
+    /// The placement driver's choice, as it was last heard.
+    fn chosen_gateway(&self) -> StoreId {
+        StoreId(self.heartbeats.standing.gateway.load(Relaxed))
+    }
+
     /// Whether this node reaches neither a majority of the stores nor the placement driver.
     pub fn is_cut_off(&self) -> bool {
-        let stores = self.stores_for_clients();
-        let reached = stores.iter().filter(|it| self.reaches(**it)).count();
-        2 * reached <= stores.len() && self.heartbeats.silence() > ANSWERED_WITHIN
+        !self.reaches_majority() && self.heartbeats.silence() > ANSWERED_WITHIN
+    }
+
+    /// Whether this node may tell subscribers to move to `store`. A node that is being cut off loses its peers one by one, and takes itself
+    /// for the last. Nobody would call those clients back.
+    pub fn may_announce(&self, store: StoreId) -> bool {
+        store == self.chosen_gateway()
+            || store != self.identity.store_id() && self.reaches_majority()
     }
 
     /// Whether `store` is being emptied.
@@ -56,7 +71,7 @@ impl Running {
 
     /// The store that clients should use; `None` = this node is cut off.
     pub fn gateway(&self) -> Option<StoreId> {
-        let chosen = StoreId(self.heartbeats.standing.gateway.load(Relaxed));
+        let chosen = self.chosen_gateway();
         let stores = self
             .stores_for_clients()
             .into_iter()

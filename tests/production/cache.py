@@ -37,9 +37,9 @@ def settled(cluster, limit=LIMIT):
     return max(until("the data is within the limit", agreed))
 
 
-def is_full(client):
+def is_full(client, key="one more"):
     try:
-        client.set("one more", 1)
+        client.set(key, 1)
     except redis.OutOfMemoryError:
         return True
     return False
@@ -81,6 +81,8 @@ def counting(cluster):
 def noeviction(cluster):
     client = begin(cluster, "noeviction")
     client.rpush("{jobs}waiting", "job")
+    client.function_load("#!lua name=full\nredis.register_function{function_name='add', flags={'allow-oom'}, "
+                         "callback=function(keys) return redis.call('rpush', keys[1], 'last') end}")
     refused("OutOfMemoryError", fill, client, "k", 100_000)
     until("all ranges refuse", lambda: all(used(cluster.redis(n)) > LIMIT for n in range(3)))
     refused("OutOfMemoryError", client.eval, "redis.call('set', KEYS[1], 1)", 1, "new")
@@ -90,8 +92,12 @@ def noeviction(cluster):
     assert left(client, "k", 2000) == 2000 and not client.keys("new*") and client.info("stats")["evicted_keys"] == 0
     # A script that has written goes on, or it would lose the job.
     assert client.eval("return redis.call('rpush', KEYS[2], redis.call('lpop', KEYS[1]))", 2, "{jobs}waiting", "{jobs}active") == 1
+    assert client.eval("redis.call('zrem', KEYS[1], 'none') return redis.call('zadd', KEYS[1], 1, 'a')", 1, "{jobs}limit") == 1
+    assert client.eval("#!lua flags=allow-oom\nreturn redis.call('rpush', KEYS[1], 'more')", 1, "{jobs}active") == 2
+    assert client.fcall("add", 1, "{jobs}active") == 3 and client.rename("{jobs}active", "{jobs}aside")
     client.delete(*client.keys("k*"))
-    until("there is room", lambda: not is_full(client))
+    # Each store has its own estimate.
+    until("there is room", lambda: not is_full(client) and not is_full(client, "large"))
     # A value that has begun to arrive is taken whole.
     client.set("large", "x" * 4 * LIMIT)
     until("it counts", lambda: is_full(client))
@@ -117,8 +123,7 @@ def lru(cluster):
     assert settled(cluster) > LIMIT * 0.7
     assert left(client, "hot", 50) == 50 and left(client, "cold0:", 300) < 30 and not client.exists("list", "large")
     assert client.object("idletime", "hot0") < 3600 and len(items(dynamo, "orders")) == 20
-    evicted = 6052 - client.dbsize()
-    until("evicted_keys says so", lambda: all(cluster.redis(n).info("stats")["evicted_keys"] == evicted for n in range(3)))
+    until("evicted_keys says so", lambda: all(cluster.redis(n).info("stats")["evicted_keys"] == 6052 - client.dbsize() for n in range(3)))
     gone = until("an event comes", lambda: events.get_message(timeout=1))["data"]
     assert not client.exists(gone)
     client.config_set("notify-keyspace-events", "")

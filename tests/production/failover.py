@@ -42,7 +42,7 @@ class Application:
         self.name, self.db, self.commands, self.processes = name, db, {"produce": producer, "work": worker}, {}
 
     def start(self, site):
-        self.site, self.granted = site, 0
+        self.site, self.granted, self.paced = site, 0, time.monotonic()
         for role in self.commands:
             Path(f"{self.name}-{role}.txt").write_text("")
             self.spawn(role)
@@ -65,7 +65,10 @@ class Application:
     def pace(self):
         """Lets the producer add a job, unless the worker is behind. So a slow machine builds up no backlog."""
         acknowledged, done = self.reported("produce"), max(self.reported("work"), default=0)
-        if self.granted < len(acknowledged) and sum(number > done for number in acknowledged) < BACKLOG_MAX:
+        # The newest jobs may be those that a dead connection holds.
+        is_near = sum(number > done for number in acknowledged) < BACKLOG_MAX or time.monotonic() > self.paced + 5
+        if self.granted < len(acknowledged) and is_near:
+            self.paced = time.monotonic()
             self.granted += self.processes["produce"].stdin.write(b"\n")
 
     def end(self):
@@ -363,8 +366,9 @@ def check_announcement(site):
             subscriber.subscribe("+switch-master")
             until("the subscription", lambda: subscriber.get_message(timeout=1))
         sentinel, old = until("a master", named_by_another)
-        old.stop()
         words = ["mymaster", old.host, str(old.ports["Redis"])]
+        site.redis(sentinel).eval("redis.call('publish', '+switch-master', ARGV[1])", 0, " ".join([*words, "forged", "1"]))
+        old.stop()
         new = until("+switch-master", lambda: (it := subscribers[sentinel].get_message(timeout=1))
                     and (said := it["data"].decode().split())[:3] == words and (said[3], int(said[4])))
     assert new in site.sentinels and new[0] != old.host, new

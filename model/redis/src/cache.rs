@@ -13,6 +13,8 @@ use crate::internal::{upload, Internal};
 use crate::layout::keys;
 use crate::layout::value::Value;
 use crate::reply;
+use crate::table::plan::Plan;
+use crate::table::spec::{self, Flags};
 use bytes::Bytes;
 use rangekv_model::eval::View;
 use std::sync::atomic::{AtomicU32, AtomicU8, Ordering::Relaxed};
@@ -161,7 +163,15 @@ pub(crate) fn refuses(args: &[Bytes]) -> bool {
     STATE.load(Relaxed) & MAY_BE_FULL != 0
         && crate::may_grow(args)
         && !upload::continues(args)
+        && !only_moves(args)
         && is_full()
+}
+
+/// Whether it is a `RENAME` or `MOVE`. These need disk space, but leave as much data as there was.
+fn only_moves(args: &[Bytes]) -> bool {
+    spec::lookup(&args[0]).is_some_and(|it| {
+        matches!(it.plan, Plan::Transfer(_)) && !it.flags.contains(Flags::DENYOOM)
+    })
 }
 
 /// Whether writes are refused for `maxmemory`.

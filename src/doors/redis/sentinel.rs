@@ -14,8 +14,11 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const UNUSED_LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// After this time all sentinels know that a node is drained or cut off, and name another one.
-const KNOWN_AFTER: Duration = Duration::from_millis(1_500);
+/// A node that is cut off keeps its clients for so long, since the others may not name another node yet.
+const CUT_OFF_FOR: Duration = Duration::from_millis(1_500);
+
+/// All sentinels know of a drain after this time. It spans two heartbeats, so one may be late.
+const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 
 /// What `node` says as a sentinel.
 pub fn view(node: &Running) -> SentinelView {
@@ -39,7 +42,10 @@ pub async fn watch(node: Arc<Running>, door: Arc<Door>) {
             node.heartbeats.standing.has_sentinel_clients.load(Relaxed),
             view(&node),
         );
-        if let Some(new) = now.master() {
+        if let Some(new) = now
+            .master()
+            .filter(|it| master.is_none() || node.may_announce(it.id))
+        {
             if let Some(old) = master
                 .replace(new.clone())
                 .filter(|old| is_used && old.id != new.id)
@@ -52,13 +58,14 @@ pub async fn watch(node: Arc<Running>, door: Arc<Door>) {
                 door.switch_master(&old, new);
             }
         }
+        let unfit_max = now.master.map_or(CUT_OFF_FOR, |_| DRAINED_FOR);
         if !is_used
             || now
                 .master
                 .is_some_and(|master| master == me || !node.is_draining(me))
         {
             (fit, has_closed) = (Instant::now(), false);
-        } else if fit.elapsed() >= KNOWN_AFTER && !std::mem::replace(&mut has_closed, true) {
+        } else if fit.elapsed() >= unfit_max && !std::mem::replace(&mut has_closed, true) {
             tracing::info!(
                 clients = door.clients.count(),
                 "closing the connections of Redis clients, so that they ask the sentinels"

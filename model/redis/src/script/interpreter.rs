@@ -84,6 +84,9 @@ pub trait Host {
 
     /// Refuses writes from now on.
     fn forbid_writes(&mut self);
+
+    /// Takes writes beyond `maxmemory` from now on. Only a script within one range can.
+    fn allow_oom(&mut self) {}
 }
 
 /// A function that a library has registered.
@@ -99,7 +102,7 @@ pub struct Registered {
 
 type Loaded = (Registered, Function);
 
-/// What functions can say about themselves. Only the first one matters here.
+/// What functions can say about themselves. Only the first two matter here.
 pub const FLAGS: [&str; 5] = [
     "no-writes",
     "allow-oom",
@@ -108,6 +111,7 @@ pub const FLAGS: [&str; 5] = [
     "allow-cross-slot-keys",
 ];
 const NO_WRITES: u8 = 1;
+const ALLOW_OOM: u8 = 2;
 
 /// What the running script has set, and the steps that it may still take.
 #[derive(Default)]
@@ -521,6 +525,9 @@ impl Interpreter {
         let Some((function, callback)) = loaded.into_iter().find(is_it) else {
             return Ok(Err(super::super::reply::error("ERR Function not found")));
         };
+        if function.flags & ALLOW_OOM != 0 {
+            host.allow_oom();
+        }
         if function.flags & NO_WRITES != 0 {
             host.forbid_writes();
         } else if code.is_read_only {

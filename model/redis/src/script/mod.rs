@@ -79,6 +79,8 @@ pub struct Source {
     shebang: usize,
     /// The script has said that it writes nothing.
     is_read_only: bool,
+    /// It has the flag `allow-oom`.
+    allows_oom: bool,
     /// The name of the library if it is one.
     library: Option<String>,
 }
@@ -91,6 +93,7 @@ impl Source {
             text,
             shebang: 0,
             is_read_only: false,
+            allows_oom: false,
             library: None,
         };
         if !source.text.starts_with(b"#!") {
@@ -114,7 +117,8 @@ impl Source {
             for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
                 match flag {
                     "no-writes" => source.is_read_only = true,
-                    "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                    "allow-oom" => source.allows_oom = true,
+                    "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                     _ => return refuse(format!("ERR Unexpected flag in script shebang: {flag}")),
                 }
             }
@@ -169,6 +173,7 @@ impl Source {
             text,
             shebang,
             is_read_only: false,
+            allows_oom: false,
             library,
         })
     }
@@ -513,6 +518,8 @@ struct InRange<'e, 'v> {
     is_outside: bool,
     /// The script has called a command that the disk has no space for.
     is_refused: bool,
+    /// `maxmemory` does not stop it.
+    allows_oom: bool,
 }
 
 impl Host for InRange<'_, '_> {
@@ -537,10 +544,13 @@ impl Host for InRange<'_, '_> {
         if self.txn.size().1 > super::WRITTEN_BYTES_MAX && super::may_grow(&args) {
             return CommandError::TooMuch.to_reply();
         }
-        // As in Redis, a script that has written goes on.
-        if crate::cache::refuses(&args) && self.txn.size().0 == 0 {
+        if !self.allows_oom && crate::cache::refuses(&args) {
             return CommandError::MemoryExceeded.to_reply();
         }
+        // As in Redis, a script goes on after its first write command, even if that has changed nothing.
+        self.allows_oom = self.allows_oom
+            || spec::lookup(&args[0])
+                .is_some_and(|spec| spec.flags.contains(Flags::WRITE) && !spec::only_reads(&args));
         if !self.txn.has_disk_space() && super::may_grow(&args) {
             self.is_refused = true;
             interpreter::abandon();
@@ -575,6 +585,10 @@ impl Host for InRange<'_, '_> {
     fn forbid_writes(&mut self) {
         self.own.is_read_only = true;
     }
+
+    fn allow_oom(&mut self) {
+        self.allows_oom = true;
+    }
 }
 
 /// `EVAL`, `FCALL` and their `_RO` forms.
@@ -601,6 +615,7 @@ pub(crate) fn eval(call: &mut Call<'_, '_>) -> Outcome {
         commands: 0,
         is_outside: false,
         is_refused: false,
+        allows_oom: asked.source.allows_oom,
     };
     let slow = (steps > u64::MAX / 2).then(Slow::new);
     let start = Start {

@@ -117,6 +117,14 @@ impl Hub {
     /// and returns how many got it.
     pub fn publish(&self, shard: bool, channel: &[u8], payload: &[u8]) -> u64 {
         self.counters.published.fetch_add(1, Ordering::Relaxed);
+        self.deliver_from_client(shard, channel, payload)
+    }
+
+    /// No client or script reaches [`SWITCH_MASTER`], whose subscribers send their passwords to the address in a message.
+    fn deliver_from_client(&self, shard: bool, channel: &[u8], payload: &[u8]) -> u64 {
+        if channel == SWITCH_MASTER.as_bytes() {
+            return 0;
+        }
         self.deliver(shard, channel, payload)
     }
 
@@ -190,14 +198,13 @@ impl Hub {
     pub fn answer(&self, ask: &Ask) -> Answer {
         let registry = self.registry.read();
         match ask {
-            Ask::Publish { channel, .. } if channel == SWITCH_MASTER => Answer::Count(0),
             Ask::Publish {
                 shard,
                 channel,
                 payload,
             } => {
                 drop(registry);
-                Answer::Count(self.deliver(*shard, channel, payload))
+                Answer::Count(self.deliver_from_client(*shard, channel, payload))
             }
             Ask::Receivers { shard, channel } => {
                 let named = registry.subscribers(channel_space(*shard), channel);

@@ -5,7 +5,7 @@ use crate::clock;
 use bytes::Bytes;
 use rangekv_backup::closed::Closed;
 use rangekv_model_redis::search::Command;
-use rangekv_model_search::door::{self, Cluster, Cursors};
+use rangekv_model_search::door::{self, Cluster, Door};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::EvaluatorId;
@@ -39,7 +39,7 @@ const KEEPERS: [Keeper; 2] = [
 pub struct Search {
     /// The shards of the ranges that this store leads.
     pub indexes: Arc<Indexes>,
-    cursors: Cursors,
+    door: Door,
     /// A client or a range has used an index.
     used: Arc<Notify>,
 }
@@ -56,7 +56,7 @@ impl Search {
         );
         Search {
             indexes: Arc::new(indexes),
-            cursors: Cursors::new(rand::random()),
+            door: Door::new(rand::random()),
             used,
         }
     }
@@ -73,7 +73,7 @@ impl Search {
 /// The reply to a client's command.
 pub async fn answer(node: &Running, command: &Command) -> Bytes {
     node.search.used.notify_one();
-    door::run(node, &node.search.cursors, command).await
+    node.search.door.run(node, command).await
 }
 
 /// Does nothing until an index is used. Then it keeps shards and cursors for as long as the process lives.
@@ -92,7 +92,7 @@ pub async fn run(node: Arc<Running>) -> anyhow::Result<()> {
     }
     loop {
         tokio::time::sleep(TIDY_EVERY).await;
-        node.search.cursors.expire(clock::now_ms());
+        node.search.door.expire(clock::now_ms());
         door::forget_dropped(&*node, &node.search.indexes).await;
     }
 }

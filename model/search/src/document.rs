@@ -3,7 +3,7 @@
 use crate::aggregate::expression::KEY;
 use crate::args::{float, quoted, Result};
 use crate::schema::{Field, Kind, Schema};
-use crate::source::{Found, Source};
+use crate::source::{Form, Found, Source};
 use crate::text::{self, Words, GAP};
 use crate::value::{Row, Value};
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl Document {
         if let Some((_, filter)) = &schema.filter {
             let value = |name: &Bytes| match &name[..] {
                 KEY => Some(Value::Text(user_key(&source.key))),
-                _ => source.value(&schema.locate(name).ok()?, false),
+                _ => source.value(&schema.locate(name).ok()?, Form::Typed),
             };
             let row = Row(filter
                 .names()
@@ -80,6 +80,7 @@ impl Document {
                 .map_err(|why| format!("field {}: {why}", quoted(&field.name)).into())
         };
         let fields: Result<Box<[Values]>, Box<str>> = schema.fields.iter().map(values).collect();
+        let fields = source.check().map_err(Box::from).and(fields);
         let length = |(field, values): (&Field, &Values)| match (&field.kind, values) {
             (Kind::Text { weight }, Values::Text(text)) => {
                 weight * text.words.iter().count() as f64
@@ -89,7 +90,7 @@ impl Document {
         let score = schema
             .score_field
             .as_ref()
-            .and_then(|it| source.value(it, false)?.number());
+            .and_then(|it| source.value(it, Form::Typed)?.number());
         Some(Document {
             key: Bytes::copy_from_slice(&source.key),
             expires_at_ms: source.expires_at_ms.unwrap_or(u64::MAX),
@@ -107,6 +108,14 @@ impl Document {
         self.fields
             .as_ref()
             .map_or(&Values::Missing, |all| &all[number])
+    }
+
+    /// The vectors of a field, one after the other. Empty if it has none.
+    pub fn vectors(&self, number: usize) -> &[f32] {
+        match self.field(number) {
+            Values::Vectors(all) => all,
+            _ => &[],
+        }
     }
 
     /// Whether this generation of its shard has it, given that it is in one of that generation's segments.

@@ -6,6 +6,7 @@ use crate::args::{quoted, unknown, unsupported, upper, Args, Result};
 use crate::query::score::Scorer;
 use crate::query::{self, Node, Options, Query};
 use crate::schema::{Location, Schema};
+use crate::source::Form;
 use crate::text::Language;
 use crate::top::Direction;
 use bytes::Bytes;
@@ -36,8 +37,8 @@ pub(crate) struct Plan {
     pub columns: Vec<(Bytes, Column)>,
     /// A hit also has all fields of its hash, or its whole JSON document.
     pub loads_all: bool,
-    /// A path gives all its matches, as a JSON array.
-    pub all_matches: bool,
+    /// Of the [stored](Column::Stored) columns.
+    pub form: Form,
     /// `SORTBY` of a search, and whether it descends.
     pub sort: Option<(Column, bool)>,
     pub output: Output,
@@ -140,7 +141,7 @@ impl<'a> Shared<'a> {
         Ok(())
     }
 
-    fn into_plan(self, text: &[u8], schema: &Schema, output: Output) -> Result<Plan> {
+    fn into_plan(self, text: &[u8], schema: &Schema, output: Output, form: Form) -> Result<Plan> {
         Ok(Plan {
             query: query::parse(text, schema, &self.query)?,
             scorer: self.scorer,
@@ -148,7 +149,11 @@ impl<'a> Shared<'a> {
             time_max_ms: self.time_max_ms,
             columns: Vec::new(),
             loads_all: false,
-            all_matches: schema.is_json && self.query.dialect >= 3,
+            form: if schema.is_json && self.query.dialect >= 3 {
+                Form::AllMatches
+            } else {
+                form
+            },
             sort: None,
             output,
         })
@@ -244,7 +249,7 @@ impl Plan {
         let has_content = listing.has_content;
         let mut plan = Plan {
             keys,
-            ..shared.into_plan(text, schema, Output::Hits(listing))?
+            ..shared.into_plan(text, schema, Output::Hits(listing), Form::Text)?
         };
         if !filters.is_empty() {
             filters.push(plan.query.root);
@@ -296,7 +301,7 @@ impl Plan {
         }
         let mut plan = Plan {
             loads_all,
-            ..shared.into_plan(text, schema, Output::Hits(Listing::default()))?
+            ..shared.into_plan(text, schema, Output::Hits(Listing::default()), Form::Typed)?
         };
         let implied = Vec::from_iter(
             has_scores
@@ -304,17 +309,19 @@ impl Plan {
                 .into_iter()
                 .chain(plan.distances()),
         );
-        // Steps compute with a value, not with the array of all matches.
         let used = Step::inputs(&steps, Vec::new())?;
         for (name, shown) in implied
             .into_iter()
             .map(|name| (name.clone(), name))
             .chain(loaded)
         {
-            let field = schema
-                .find(&name)
-                .filter(|_| !plan.all_matches || used.contains(&shown))
-                .map(Column::Field);
+            let is_indexed = |field: &usize| match plan.form {
+                // Steps compute with a value, not with the array of all matches.
+                Form::AllMatches => used.contains(&shown),
+                // As in Redis, an array is loaded whole, and `true` as 1.
+                _ => !schema.is_json || schema.fields[*field].has("SORTABLE"),
+            };
+            let field = schema.find(&name).filter(is_indexed).map(Column::Field);
             let column = plan
                 .computed(&name)
                 .or(field)

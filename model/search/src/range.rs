@@ -9,7 +9,7 @@ use crate::plan::{Column, Plan};
 use crate::query::matching::Matcher;
 use crate::query::Node;
 use crate::schema::Schema;
-use crate::source::{Source, BYTES_PER_STEP};
+use crate::source::{Form, Source, BYTES_PER_STEP};
 use crate::text::lower;
 use crate::top::{Ranked, Top};
 use crate::value::{Row, Value};
@@ -137,7 +137,7 @@ impl SearchModel {
             (request.start, request.end),
             rights,
         );
-        let search = Searching {
+        let search = RangeSearch {
             corpus: &corpus,
             plan: &plan,
             matcher: Matcher {
@@ -180,7 +180,7 @@ fn catalog(
     }
 }
 
-struct Searching<'a> {
+struct RangeSearch<'a> {
     corpus: &'a Corpus<'a>,
     plan: &'a Plan,
     matcher: Matcher<'a>,
@@ -190,7 +190,7 @@ struct Searching<'a> {
 /// A key's value, which is read when a column first needs it.
 type Lazy<'a> = OnceCell<Option<Source<'a>>>;
 
-impl<'a> Searching<'a> {
+impl<'a> RangeSearch<'a> {
     /// With `is_exact`, it looks at every document.
     fn count(&self, is_exact: bool) -> Result<Statistics> {
         let terms = &self.plan.query.terms;
@@ -267,7 +267,7 @@ impl<'a> Searching<'a> {
         )?;
         let (mut bytes, selected) = (0, top.into_sorted());
         for Ranked { rank, item, .. } in selected {
-            let hit = self.hit(rank, &item);
+            let hit = self.hit(rank, &item)?;
             bytes += hit.encoded_len();
             memory::make(hit.encoded_len());
             response.hits.push(hit);
@@ -288,7 +288,7 @@ impl<'a> Searching<'a> {
         Ok(response)
     }
 
-    fn hit(&self, rank: Value, document: &Document) -> Hit {
+    fn hit(&self, rank: Value, document: &Document) -> Result<Hit> {
         let (plan, source) = (self.plan, Lazy::new());
         let cells = plan.columns.iter().filter_map(|(name, column)| {
             Some((name.clone(), self.value(column, document, &source)?))
@@ -299,12 +299,15 @@ impl<'a> Searching<'a> {
             .then(|| self.source(document, &source))
             .flatten()
         {
-            source.add_all(&mut row, plan.all_matches);
+            source.add_all(&mut row, plan.form);
         }
         let sort = plan.sort.as_ref().map_or(Value::Null, |(column, _)| {
             self.rank(column, document, &source)
         });
-        Hit {
+        if let Some(Some(source)) = source.get() {
+            source.check().map_err(|why| format!("ERR {why}"))?;
+        }
+        Ok(Hit {
             key: document.key.clone(),
             rank: Cell::new(Bytes::new(), rank),
             sort: Cell::new(Bytes::new(), sort),
@@ -318,7 +321,7 @@ impl<'a> Searching<'a> {
                 .into_iter()
                 .map(|(name, value)| Cell::new(name, value))
                 .collect(),
-        }
+        })
     }
 
     fn score(&self, document: &Document) -> f64 {
@@ -341,7 +344,7 @@ impl<'a> Searching<'a> {
             Column::Distance(probe) => self.matcher.distance(*probe, document).map(Value::Number),
             Column::Stored(location) => self
                 .source(document, source)?
-                .value(location, self.plan.all_matches),
+                .value(location, self.plan.form),
             Column::Folded(number) => {
                 match self.value(&Column::Field(*number), document, source)? {
                     Value::Text(text) => Some(Value::Text(lower(&text).into())),
@@ -350,7 +353,10 @@ impl<'a> Searching<'a> {
             }
             Column::Field(number) => {
                 let field = &self.matcher.schema.fields[*number];
-                let stored = || self.source(document, source)?.value(&field.location, false);
+                let stored = || {
+                    self.source(document, source)?
+                        .value(&field.location, Form::Text)
+                };
                 document
                     .field(*number)
                     .first(field)

@@ -1,5 +1,6 @@
 //! A key's value, as an index reads it and as a search returns it.
 
+use crate::args::Result;
 use crate::schema::{Location, Schema};
 use crate::value::{Row, Value};
 use bytes::Bytes;
@@ -7,10 +8,27 @@ use rangekv_model::eval::View;
 use rangekv_model_redis::documents::{self, Hash};
 use rangekv_model_redis::layout::value::{Kind, Value as Record};
 use rangekv_model_redis::types::json::{self, Json};
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 /// To parse so many bytes is one [step](rangekv_model::eval::Txn::spend).
 pub(crate) const BYTES_PER_STEP: usize = 32;
+
+/// All that is found in one key may have so many bytes. A schema or a query may name a value any number of times.
+const FOUND_BYTES_MAX: usize = 128 << 20;
+
+/// What each JSON value counts beside its text.
+const VALUE_BYTES: usize = 16;
+
+/// How the matches of a path become a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// The first match. A number stays a number, for expressions and sorting.
+    Typed,
+    /// The first match. A number keeps its digits.
+    Text,
+    /// A JSON array of all matches, as in dialect 3.
+    AllMatches,
+}
 
 /// Reads the documents of one index from one state.
 #[derive(Clone, Copy)]
@@ -29,6 +47,8 @@ pub(crate) struct Source<'a> {
     /// No field expires before this time.
     pub next_deadline_ms: Option<u64>,
     body: Body<'a>,
+    /// See [`FOUND_BYTES_MAX`]. Beyond it, nothing more is found.
+    found_bytes: Cell<usize>,
     spend: &'a dyn Fn(u64),
 }
 
@@ -68,6 +88,7 @@ impl<'a> Reader<'a> {
             expires_at_ms,
             next_deadline_ms,
             body,
+            found_bytes: Cell::new(0),
             spend: self.spend,
         })
     }
@@ -78,7 +99,39 @@ impl Source<'_> {
         (self.spend)(1 + (bytes / BYTES_PER_STEP) as u64);
     }
 
+    /// Fails if something was not found because too much had been.
+    pub fn check(&self) -> Result<()> {
+        let why = "the fields that are read from one key have more than 128 MiB";
+        self.admits(0).then_some(()).ok_or_else(|| why.into())
+    }
+
+    fn admits(&self, bytes: usize) -> bool {
+        self.found_bytes.set(self.found_bytes.get() + bytes);
+        self.found_bytes.get() <= FOUND_BYTES_MAX
+    }
+
+    fn admits_json(&self, value: &Json) -> bool {
+        self.admits(VALUE_BYTES + value.as_str().map_or(0, str::len))
+            && match value {
+                Json::Array(elements) => elements.iter().all(|it| self.admits_json(it)),
+                Json::Object(members) => members
+                    .iter()
+                    .all(|(name, it)| self.admits(name.len()) && self.admits_json(it)),
+                _ => true,
+            }
+    }
+
+    /// See [`check`](Self::check).
     pub fn find(&self, location: &Location) -> Found<'_> {
+        let found = self.admits(0).then(|| self.look_up(location));
+        let is_admitted = |found: &Found<'_>| match found {
+            Found::Field(value) => self.admits(value.as_ref().map_or(0, Bytes::len)),
+            Found::Matches(all) => all.iter().all(|it| self.admits_json(it)),
+        };
+        found.filter(is_admitted).unwrap_or(Found::Field(None))
+    }
+
+    fn look_up(&self, location: &Location) -> Found<'_> {
         match &self.body {
             Body::Hash(hash) => Found::Field(
                 hash.field(&location.text)
@@ -95,9 +148,11 @@ impl Source<'_> {
         }
     }
 
-    /// What a search returns for a location. With `all_matches`, a path gives a JSON array, as in dialect 3.
-    pub fn value(&self, location: &Location, all_matches: bool) -> Option<Value> {
+    /// What a search returns for a location.
+    pub fn value(&self, location: &Location, form: Form) -> Option<Value> {
+        let all_matches = form == Form::AllMatches;
         let text = match (&self.body, &location.text[..]) {
+            (Body::Json(text, _), b"$") if !self.admits(text.len()) => return None,
             (Body::Json(text, _), b"$") if all_matches => [b"[", &text[..], b"]"].concat().into(),
             (Body::Json(text, _), b"$") => text.clone(),
             _ => match self.find(location) {
@@ -110,6 +165,9 @@ impl Source<'_> {
                     .into(),
                     Json::Null => return Some(Value::Null),
                     Json::Bool(is_true) => return Some(Value::from(*is_true)),
+                    Json::Number(number) if form == Form::Typed => {
+                        return number.as_f64().map(Value::Number)
+                    }
                     Json::String(text) => text.clone().into(),
                     other => other.to_string().into(),
                 },
@@ -120,7 +178,7 @@ impl Source<'_> {
     }
 
     /// Adds all fields of a hash that the row lacks, or the whole document as `$`.
-    pub fn add_all(&self, row: &mut Row, all_matches: bool) {
+    pub fn add_all(&self, row: &mut Row, form: Form) {
         match &self.body {
             Body::Hash(hash) => {
                 let fields = Vec::from_iter(
@@ -140,10 +198,7 @@ impl Source<'_> {
                     text: "$".into(),
                     path: None,
                 };
-                row.set(
-                    &root.text,
-                    self.value(&root, all_matches).unwrap_or_default(),
-                );
+                row.set(&root.text, self.value(&root, form).unwrap_or_default());
             }
         }
     }

@@ -11,12 +11,14 @@ use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::{Action, NodeCommand};
 use rangekv_model_redis::table::spec;
 use rangekv_model_redis::RedisModel;
-use rangekv_model_search::door::{self, Cursors};
+use rangekv_model_search::door::{self, Door};
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_proto::reservation::{Pool, Reservation};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 struct Written(Filter, Mutex<BTreeSet<Bytes>>);
 
@@ -105,10 +107,13 @@ impl Pool for Steps {
 pub struct Cluster {
     pub store: Store,
     pub model: SearchModel,
-    cursors: Cursors,
+    pub door: Door,
     pub protocol: Protocol,
     pub rights: Option<Rights>,
     pub reply_bytes_max: usize,
+    /// How often requests were sent while no other was under way.
+    pub round_trips: Cell<usize>,
+    under_way: Cell<usize>,
 }
 
 /// The words of a line. Backticks enclose one that has blanks.
@@ -175,10 +180,12 @@ impl Cluster {
         Cluster {
             store,
             model,
-            cursors: Cursors::new(0),
+            door: Door::new(0),
             protocol: Protocol::Resp2,
             rights: None,
             reply_bytes_max: usize::MAX,
+            round_trips: Cell::new(0),
+            under_way: Cell::new(0),
         }
     }
 
@@ -196,7 +203,7 @@ impl Cluster {
                     protocol: self.protocol,
                     rights: self.rights.clone(),
                 };
-                futures::executor::block_on(door::run(self, &self.cursors, &command))
+                futures::executor::block_on(self.door.run(self, &command))
             }
             _ => self.evaluate_in(
                 &(keys::slot_start(0), Bytes::new()),
@@ -250,6 +257,19 @@ impl Cluster {
     }
 }
 
+/// Lets the door send its other requests first.
+async fn take_turns() {
+    let mut has_waited = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}
+
 impl door::Cluster for Cluster {
     async fn evaluate(
         &self,
@@ -258,6 +278,11 @@ impl door::Cluster for Cluster {
         _: bool,
         command: Bytes,
     ) -> Result<Bytes, Bytes> {
+        let others = self.under_way.replace(self.under_way.get() + 1);
+        self.round_trips
+            .set(self.round_trips.get() + usize::from(others == 0));
+        take_turns().await;
+        self.under_way.set(self.under_way.get() - 1);
         let range = self
             .store
             .led()

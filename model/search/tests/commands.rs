@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use rangekv_model_redis::acl::Rights;
 use rangekv_model_redis::codec::Protocol;
-use rangekv_model_search::door::forget_dropped;
+use rangekv_model_search::door::{forget_dropped, Door};
 
 fn check(cluster: &Cluster, script: &str) {
     let lines = script
@@ -142,6 +142,99 @@ fn definitions_change() {
         ),
         ("[]".into(), 0)
     );
+}
+
+#[test]
+fn a_search_takes_one_round_trip_and_never_answers_by_an_old_definition() {
+    let mut cluster = shop();
+    let cuts = cluster.store.0.lock().cuts.clone();
+    cluster.store.0.lock().known_cuts = cuts;
+    let round_trips = |cluster: &Cluster, script: &str| {
+        cluster.round_trips.set(0);
+        check(cluster, script);
+        cluster.round_trips.get()
+    };
+    let elsewhere = |cluster: &mut Cluster, script: &str| {
+        let here = std::mem::replace(&mut cluster.door, Door::new(1));
+        check(cluster, script);
+        cluster.door = here;
+    };
+    let count = "FT.SEARCH shop * LIMIT 0 0 → [3]";
+    assert_eq!([count; 2].map(|it| round_trips(&cluster, it)), [2, 1]);
+    cluster.door.expire(u64::MAX);
+    assert_eq!(round_trips(&cluster, count), 2);
+
+    // By the old definition, the query is an error.
+    elsewhere(&mut cluster, "FT.ALTER shop SCHEMA ADD name AS n TAG → OK");
+    check(
+        &cluster,
+        "FT.SEARCH shop `@n:{running shoes}` NOCONTENT → [1 p:1]",
+    );
+    elsewhere(
+        &mut cluster,
+        "FT.DROPINDEX shop → OK\nFT.CREATE shop PREFIX 1 p:2 SCHEMA name TAG → OK",
+    );
+    check(
+        &cluster,
+        "FT.AGGREGATE shop * LOAD 1 @__key WITHCURSOR → [[1 [__key p:2]] 0]",
+    );
+    elsewhere(&mut cluster, "FT.DROPINDEX shop → OK");
+    check(&cluster, "FT.SEARCH shop * → -Unknown index name…");
+}
+
+#[test]
+fn an_aggregation_loads_json_values_with_their_types() {
+    let cluster = Cluster::new(usize::MAX / 2);
+    check(
+        &cluster,
+        r#"
+        FT.CREATE i ON JSON SCHEMA $.t AS t TAG $.ok AS ok TAG → OK
+        JSON.SET a $ {"p":9,"q":10,"t":["u","v"],"ok":true} → OK
+        JSON.SET b $ {"p":100,"q":20,"ok":false} → OK
+        JSON.SET c $ {"p":10.25,"q":9} → OK
+        FT.AGGREGATE i * LOAD 3 $.p AS p SORTBY 2 @p ASC → [3 [p 9] [p 10.25] [p 100]]
+        FT.AGGREGATE i * LOAD 6 $.p AS p $.q AS q FILTER @p<@q → [1 [p 9 q 10]]
+        FT.AGGREGATE i * LOAD 2 @t @ok FILTER @ok==1 → [1 [t ["u","v"] ok 1]]
+        FT.AGGREGATE i * WITHCURSOR COUNT 1 → [[3 …
+    "#,
+    );
+    let info = cluster.run("FT.INFO i");
+    assert!(
+        info.contains(
+            "cursor_stats [global_idle 1 global_total 1 index_capacity 10000 index_total 1]"
+        ),
+        "{info}"
+    );
+}
+
+#[test]
+fn a_short_request_cannot_repeat_a_long_value_without_end() {
+    let (cluster, long) = (Cluster::new(usize::MAX / 2), "x".repeat(1 << 20));
+    let (zeros, words) = (["0"; 1_000].join(","), "b ".repeat(5_000));
+    let times = |text: fn(usize) -> String| String::from_iter((0..300).map(text));
+    let (aliases, applied) = (
+        times(|n| format!("f AS a{n} ")),
+        times(|n| format!("APPLY @f AS a{n} ")),
+    );
+    let (uses, parts) = ("$p ".repeat(20), "b,".repeat(20_000));
+    check(
+        &cluster,
+        &format!(
+            r#"
+        JSON.SET j $ [["{long}"]] → OK
+        HSET h f {long} t `{words}` → 2
+        FT.CREATE repeats ON JSON SCHEMA $[{zeros}][{zeros}] AS t TAG → OK
+        FT.CREATE i SCHEMA t TEXT → OK
+        FT.SEARCH repeats * → [0]
+        FT.SEARCH i * RETURN 900 {aliases} → -ERR the fields that are read from one key have more than 128 MiB
+        FT.SEARCH i `{uses}` PARAMS 2 p {long} DIALECT 2 → -Syntax error…
+        FT.SEARCH i `"{words}"` LIMIT 0 0 → [1]
+        FT.AGGREGATE i * LOAD 1 f {applied} → -ERR APPLY has made a row of more than 256 MiB
+        FT.AGGREGATE i * APPLY split("{parts}") AS x → -ERR…
+    "#
+        ),
+    );
+    assert!(cluster.run("FT.INFO repeats").contains("more than 128 MiB"));
 }
 
 #[test]

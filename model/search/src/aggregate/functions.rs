@@ -186,18 +186,31 @@ fn substr(arguments: &[Value]) -> Result<Value> {
 }
 
 fn split(arguments: &[Value]) -> Result<Value> {
+    const PARTS_MAX: usize = 10_000;
     let given =
         |at: usize, default: &'static str| arguments.get(at).map_or(Ok(default.into()), text);
     let (whole, separators, stripped) = (text(&arguments[0])?, given(1, ",")?, given(2, " ")?);
+    let [separators, stripped] = [separators, stripped].map(|bytes| {
+        let mut has = [false; 256];
+        bytes.iter().for_each(|byte| has[usize::from(*byte)] = true);
+        has
+    });
     let parts = whole
-        .split(|byte| separators.contains(byte))
+        .split(|byte| separators[usize::from(*byte)])
         .filter_map(|part| {
-            let is_kept = |byte: &u8| !stripped.contains(byte);
+            let is_kept = |byte: &u8| !stripped[usize::from(*byte)];
             Some(Value::Text(whole.slice_ref(
                 &part[part.iter().position(is_kept)?..=part.iter().rposition(is_kept)?],
             )))
         });
-    Ok(Value::List(parts.collect()))
+    let parts = Vec::from_iter(parts.take(PARTS_MAX + 1));
+    if parts.len() > PARTS_MAX {
+        return Err(format!(
+            "ERR {} has more than {PARTS_MAX} parts",
+            quoted(&whole)
+        ));
+    }
+    Ok(Value::List(parts))
 }
 
 /// Each of the two places is a text, or two numbers. The result is in metres.

@@ -10,6 +10,12 @@ use std::collections::BTreeMap;
 /// A row with lists among its keys is in a group for each combination of their elements, up to so many.
 const COMBINATIONS_MAX: usize = 10_000;
 
+/// One row gives its groups so many keys and reducers at most.
+const CELLS_MAX: usize = 1_000_000;
+
+/// A row may grow to so many bytes by `APPLY`. Memory is reserved only between rows.
+const ROW_BYTES_MAX: usize = 256 << 20;
+
 pub(crate) struct Pipeline<'a> {
     stages: Vec<Stage<'a>>,
     results: Vec<Row>,
@@ -103,6 +109,9 @@ impl Stage<'_> {
         match self.step {
             Step::Apply(expression, name) => {
                 row.set(name, expression.evaluate(&row)?);
+                if row.bytes() > ROW_BYTES_MAX {
+                    return Err("ERR APPLY has made a row of more than 256 MiB".into());
+                }
                 return Ok(Some(row));
             }
             Step::Filter(expression) => {
@@ -125,7 +134,8 @@ impl Stage<'_> {
                 }
             }
             Step::Group(names, reducers) => {
-                for key in combinations(names.iter().map(|name| row.value(name)))? {
+                let most = COMBINATIONS_MAX.min(CELLS_MAX / (1 + names.len() + reducers.len()));
+                for key in combinations(names.iter().map(|name| row.value(name)), most)? {
                     let states = self.groups.entry(key).or_insert_with_key(|key| {
                         *bytes += key.iter().map(Value::bytes).sum::<usize>()
                             + (1 + reducers.len()) * size_of::<State>();
@@ -170,13 +180,16 @@ impl Stage<'_> {
     }
 }
 
-fn combinations<'a>(values: impl Iterator<Item = &'a Value>) -> Result<Vec<Vec<Value>>> {
+fn combinations<'a>(
+    values: impl Iterator<Item = &'a Value>,
+    most: usize,
+) -> Result<Vec<Vec<Value>>> {
     let mut keys = vec![Vec::new()];
     for value in values {
         match value {
-            Value::List(elements) if keys.len() * elements.len() > COMBINATIONS_MAX => {
+            Value::List(elements) if keys.len() * elements.len() > most => {
                 return Err(format!(
-                    "ERR GROUPBY would put one row into more than {COMBINATIONS_MAX} groups"
+                    "ERR GROUPBY would put one row into more than {most} groups"
                 ))
             }
             Value::List(elements) => {

@@ -12,10 +12,10 @@ use rangekv_model_redis::search::Command;
 use rangekv_proto::reservation::Reservation;
 use std::collections::{BTreeMap, VecDeque};
 
-const CURSORS_MAX: usize = 10_000;
+pub(super) const CURSORS_MAX: usize = 10_000;
 
 /// The cursors of a node.
-pub struct Cursors(Mutex<Open>);
+pub(super) struct Cursors(Mutex<Open>);
 
 struct Open {
     last_id: u64,
@@ -23,6 +23,8 @@ struct Open {
 }
 
 struct Cursor {
+    /// Its index's database and name.
+    index: (u8, Bytes),
     /// Only a user with the same rights may read it.
     rights: Option<Rights>,
     paging: Paging,
@@ -33,7 +35,7 @@ struct Cursor {
 }
 
 impl Cursors {
-    /// `seed` is random, so that an id of another node or process is not mistaken for one of these.
+    /// The ids follow from `seed`.
     pub fn new(seed: u32) -> Cursors {
         // JavaScript's numbers have 53 bits.
         Cursors(Mutex::new(Open {
@@ -47,11 +49,18 @@ impl Cursors {
         self.0.lock().all.retain(|_, cursor| cursor.is_live(now_ms));
     }
 
+    /// How many there are: of all indexes, and of this one.
+    pub fn counts(&self, db: u8, index: &Bytes) -> (usize, usize) {
+        let (open, index) = (self.0.lock(), (db, index.clone()));
+        let own = open.all.values().filter(|it| it.index == index);
+        (open.all.len(), own.count())
+    }
+
     /// The first page of `rows`.
     pub(super) fn open(
         &self,
         command: &Command,
-        paging: Paging,
+        (index, paging): (&[u8], Paging),
         (total, rows, memory): (usize, Vec<Row>, Reservation),
         now_ms: u64,
     ) -> Result<Bytes> {
@@ -66,6 +75,7 @@ impl Cursors {
             command,
             id,
             Cursor {
+                index: (command.db, Bytes::copy_from_slice(index)),
                 rights: command.rights.clone(),
                 paging,
                 total,

@@ -98,6 +98,7 @@ pub(super) fn reply(
     entry: &Entry,
     schema: &Schema,
     statistics: &Statistics,
+    cursors: (usize, usize),
 ) -> Bytes {
     let mut definition = vec![
         (
@@ -162,7 +163,7 @@ pub(super) fn reply(
         ("indexing", Whole(0)),
         ("percent_indexed", Number(1.0)),
         ("gc_stats", Map(Vec::new())),
-        ("cursor_stats", Map(Vec::new())),
+        ("cursor_stats", cursor_stats(cursors)),
     ]);
     all.extend((schema.stop_words != default_stop_words()).then(|| {
         (
@@ -182,4 +183,19 @@ pub(super) fn reply(
     let mut reply = Reply::new(protocol);
     Map(all).write(protocol, &mut reply);
     reply.finish()
+}
+
+/// Of this node. A cursor is idle except during the command that reads it. go-redis reads these figures by their places.
+fn cursor_stats((all, own): (usize, usize)) -> Info {
+    let figures = [
+        ("global_idle", all),
+        ("global_total", all),
+        ("index_capacity", super::cursors::CURSORS_MAX),
+        ("index_total", own),
+    ];
+    Info::Map(
+        figures
+            .map(|(name, count)| (name, Info::Whole(count as u64)))
+            .into(),
+    )
 }

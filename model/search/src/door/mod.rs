@@ -1,8 +1,10 @@
 //! Carries out the commands `FT.*` at the node that a client is connected to.
 //!
-//! A search takes two round trips, one to the definitions and one to all ranges at once. Scores of words take a third one before the last.
+//! A search takes one round trip, to all ranges and to the index's definition at once. The first one in a while reads the
+//! [definition](definitions) beforehand. Scores of words take one more.
 
 mod cursors;
+mod definitions;
 mod info;
 mod ranges;
 mod replies;
@@ -15,9 +17,13 @@ use crate::index::Indexes;
 use crate::plan::{Listing, Output, Paging, Plan};
 use crate::schema::Schema;
 use crate::top::{Direction, Top};
+use crate::value::Row;
 use crate::wire::{Entry, Hit, Request, Response, Statistics, Task};
 use bytes::Bytes;
-pub use cursors::Cursors;
+use cursors::Cursors;
+use definitions::Definitions;
+use futures::future::{try_join, OptionFuture};
+use futures::FutureExt;
 use prost::Message;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
@@ -68,16 +74,36 @@ impl From<String> for Failure {
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// The reply to a command.
-pub async fn run(cluster: &impl Cluster, cursors: &Cursors, command: &Command) -> Bytes {
-    Running {
-        cluster,
-        cursors,
-        command,
+/// What a node keeps from one command to the next.
+pub struct Door {
+    cursors: Cursors,
+    definitions: Definitions,
+}
+
+impl Door {
+    /// `seed` is random, so that a cursor of another node or process is not mistaken for one of this door.
+    pub fn new(seed: u32) -> Door {
+        Door {
+            cursors: Cursors::new(seed),
+            definitions: Definitions::default(),
+        }
     }
-    .run()
-    .await
-    .unwrap_or_else(|Failure(reply)| reply)
+
+    /// The reply to a command.
+    pub async fn run(&self, cluster: &impl Cluster, command: &Command) -> Bytes {
+        let running = Running {
+            cluster,
+            door: self,
+            command,
+        };
+        running.run().await.unwrap_or_else(|Failure(reply)| reply)
+    }
+
+    /// Frees what has been idle for too long. To be called every few seconds, with [`Cluster::now_ms`].
+    pub fn expire(&self, now_ms: u64) {
+        self.cursors.expire(now_ms);
+        self.definitions.expire(now_ms);
+    }
 }
 
 /// Frees the shards of indexes that no longer have their definitions. It asks nobody while the store knows no index.
@@ -114,9 +140,16 @@ fn reserve(reservation: &Reservation, bytes: usize) -> crate::args::Result<()> {
         .ok_or_else(|| "OOM this node has too little memory for the results of the search".into())
 }
 
+/// The result of a query. It has changed nothing yet, so it may be dropped.
+enum Found {
+    Reply(Bytes),
+    /// For a cursor: the total, the rows, and their memory.
+    Rows(Paging, (usize, Vec<Row>, Reservation)),
+}
+
 struct Running<'a, C> {
     cluster: &'a C,
-    cursors: &'a Cursors,
+    door: &'a Door,
     command: &'a Command,
 }
 
@@ -135,13 +168,14 @@ impl<C: Cluster> Running<'_, C> {
             Search::Info => {
                 let entry = self.entry().await?;
                 let statistics = self
-                    .statistics(self.request(Task::Describe, &entry, &[]))
+                    .statistics(self.request(Task::Describe, &entry.definition, &[]))
                     .await?;
                 Ok(info::reply(
                     *protocol,
                     &entry,
                     &Schema::parse(&entry.definition)?,
                     &statistics,
+                    self.door.cursors.counts(self.command.db, &entry.name),
                 ))
             }
             Search::List => {
@@ -180,7 +214,7 @@ impl<C: Cluster> Running<'_, C> {
             .ok_or_else(|| crate::catalog::no_index(&name[0]))?)
     }
 
-    fn request(&self, task: Task, entry: &Entry, args: &[Bytes]) -> Request {
+    fn request(&self, task: Task, definition: &[Bytes], args: &[Bytes]) -> Request {
         let Command { db, rights, .. } = self.command;
         let rules = rights
             .as_ref()
@@ -190,13 +224,14 @@ impl<C: Cluster> Running<'_, C> {
             task: task.into(),
             db: (*db).into(),
             args: args.to_vec(),
-            definition: entry.definition.clone(),
+            definition: definition.to_vec(),
             rules,
             ..Request::default()
         }
     }
 
     async fn change(&self) -> Result<Bytes> {
+        self.door.definitions.clear();
         for entry in catalog(
             self.cluster,
             self.command.db,
@@ -209,7 +244,7 @@ impl<C: Cluster> Running<'_, C> {
             drop(
                 ask_all(
                     self.cluster,
-                    self.request(Task::Prepare, &entry, &[]),
+                    self.request(Task::Prepare, &entry.definition, &[]),
                     |_| Ok(()),
                 )
                 .await,
@@ -229,23 +264,63 @@ impl<C: Cluster> Running<'_, C> {
     }
 
     async fn query(&self) -> Result<Bytes> {
-        let (entry, args) = (self.entry().await?, &self.command.args);
-        let schema = Schema::parse(&entry.definition)?;
+        let Command { args, db, .. } = self.command;
+        // A copy, since the argument shares the memory of its connection.
+        let name = (*db, Bytes::copy_from_slice(&args[1]));
+        let guess = self.door.definitions.get(&name);
+        let early = OptionFuture::from(guess.as_deref().map(|it| self.find(it)));
+        let confirmed = self.entry().map(|entry| {
+            let current = entry.as_ref().ok().map(|it| &it.definition[..]);
+            self.door
+                .definitions
+                .set(name, current, self.cluster.now_ms());
+            match entry {
+                Ok(entry) if guess.as_ref() == Some(&entry.definition) => Ok(entry),
+                other => Err(other),
+            }
+        });
+        // Nobody waits for the answers to a wrong guess.
+        let (entry, early) = match try_join(confirmed, early.map(Ok)).await {
+            Ok(both) => both,
+            Err(entry) => (entry?, None),
+        };
+        let found = match early {
+            Some(found) => found?,
+            None => self.find(&entry.definition).await?,
+        };
+        match found {
+            Found::Reply(reply) => Ok(reply),
+            Found::Rows(paging, rows) => Ok(self.compute(rows.1.len(), || {
+                self.door.cursors.open(
+                    self.command,
+                    (&entry.name, paging),
+                    rows,
+                    self.cluster.now_ms(),
+                )
+            })?),
+        }
+    }
+
+    async fn find(&self, definition: &[Bytes]) -> Result<Found> {
+        let (schema, args) = (Schema::parse(definition)?, &self.command.args);
         let plan = self.compute(args.len() + args[2].len() / 20, || {
             crate::range::plan(args, &schema)
         })?;
         let (mut request, memory) = (
-            self.request(Task::Search, &entry, args),
+            self.request(Task::Search, definition, args),
             self.cluster.reservation(),
         );
         if plan.needs_statistics() {
             request.statistics = Some(
-                self.statistics(self.request(Task::Count, &entry, args))
+                self.statistics(self.request(Task::Count, definition, args))
                     .await?,
             );
         }
         match &plan.output {
-            Output::Hits(listing) => self.list(&plan, listing, request, &memory).await,
+            Output::Hits(listing) => self
+                .list(&plan, listing, request, &memory)
+                .await
+                .map(Found::Reply),
             Output::Rows { steps, cursor } => {
                 self.aggregate(&plan, (steps, *cursor), request, memory)
                     .await
@@ -328,7 +403,7 @@ impl<C: Cluster> Running<'_, C> {
         (steps, paging): (&[Step], Option<Paging>),
         request: Request,
         memory: Reservation,
-    ) -> Result<Bytes> {
+    ) -> Result<Found> {
         let mut pipeline = Pipeline::new(steps);
         let mut push = |hits: Vec<Hit>| {
             self.compute(hits.len() * (1 + steps.len()), || {
@@ -346,13 +421,8 @@ impl<C: Cluster> Running<'_, C> {
         self.compute(pipeline.bytes / 100 * (1 + steps.len()), || {
             let (total, rows) = pipeline.finish(&|bytes| reserve(&memory, bytes))?;
             Ok(match paging {
-                None => replies::rows(self.command.protocol, total, &rows),
-                Some(paging) => self.cursors.open(
-                    self.command,
-                    paging,
-                    (total, rows, memory),
-                    self.cluster.now_ms(),
-                )?,
+                None => Found::Reply(replies::rows(self.command.protocol, total, &rows)),
+                Some(paging) => Found::Rows(paging, (total, rows, memory)),
             })
         })
     }
@@ -370,10 +440,10 @@ impl<C: Cluster> Running<'_, C> {
         Ok(match &upper(&args[1])[..] {
             "READ" => self
                 .cluster
-                .compute(|| self.cursors.read(self.command, id, count, now_ms)),
+                .compute(|| self.door.cursors.read(self.command, id, count, now_ms)),
             "DEL" => self
                 .cluster
-                .compute(|| self.cursors.delete(self.command, id, now_ms)),
+                .compute(|| self.door.cursors.delete(self.command, id, now_ms)),
             _ => Err(format!(
                 "ERR Unknown subcommand {} of FT.CURSOR: it is READ or DEL",
                 quoted(&args[1])
@@ -389,7 +459,7 @@ impl<C: Cluster> Running<'_, C> {
         let all = ["FT.AGGREGATE".into(), args[1].clone(), "*".into()];
         let request = Request {
             rules: Vec::new(),
-            ..self.request(Task::Search, &self.entry().await?, &all)
+            ..self.request(Task::Search, &self.entry().await?.definition, &all)
         };
         let (mut pages, memory, mut bytes) = (Vec::new(), self.cluster.reservation(), 0);
         let take = |response: Response| {

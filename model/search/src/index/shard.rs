@@ -37,12 +37,12 @@ pub(crate) struct Shard {
     index: Arc<Index>,
     bounds: Bounds,
     memory: Arc<Memory>,
-    built: Mutex<Option<Built>>,
+    built: Mutex<Option<State>>,
     /// While this is above 0, the range is scanned.
     retry_ticks: AtomicU32,
 }
 
-struct Built {
+struct State {
     journal: Box<dyn Journal>,
     current: HashMap<Bytes, Arc<Document>, FixedState>,
     contents: Contents,
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// `None` if there is no memory for so many bytes in all. The range is scanned for a while then.
-    fn reserve(&self, built: &mut Built, bytes: usize) -> Option<()> {
+    fn reserve(&self, built: &mut State, bytes: usize) -> Option<()> {
         if !built.reservation.set(bytes) {
             self.retry_ticks.store(RETRY_TICKS, Relaxed);
             return None;
@@ -127,11 +127,11 @@ impl Shard {
         }
     }
 
-    fn build(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<Built> {
+    fn build(&self, journals: &dyn Journals, txn: &Txn<'_>) -> Option<State> {
         let index = self.index.clone();
         let journal = journals.open(&self.bounds, Box::new(move |record| index.unit(record)))?;
         let (changes, spend) = (journal.changes()?, |steps| txn.spend(steps));
-        let mut built = Built {
+        let mut built = State {
             journal,
             current: HashMap::default(),
             contents: Contents::default(),
@@ -152,7 +152,7 @@ impl Shard {
         Some(built)
     }
 
-    fn refresh(&self, built: &mut Built, txn: &Txn<'_>) -> Option<Version> {
+    fn refresh(&self, built: &mut State, txn: &Txn<'_>) -> Option<Version> {
         let (changes, spend) = (built.journal.changes()?, |steps| txn.spend(steps));
         if !changes.settled.is_empty() {
             let (reader, mut documents, mut bytes) = (
@@ -333,7 +333,7 @@ impl Contents {
     }
 }
 
-impl Built {
+impl State {
     /// Begins a generation in which `documents` take the place of those with the `replaced` keys.
     fn add(&mut self, index: &Index, replaced: &[Bytes], documents: Vec<Document>) {
         let contents = &mut self.contents;

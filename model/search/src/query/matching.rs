@@ -4,6 +4,7 @@ use super::{Node, Query, Term};
 use crate::document::{metres, Document, Text, Values};
 use crate::schema::{Kind, Schema};
 use crate::text::GAP;
+use std::iter::Peekable;
 use std::ops::RangeBounds;
 
 /// A [gap](GAP) counts as so many words, as in Redis.
@@ -68,12 +69,14 @@ impl Matcher<'_> {
                 .any(|(field, text)| {
                     let terms = terms.iter().map(|term| &self.query.terms[*term]);
                     let positions = terms.map(|term| {
-                        Some(Vec::from_iter(term.positions(text)))
-                            .filter(|it| !it.is_empty() && term.fields.contains(&field))
+                        let mut positions = term.positions(text).peekable();
+                        (term.fields.contains(&field) && positions.peek().is_some())
+                            .then_some(positions)
                     });
                     positions
                         .collect::<Option<Vec<_>>>()
-                        .is_some_and(|positions| are_near(&positions, *slop, *in_order))
+                        .and_then(|mut positions| find_near(&mut positions, *slop, *in_order))
+                        .is_some()
                 }),
             Node::Tags {
                 field,
@@ -132,21 +135,28 @@ impl Matcher<'_> {
     }
 }
 
-/// Whether one position can be taken from each list, with at most `slop` other words between the first and the last.
-fn are_near(positions: &[Vec<usize>], slop: usize, in_order: bool) -> bool {
-    let from =
-        |list: &Vec<usize>, least: usize| list.get(list.partition_point(|it| *it < least)).copied();
-    let starts = if in_order { &positions[..1] } else { positions };
-    starts.iter().flatten().any(|&first| {
-        let last = if in_order {
-            positions[1..]
-                .iter()
-                .try_fold(first, |last, list| from(list, last + 1))
-        } else {
-            positions
-                .iter()
-                .try_fold(first, |last, list| Some(from(list, first)?.max(last)))
-        };
-        last.is_some_and(|last| (last - first + 1).saturating_sub(positions.len()) <= slop)
-    })
+/// Takes one position from each ascending list, with at most `slop` other words between the first and the last. Returns the last.
+///
+/// The lists are read once and never held, since a phrase may repeat a word that fills the text.
+fn find_near(
+    lists: &mut [Peekable<impl Iterator<Item = usize>>],
+    slop: usize,
+    in_order: bool,
+) -> Option<usize> {
+    let width = slop.saturating_add(lists.len() - 1);
+    // No match begins before this position.
+    let mut least = 0;
+    loop {
+        let (mut first, mut last, mut from) = (usize::MAX, 0, least);
+        for list in &mut *lists {
+            while list.next_if(|it| *it < from).is_some() {}
+            let at = *list.peek()?;
+            (first, last) = (first.min(at), last.max(at));
+            from = if in_order { at + 1 } else { least };
+        }
+        if last - first <= width {
+            return Some(last);
+        }
+        least = last - width;
+    }
 }

@@ -16,10 +16,13 @@ use crate::args::{number, quoted, unsupported, Result};
 use crate::schema::{Kind, Schema};
 use crate::text::{self, lower, unescape, word_bytes, Pattern};
 use bytes::Bytes;
+use std::cell::Cell;
 use std::sync::Arc;
 
 const DEPTH_MAX: usize = 150;
 const BYTES_MAX: usize = 4 << 20;
+/// The values of parameters, each as often as it is used.
+const PARAMETER_BYTES_MAX: usize = 16 << 20;
 const FUZZY_BYTES_MAX: usize = 100;
 
 /// `None` = only stop words.
@@ -34,6 +37,7 @@ pub(super) struct Parser<'a> {
     /// The text fields that words are looked for in.
     fields: Arc<[usize]>,
     depth: usize,
+    parameter_bytes: Cell<usize>,
 }
 
 pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Result<Query> {
@@ -58,6 +62,7 @@ pub(crate) fn parse(text: &[u8], schema: &Schema, options: &Options<'_>) -> Resu
         rest: text,
         fields: (0..schema.fields.len()).filter(is_searched).collect(),
         depth: 0,
+        parameter_bytes: Cell::new(0),
     };
     if text.len() > BYTES_MAX {
         return Err(parser.error("a query has at most 4 MiB"));
@@ -211,8 +216,13 @@ impl<'a> Parser<'a> {
             .parameters
             .chunks_exact(2)
             .find(|pair| pair[0] == name);
-        pair.map(|pair| &pair[1])
-            .ok_or_else(|| format!("No such parameter {}", quoted(name)))
+        let value = &pair.ok_or_else(|| format!("No such parameter {}", quoted(name)))?[1];
+        self.parameter_bytes
+            .set(self.parameter_bytes.get() + value.len());
+        if self.parameter_bytes.get() > PARAMETER_BYTES_MAX {
+            return Err(self.error("all uses of parameters have at most 16 MiB"));
+        }
+        Ok(value)
     }
 
     fn union(&mut self) -> Parsed {

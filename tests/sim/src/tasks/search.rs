@@ -17,7 +17,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::search::Command;
 use rangekv_model_redis::table::action::Search;
-use rangekv_model_search::door::{self, Cursors};
+use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RequestError, Response};
 use rangekv_router::cache::Routes;
@@ -66,6 +66,7 @@ struct Write {
 
 struct Clients {
     door: Door,
+    search: door::Door,
     notes: Rc<Notes>,
     /// All that may have taken effect, by their order of beginning.
     writes: RefCell<BTreeMap<u64, Write>>,
@@ -76,6 +77,7 @@ struct Clients {
 pub(super) async fn run(door: Door, notes: Rc<Notes>) {
     let clients = Clients {
         door,
+        search: door::Door::new(0),
         notes,
         writes: RefCell::default(),
         last_number: Cell::new(0),
@@ -116,7 +118,7 @@ impl Clients {
             protocol: Protocol::Resp2,
             rights: None,
         };
-        door::run(&self.door, &Cursors::new(0), &command).await
+        self.search.run(&self.door, &command).await
     }
 
     async fn create(&self) {

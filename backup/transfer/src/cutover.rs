@@ -42,16 +42,13 @@ fn obstacle(record: &Restore, now_ms: u64) -> Option<(String, bool)> {
             let why =
                 last.unwrap_or_else(|| "its process has ended, or can't reach the cluster".into());
             let advice = match &record.cutover {
-                _ if closing::may_open_alone(record) => ", or add --source-lost",
+                _ if closing::may_open_alone(record) => closing::MAY_OPEN,
                 Some(it) if !it.writes_stopped && closing::is_redis(record) => {
-                    ". If it has left the source paused, CLIENT UNPAUSE ends that"
+                    "Start it again. If it has left the source paused, CLIENT UNPAUSE ends that"
                 }
-                _ => "",
+                _ => "Start it again",
             };
-            (
-                format!("does not run: {why}. Start it again{advice}"),
-                false,
-            )
+            (format!("does not run: {why}. {advice}"), false)
         }
         Phase::Copying => (
             format!(

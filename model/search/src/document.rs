@@ -110,14 +110,6 @@ impl Document {
             .map_or(&Values::Missing, |all| &all[number])
     }
 
-    /// The vectors of a field, one after the other. Empty if it has none.
-    pub fn vectors(&self, number: usize) -> &[f32] {
-        match self.field(number) {
-            Values::Vectors(all) => all,
-            _ => &[],
-        }
-    }
-
     /// Whether this generation of its shard has it, given that it is in one of that generation's segments.
     pub fn is_in(&self, generation: u64) -> bool {
         // The shard's lock orders a replacement before all readers of its generation.

@@ -249,19 +249,28 @@ impl<'a> RangeSearch<'a> {
                     .keys
                     .as_ref()
                     .is_none_or(|keys| keys.contains(&user_key(&document.key)));
-                if is_named
-                    && document.fields.is_ok()
-                    && self.matcher.matches(&query.root, document)
+                if !is_named
+                    || document.fields.is_err()
+                    || !self.matcher.matches(&query.root, document)
                 {
-                    let ranked = ranked.as_ref().filter(|_| count > 0);
-                    let rank = ranked.map_or(Value::Null, |column| {
-                        self.rank(column, document, &Lazy::new())
-                    });
-                    if query.nearest.is_none() || rank != Value::Null {
-                        response.total += 1;
-                        top.offer(rank, &document.key, || document.clone());
-                    }
+                    return Ok(());
                 }
+                let rank = match (&query.nearest, &ranked) {
+                    // Nearly all documents are too far, so they take no step more than needed.
+                    (Some(nearest), _) => {
+                        match (self.matcher.distance(nearest.probe, document), top.bound()) {
+                            (Some(distance), Some(Value::Number(bound))) if distance > *bound => {
+                                return Ok(())
+                            }
+                            (Some(distance), _) => Value::Number(distance),
+                            (None, _) => return Ok(()),
+                        }
+                    }
+                    (None, Some(column)) if count > 0 => self.rank(column, document, &Lazy::new()),
+                    (None, _) => Value::Null,
+                };
+                response.total += 1;
+                top.offer(rank, &document.key, || document.clone());
                 Ok(())
             },
         )?;

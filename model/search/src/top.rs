@@ -84,6 +84,11 @@ impl<T> Top<T> {
         }
     }
 
+    /// The rank behind which no item can be among the first, once that is known.
+    pub fn bound(&self) -> Option<&Value> {
+        self.is_trimmed.then(|| &self.items[self.count - 1].rank)
+    }
+
     /// All that it keeps, which is up to twice its count.
     pub fn kept(&self) -> impl Iterator<Item = &T> {
         self.items.iter().map(|it| &it.item)

@@ -177,28 +177,6 @@ impl VectorField {
     }
 }
 
-/// So many vectors are [prefetched](prefetch) together.
-pub(crate) const PREFETCHED: usize = 16;
-
-/// Brings some vectors into the processor's cache. Exact search waits for memory, and little else. Reading the vectors side by side lets
-/// those waits overlap.
-pub(crate) fn prefetch<'a>(vectors: impl Iterator<Item = &'a [f32]>) {
-    const LINE_ELEMENTS: usize = 16;
-    /// Of each vector. The processor reads ahead by itself within a longer one.
-    const ELEMENTS_MAX: usize = 1_024;
-    let mut all: [&[f32]; PREFETCHED] = Default::default();
-    all.iter_mut()
-        .zip(vectors)
-        .for_each(|(place, vector)| *place = vector);
-    let mut seen = 0;
-    for at in (0..all[0].len().min(ELEMENTS_MAX)).step_by(LINE_ELEMENTS) {
-        for vector in all {
-            seen ^= vector.get(at).map_or(0, |it| it.to_bits());
-        }
-    }
-    std::hint::black_box(seen);
-}
-
 /// The sum of `term` over all pairs of elements. `term` is 0 for two zeros.
 #[inline]
 fn sum(a: &[f32], b: &[f32], term: impl Fn(f32x8, f32x8) -> f32x8) -> f32 {

@@ -11,7 +11,6 @@ use crate::document::{user_key, Document};
 use crate::query::matching::Matcher;
 use crate::query::{Nearest, Node};
 use crate::source::Reader;
-use crate::vector::{prefetch, PREFETCHED};
 use crate::wire::Statistics;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
@@ -220,15 +219,11 @@ impl<'a> Corpus<'a> {
                 true => visit(document),
                 false => Ok(()),
             };
-            let count = places.as_ref().map_or(segment.documents.len(), Vec::len);
-            let document =
-                |at: usize| &segment.documents[places.as_ref().map_or(at, |it| it[at] as usize)];
-            for first in (0..count).step_by(PREFETCHED) {
-                let mut batch = (first..count.min(first + PREFETCHED)).map(document);
-                if let Some(probe) = matcher.query.probes.first() {
-                    prefetch(batch.clone().map(|it| it.vectors(probe.field)));
-                }
-                batch.try_for_each(&mut take)?;
+            match places {
+                Some(places) => places
+                    .into_iter()
+                    .try_for_each(|place| take(&segment.documents[place as usize]))?,
+                None => segment.documents.iter().try_for_each(take)?,
             }
         }
         Ok(())

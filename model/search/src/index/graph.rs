@@ -1,6 +1,6 @@
 //! The HNSW graph of one field in one segment. It only proposes neighbours: the caller computes their distances again.
 
-use crate::document::Document;
+use crate::document::{Document, Values};
 use crate::vector::{Metric, VectorField};
 use std::sync::Arc;
 use usearch::{IndexOptions, MetricKind, ScalarKind};
@@ -40,7 +40,10 @@ impl Graph {
             multi: true,
         };
         let vectors = (0..).zip(documents).flat_map(|(place, document)| {
-            let all = document.vectors(number);
+            let all = match document.field(number) {
+                Values::Vectors(all) => &all[..],
+                _ => &[],
+            };
             all.chunks_exact(field.dimensions)
                 .map(move |vector| (place, vector))
         });

@@ -163,8 +163,14 @@ impl Store {
         self.take_reply(token).map(Result::unwrap)
     }
 
-    /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
-    fn tell(&mut self, kind: txn::Kind) {
+    /// Sets the clock forward or back, and waits until the store goes by it. No evaluation ends meanwhile.
+    fn move_clock(&mut self, by_ms: i64) {
+        self.now.wall_ms = self.now.wall_ms.saturating_add_signed(by_ms);
+        (0..100).for_each(|_| self.round());
+    }
+
+    /// Sends a message of the only transaction. Returns its token.
+    fn send_txn(&mut self, kind: txn::Kind) -> u64 {
         let request = TxnRequest {
             attempt: Some(Attempt {
                 store: 9,
@@ -173,7 +179,12 @@ impl Store {
             }),
             kind: Some(kind),
         };
-        let token = self.request(RangeId(2), Body::Txn(request.encode_to_vec().into()));
+        self.request(RangeId(2), Body::Txn(request.encode_to_vec().into()))
+    }
+
+    /// Sends a message of the only transaction, and waits for the answer. No evaluation ends meanwhile.
+    fn tell(&mut self, kind: txn::Kind) {
+        let token = self.send_txn(kind);
         (0..10).for_each(|_| self.round());
         self.take_reply(token).expect("an answer").unwrap();
     }
@@ -200,6 +211,17 @@ const COUNT: &str = "\0COUNT  1000";
 fn command(line: &str) -> Bytes {
     let args: Vec<Bytes> = line.split(' ').map(|arg| arg.to_owned().into()).collect();
     encode_command(Protocol::Resp2, 0, &args)
+}
+
+/// The first step of a transaction.
+fn step(line: &str) -> txn::Kind {
+    txn::Kind::Step(txn::Step {
+        commands: Some(txn::Commands {
+            evaluator: EvaluatorId::REDIS.0.into(),
+            commands: vec![command(line)],
+        }),
+        ..txn::Step::default()
+    })
 }
 
 /// `MSET` of the keys with these numbers.
@@ -440,13 +462,7 @@ fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
         let mut store = Store::new(|config| config.evaluation_steps_max = 50);
         store.ask("SET k old PX 1000").unwrap();
         // The transaction's time stands still from here on.
-        store.tell(txn::Kind::Step(txn::Step {
-            commands: Some(txn::Commands {
-                evaluator: EvaluatorId::REDIS.0.into(),
-                commands: vec![command("GET other")],
-            }),
-            ..txn::Step::default()
-        }));
+        store.tell(step("GET other"));
         store.now.mono_ns += 2_000_000_000;
         store.now.wall_ms += 2_000;
         let token = store.send(RangeId(2), &read);
@@ -461,6 +477,32 @@ fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
         let has_key = |reply: Response| reply.unwrap().windows(3).any(|part| part == b"old");
         let found = has_key(store.take_reply(token).expect("an answer"));
         assert_eq!(found, has_key(store.ask("MGET k")), "{read:.8}");
+    }
+}
+
+/// The ids of `XADD` show the range's clock. It also gives the changes of a DynamoDB item their order in a stream.
+#[test]
+fn the_clock_of_a_range_covers_a_slow_write_during_which_time_ran_back() {
+    let slow = "EVAL for\ti=1,1e5\tdo\tend\treturn\tredis.call('xadd',KEYS[1],'*','f','v') 1 a";
+    let time_of = |reply: Response| -> u64 {
+        let reply = String::from_utf8_lossy(&reply.unwrap()).into_owned();
+        let (before, _) = reply.rsplit_once("-0\r\n").expect("an id");
+        before.rsplit('\n').next().unwrap().parse().unwrap()
+    };
+    for is_participant in [false, true] {
+        let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+        store.move_clock(60_000);
+        let token = if is_participant {
+            store.send_txn(step(slow))
+        } else {
+            store.send(RangeId(2), slow)
+        };
+        store.move_clock(-30_000);
+        assert_eq!(store.evaluations.len(), 1, "the case is too small");
+        store.settle();
+        let first = time_of(store.take_reply(token).expect("an answer"));
+        let second = time_of(store.ask("XADD b * f v"));
+        assert!(first <= second, "{first}, then {second}");
     }
 }
 

@@ -74,8 +74,8 @@ impl Replica {
         }
         ctx.metrics.commands.increment();
         self.propose_batch(ctx);
-        self.clock_ms = latest_ms;
-        let mut data = payload::encode_clear(latest_ms, spans);
+        self.clock_ms = self.clock_ms.max(latest_ms);
+        let mut data = payload::encode_clear(self.clock_ms, spans);
         if let Some(id) = waiter.write_id() {
             outcomes::put(&mut data, id, &reply);
         }

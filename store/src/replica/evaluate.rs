@@ -40,7 +40,7 @@ pub(super) struct Evaluation {
     pub written: Written,
     /// Units whose later writes must be remembered, for `WATCH`.
     pub watched: Vec<Bytes>,
-    /// The range's clock after the evaluation, ms since the Unix epoch.
+    /// The evaluation's [`Context::latest_ms`]. Its writes raise the range's clock to that (clock-covers-writes).
     pub latest_ms: u64,
     pub lookups: Lookups,
     /// For others, see [`crate::notices`].
@@ -468,7 +468,7 @@ impl Replica {
             Written::Whole(writes) => writes,
             Written::InChunks(mut chunks) => {
                 self.cell.writes.fetch_add(1, Ordering::Relaxed);
-                self.clock_ms = latest_ms;
+                self.clock_ms = self.clock_ms.max(latest_ms);
                 chunks.notes = notes;
                 chunks.guard(model, &descriptor.start);
                 return self.write_command_in_chunks(waiter, reply, chunks);
@@ -484,7 +484,7 @@ impl Replica {
         self.cell.writes.fetch_add(1, Ordering::Relaxed);
         // The clock never runs back, so no version number is used twice (time-decided-once,
         // E10).
-        self.clock_ms = latest_ms;
+        self.clock_ms = self.clock_ms.max(latest_ms);
         if ctx.wants_units() {
             let units = writes.keys().map(|key| key.slice(..model.unit(key).len()));
             self.note_author(units, author);
@@ -666,7 +666,7 @@ impl Replica {
             return Ok(());
         }
         let before = self.raw.raft.raft_log.last_index();
-        self.clock_ms = latest_ms;
+        self.clock_ms = self.clock_ms.max(latest_ms);
         self.overlay.add(writes);
         self.propose_batch(ctx);
         if self.raw.raft.raft_log.last_index() == before {

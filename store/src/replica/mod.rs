@@ -262,8 +262,8 @@ pub struct Replica {
     pub durable_applied: u64,
     /// An operator asked for the log to be collected, however short it is.
     pub compact_wanted: bool,
-    /// The latest time at which this range has written, ms since the Unix epoch. It numbers versions, and decides
-    /// nothing (time-decided-once, E10).
+    /// The latest time at which this range has written, ms since the Unix epoch. It numbers versions and the entries
+    /// of streams (clock-covers-writes), and expires nothing (time-decided-once, E10).
     clock_ms: u64,
     in_ready: Option<InReady>,
     cell: Arc<RangeCell>,

@@ -20,6 +20,8 @@
 //! - Older work keeps no record alive that a slow read has found expired. Beside such work, the read waits for
 //!   reservations of the units that it names, and then holds them against writers. It begins again if it can't remove an
 //!   expired record of another unit.
+//! - The writes of a slow evaluation raise the range's clock to the time by which they were evaluated, even if the store's
+//!   time has run back since (clock-covers-writes).
 //! - A slow command may [clear](super::clear) spans, since a slow disk makes each look at them slow. The spans count only if
 //!   nobody holds a unit in them at the end. Otherwise the command begins again, and then only the worker may clear for it.
 //! - Nothing is proposed before the evaluation has ended. If the leadership is lost before, nothing was written.
@@ -247,6 +249,8 @@ struct Running {
     since: u64,
     /// The newest entry that the evaluation has seen.
     seen: u64,
+    /// The evaluation's [`Context::latest_ms`].
+    latest_ms: u64,
 }
 
 impl SlowWork {
@@ -441,6 +445,7 @@ impl Replica {
         }
         *ctx.counter += SEEDS;
         let locks: Arc<[_]> = lead.table.locks().into();
+        let latest_ms = ctx.time_ms.max(self.clock_ms);
         ctx.offloaded
             .push(Offloaded::Evaluate(Box::new(SlowEvaluation {
                 of: (self.range, lead.term, number),
@@ -448,7 +453,7 @@ impl Replica {
                 model,
                 work,
                 now_ms: ctx.time_ms,
-                latest_ms: ctx.time_ms.max(self.clock_ms),
+                latest_ms,
                 seed: (*ctx.counter - SEEDS + 1).wrapping_mul(SEED_STEP),
                 start: descriptor.start.clone(),
                 end: descriptor.end.clone(),
@@ -479,6 +484,7 @@ impl Replica {
             waiter,
             since: lead.slow.writes,
             seen: self.raw.raft.raft_log.last_index(),
+            latest_ms,
         });
     }
 
@@ -576,8 +582,7 @@ impl Replica {
             return self.locked(ctx, running.waiter, task.attempt, unit);
         }
         lead.memory.begin();
-        let latest_ms = ctx.time_ms.max(self.clock_ms);
-        self.take_outcome(ctx, running.waiter, task, outcome, latest_ms);
+        self.take_outcome(ctx, running.waiter, task, outcome, running.latest_ms);
     }
 
     fn take_read(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
@@ -643,7 +648,7 @@ impl Replica {
             reply,
             written,
             watched,
-            latest_ms: ctx.time_ms.max(self.clock_ms),
+            latest_ms: running.latest_ms,
             lookups,
             notes,
             author,
@@ -664,7 +669,7 @@ impl Replica {
             return self.wait_behind(ctx, waiter, touched, true);
         }
         lead.memory.begin();
-        let latest_ms = ctx.time_ms.max(self.clock_ms);
+        let latest_ms = running.latest_ms;
         if !done.cleared.is_empty() {
             return self.propose_clear(ctx, waiter, done.reply, &done.cleared, latest_ms);
         }

@@ -577,7 +577,7 @@ impl Replica {
                 workspace.notes.extend(outcome.notes);
                 workspace.author = workspace.author.max(outcome.author);
                 if !writes.is_empty() {
-                    self.clock_ms = latest_ms;
+                    self.clock_ms = self.clock_ms.max(latest_ms);
                 }
                 if is_all {
                     workspace.steps.writes = Arc::new(writes);
@@ -593,7 +593,7 @@ impl Replica {
                 writes,
                 refused,
             } => {
-                self.clock_ms = latest_ms;
+                self.clock_ms = self.clock_ms.max(latest_ms);
                 let bytes = payload::size(&writes);
                 let workspace = lead.count_step(attempt, &outcome.touched, outcome.now_ms, ctx);
                 let bytes_before = std::mem::replace(&mut workspace.bytes, bytes);
@@ -605,7 +605,7 @@ impl Replica {
                 self.answer_now(ctx, waiter, Answer::Tried(Tried { replies, refused }));
             }
             Change::Prepare(locks) => {
-                self.clock_ms = latest_ms;
+                self.clock_ms = self.clock_ms.max(latest_ms);
                 let prepare = prepare.expect("it was asked for");
                 let anchor = prepare.anchor;
                 let anchors = prepare.participants.iter().map(|it| &it.anchor);

@@ -36,12 +36,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// No limits.
-    pub const NONE: Limits = Limits {
-        records_max: usize::MAX,
-        bytes_max: usize::MAX,
-    };
-
     /// The configured limits.
     pub fn of(config: &Config) -> Self {
         Limits {

@@ -439,7 +439,7 @@ fn a_read_removes_only_keys_that_have_expired_and_not_returned() {
         store.now.wall_ms += 2_000;
         store.round();
         let names: Vec<String> = (0..10).map(|n| format!("{{t}}{n}")).collect();
-        let read = store.send(RangeId(2), &format!("MGET {}", names.join(" ")));
+        let read = store.pipeline(&[&format!("MGET {}", names.join(" "))])[0];
         store.round();
         assert_eq!(store.evaluations.len(), 1, "the case is too small");
         let write = store.send(RangeId(2), "SET {t}7 new");
@@ -465,7 +465,7 @@ fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
         store.tell(step("GET other"));
         store.now.mono_ns += 2_000_000_000;
         store.now.wall_ms += 2_000;
-        let token = store.send(RangeId(2), &read);
+        let token = store.pipeline(&[&read])[0];
         store.round();
         assert_eq!(store.evaluations.len(), 1, "the case is too small");
         // The range may refuse it. Then there is nothing to commit.
@@ -474,9 +474,80 @@ fn a_key_that_a_slow_read_found_expired_is_not_kept_by_an_older_transaction() {
             store.tell(commit);
         }
         store.settle();
-        let has_key = |reply: Response| reply.unwrap().windows(3).any(|part| part == b"old");
-        let found = has_key(store.take_reply(token).expect("an answer"));
-        assert_eq!(found, has_key(store.ask("MGET k")), "{read:.8}");
+        let found = has_old(store.take_reply(token).expect("an answer"));
+        assert_eq!(found, has_old(store.ask("MGET k")), "{read:.8}");
+    }
+}
+
+fn has_old(reply: Response) -> bool {
+    reply.unwrap().windows(3).any(|part| part == b"old")
+}
+
+/// A store whose key `k` has expired, and a read of `k` that is slow there.
+fn with_expired_key() -> (Store, String) {
+    let mut store = Store::new(|config| config.evaluation_steps_max = 50);
+    store.ask("SET k old PX 1000").unwrap();
+    store.move_clock(2_000);
+    let others = (0..200).map(|n| format!(" {{t}}{n}")).collect::<String>();
+    (store, format!("MGET k{others}"))
+}
+
+#[test]
+fn a_slow_read_waits_until_it_can_remove_an_expired_key() {
+    let (mut store, read) = with_expired_key();
+    // Nobody else may write where a transaction has scanned.
+    store.tell(step(COUNT));
+    let read = store.pipeline(&[&read])[0];
+    store.settle();
+    assert!(store.take_reply(read).is_none(), "the key is still there");
+    store.tell(txn::Kind::Release(txn::Release {}));
+    store.settle();
+    assert!(!has_old(store.take_reply(read).expect("an answer")));
+    store.move_clock(-2_000);
+    assert!(!has_old(store.ask("MGET k")), "the key is back");
+}
+
+#[test]
+fn a_slow_read_finds_a_key_that_was_kept_while_time_ran_back() {
+    let (mut store, read) = with_expired_key();
+    let read = store.pipeline(&[&read])[0];
+    store.move_clock(-2_000);
+    assert_eq!(store.peek("PERSIST k").unwrap(), ":1\r\n");
+    store.settle();
+    assert!(has_old(store.take_reply(read).expect("an answer")));
+}
+
+#[test]
+fn a_slow_read_is_refused_if_its_expired_key_has_gone_to_another_range() {
+    let (mut store, read) = with_expired_key();
+    let read = store.pipeline(&[&read])[0];
+    // "k" lies in slot 7629.
+    let split = admin::Split {
+        key: slot_start(7_000),
+        new_range: 3,
+        new_replicas: vec![31],
+    };
+    store.change(RangeId(2), admin::Kind::Split(split));
+    (0..10).for_each(|_| store.round());
+    store.settle();
+    let reply = store.take_reply(read).expect("an answer");
+    let is_refused = matches!(reply, Err(RequestError::EpochNotMatch { .. }));
+    assert!(is_refused, "{reply:?}");
+}
+
+#[test]
+fn a_slow_read_that_begins_again_sees_no_later_write_of_its_connection() {
+    for has_lane in [true, false] {
+        let (mut store, read) = with_expired_key();
+        let lines = [&read[..], "SET k old"];
+        let tokens = if has_lane {
+            store.pipeline(&lines)
+        } else {
+            lines.map(|line| store.send(RangeId(2), line)).to_vec()
+        };
+        store.settle();
+        assert!(!has_old(store.take_reply(tokens[0]).expect("an answer")));
+        assert!(has_old(store.ask("MGET k")));
     }
 }
 

@@ -414,6 +414,11 @@ impl<W> LockTable<W> {
         self.waiting.get(&place).map(|waiting| &waiting.touched)
     }
 
+    /// Whether the request at `place` has waited as one that will be slow, and write.
+    pub fn is_slow(&self, place: u64) -> bool {
+        self.waiting.get(&place).is_some_and(|it| it.is_slow)
+    }
+
     /// The request at `place` has had its turn. Unless it waits again, it gives up its place. Then the result says when
     /// it began to wait, monotonic ns, and for which unit.
     pub fn end_turn(&mut self, place: u64) -> Option<(u64, Bytes)> {

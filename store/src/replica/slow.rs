@@ -6,8 +6,8 @@
 //! the overlay, and the worker takes in the result.
 //!
 //! The reply of a command that only reads shows the moment of the snapshot, and leaves when a ReadIndex round has shown
-//! that this replica led then. It removes expired records, except in units that other commands have written since. It
-//! delays no other request, unless it begins [beside older work](Lead::has_older_work).
+//! that this replica led then. It delays no other request, unless it has no [lane](super::lanes). A read that
+//! finds expired records removes them, so its result is that of a command that writes.
 //!
 //! Commands that write *hold* the units that they name, from the moment at which the worker gives them up. Requests that
 //! touch a held unit wait in its queue ([`lock_table`](super::lock_table)).
@@ -17,9 +17,8 @@
 //!   written since it began, or is held by others. Otherwise it waits for its turn, begins again, and holds that unit as
 //!   well. A write that travels in chunks counts twice: when it was evaluated, and when it is written.
 //! - A slow command begins again if a unit that it touched or scanned past was locked by a transaction when it began.
-//! - Older work keeps no record alive that a slow read has found expired. Beside such work, the read waits for
-//!   reservations of the units that it names, and then holds them against writers. It begins again if it can't remove an
-//!   expired record of another unit.
+//! - A reply leaves with all the writes of its evaluation, or not at all. So a record that a read has found expired can't
+//!   come back, whichever time later commands go by (expired-means-removed).
 //! - The writes of a slow evaluation raise the range's clock to the time by which they were evaluated, even if the store's
 //!   time has run back since (clock-covers-writes).
 //! - A slow command may [clear](super::clear) spans, since a slow disk makes each look at them slow. The spans count only if
@@ -237,10 +236,8 @@ struct Change {
 struct Running {
     number: u64,
     waiter: Waiter,
-    /// The command only reads, apart from removing expired records.
+    /// The command is expected to write nothing.
     reads: bool,
-    /// It began [beside older work](Lead::has_older_work).
-    is_beside_older: bool,
     /// The held units, in order.
     units: Vec<Bytes>,
     /// The locks that transactions had when it began.
@@ -319,20 +316,15 @@ impl SlowWork {
     }
 }
 
-impl Lead {
-    /// Whether something may still write that goes by an earlier time: a transaction that has begun here, or a slow
-    /// command. It may find a record alive that has expired by now.
-    fn has_older_work(&self) -> bool {
-        self.txns.has_steps() || self.slow.has_writes()
-    }
-}
-
 impl Replica {
     /// Starts an evaluation on another thread, because it has taken too long here.
     pub(super) fn offload_evaluation(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, work: Work) {
+        let lead = self.lead.as_ref().expect("only a leader evaluates");
+        // A read that could not remove what had expired begins again as a write.
+        let has_written = lead.table.is_slow(waiter.place);
         let (evaluator, reads) = match (&work, waiter.request.body.command()) {
             (Work::Participant(task), _) => (task.evaluator, false),
-            (_, Some((evaluator, read_only, _))) => (evaluator, read_only),
+            (_, Some((evaluator, read_only, _))) => (evaluator, read_only && !has_written),
             _ => unreachable!("only commands are evaluated"),
         };
         let model = ctx.evaluators.get(evaluator);
@@ -394,10 +386,15 @@ impl Replica {
         let mut wanted = known.unwrap_or_default();
         let access = if reads { Access::Read } else { Access::Write };
         name(model, command, access, &mut wanted);
-        // A read may find a record expired that the transaction has found alive, and will keep.
-        let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
-        for unit in reserved.cloned().collect::<Vec<_>>() {
-            wanted.add(unit, Access::Write);
+        // A read may have to begin again, and must not see later writes of its connection then. Its lane keeps those back.
+        // Without a lane it holds the units that it names.
+        let holds = !reads || waiter.request.lane.connection().is_none();
+        if holds {
+            // The hold would be in the way of a transaction that has reserved the unit, at each of its tries.
+            let reserved = wanted.units.keys().filter(|u| lead.table.is_reserved(u));
+            for unit in reserved.cloned().collect::<Vec<_>>() {
+                wanted.add(unit, Access::Write);
+            }
         }
         let obstacle = lead.table.obstacle(Who::Command, &wanted, waiter.place);
         if yields || obstacle.is_some() {
@@ -408,10 +405,10 @@ impl Replica {
             self.refuse_crowded(waiter, ctx.config.waiting_max);
             return None;
         }
-        let held = if reads && !lead.has_older_work() {
-            Vec::new()
-        } else {
+        let held = if holds {
             wanted.units.into_keys().collect()
+        } else {
+            Vec::new()
         };
         Some((waiter, held))
     }
@@ -464,21 +461,14 @@ impl Replica {
                 unwritten: self.collected.unwritten().cloned().unwrap_or_default(),
                 overlay: self.overlay.clone(),
                 memory: lead.memory.clone(),
-                // The removals of a command that reads are cut when it is known which of them remain.
-                limits: if reads {
-                    Limits::NONE
-                } else {
-                    Limits::of(ctx.config)
-                },
+                limits: Limits::of(ctx.config),
                 clears_from: may_clear.then_some(ctx.config.clear_records_min),
                 locks: locks.clone(),
             })));
         ctx.metrics.long_evaluations.increment();
-        let is_beside_older = lead.has_older_work();
         lead.slow.running.push(Running {
             number,
             reads,
-            is_beside_older,
             units,
             locks,
             waiter,
@@ -531,16 +521,19 @@ impl Replica {
         let running = running.remove(at.expect("it runs until its end is taken in"));
         lead.table
             .release(Holder::Evaluation(number), &running.units);
+        let mut reads = running.reads;
         if let Done::Command(done) = &evaluated.result {
             if done.is_handed_back {
                 lead.lanes.break_off(running.waiter.request.lane);
             }
             let writes = !done.written.is_empty();
             self.cell.count_keys(done.footprint, done.steps, writes);
+            // expired-means-removed
+            reads &= !writes;
         }
         let version = self.epoch().version;
         match evaluated.result {
-            _ if !running.reads && version != running.waiter.request.version => {
+            _ if !reads && version != running.waiter.request.version => {
                 // Admitted again, and refused like a new request.
                 self.admit(ctx, running.waiter, false);
             }
@@ -548,7 +541,7 @@ impl Replica {
             Done::Participant(task, outcome) => {
                 self.take_participant(ctx, running, *task, *outcome)
             }
-            Done::Command(done) if running.reads => self.take_read(ctx, running, *done),
+            Done::Command(done) if reads => self.take_read(ctx, running, *done),
             Done::Command(done) => self.take_write(ctx, running, *done),
         }
         if let Some(lead) = self.lead.as_mut() {
@@ -585,91 +578,40 @@ impl Replica {
         self.take_outcome(ctx, running.waiter, task, outcome, running.latest_ms);
     }
 
+    /// Takes in the result of a read that has written nothing.
     fn take_read(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
-        let CommandDone {
-            reply,
-            mut written,
-            lookups,
-            watched,
-            touched,
-            notes,
-            author,
-            ..
-        } = done;
-        let descriptor = self.descriptor.as_ref();
-        let descriptor = descriptor.expect("only an initialised replica leads");
-        let lead = self.lead.as_mut().expect("the caller has seen it");
-        let waiter = running.waiter;
-        if touched.meets(&running.locks, waiter.place) {
+        if done.touched.meets(&running.locks, running.waiter.place) {
             // Their transactions may have been committed before this command came.
-            return self.wait_behind(ctx, waiter, touched, false);
+            return self.wait_behind(ctx, running.waiter, done.touched, false);
         }
-        let model = model_of(ctx, &waiter);
-        if let Written::Whole(writes) = &mut written {
-            // These writes remove expired records. Units that other commands have written since are left alone: if the
-            // command began again, it could see writes that its own connection sent after it.
-            let may_remove = |unit: Bytes| {
-                let written = lead.slow.written_since([&unit], running.since).is_some();
-                let mut removed = Touched::default();
-                removed.add(unit, Access::Write);
-                !written
-                    && lead
-                        .table
-                        .obstacle(Who::Command, &removed, waiter.place)
-                        .is_none()
-            };
-            // A unit may have hundreds of thousands of records, as a hash whose fields expire together has.
-            let mut last: Option<(Bytes, bool)> = None;
-            let mut may_return = false;
-            writes.retain(|key, _| {
-                let unit = model.unit(key);
-                last.take_if(|(known, _)| known != unit);
-                let (_, may) = last.get_or_insert_with(|| {
-                    let unit = key.slice(..unit.len());
-                    let may = may_remove(unit.clone());
-                    may_return |= !may && running.units.binary_search(&unit).is_err();
-                    (unit, may)
-                });
-                *may && descriptor.contains(key)
-            });
-            if may_return && running.is_beside_older {
-                return self.wait_behind(ctx, waiter, touched, false);
-            }
-            let limits = Limits::of(ctx.config);
-            written = Written::new(std::mem::take(writes), &*model, limits);
+        if done.watched.is_empty() {
+            ctx.metrics.lookups.count(done.lookups);
+            self.tell(ctx, done.notes);
+            return self.hold(running.waiter, Some((done.reply, running.seen)));
         }
-        if written.is_empty() && watched.is_empty() {
-            ctx.metrics.lookups.count(lookups);
-            self.tell(ctx, notes);
-            return self.hold(waiter, Some((reply, running.seen)));
-        }
-        lead.memory.begin();
-        let evaluation = Evaluation {
-            reply,
-            written,
-            watched,
-            latest_ms: running.latest_ms,
-            lookups,
-            notes,
-            author,
-        };
-        self.conclude(ctx, waiter, &*model, evaluation, false);
+        self.conclude_slow(ctx, running, done);
     }
 
     fn take_write(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
         let may_take = done.cleared.is_empty() || self.may_clear_all(&done.cleared);
         let lead = self.lead.as_mut().expect("the caller has seen it");
-        let (waiter, touched) = (running.waiter, done.touched);
-        let obstacle = lead.table.obstacle(Who::Command, &touched, waiter.place);
+        let (place, touched) = (running.waiter.place, &done.touched);
+        let obstacle = lead.table.obstacle(Who::Command, touched, place);
         let units = touched.units.keys();
         // A keyspace scan does not see the keys that a transaction is about to create, and that may have been committed before.
-        let has_missed = touched.meets(&running.locks, waiter.place);
+        let has_missed = touched.meets(&running.locks, place);
         let is_stale = has_missed || lead.slow.written_since(units, running.since).is_some();
         if obstacle.is_some() || is_stale || !may_take {
-            return self.wait_behind(ctx, waiter, touched, true);
+            return self.wait_behind(ctx, running.waiter, done.touched, true);
         }
+        self.conclude_slow(ctx, running, done);
+    }
+
+    /// Lets a result that is still valid take effect.
+    fn conclude_slow(&mut self, ctx: &mut Ctx<'_>, running: Running, done: CommandDone) {
+        let lead = self.lead.as_mut().expect("the caller has seen it");
         lead.memory.begin();
-        let latest_ms = running.latest_ms;
+        let (waiter, latest_ms) = (running.waiter, running.latest_ms);
         if !done.cleared.is_empty() {
             return self.propose_clear(ctx, waiter, done.reply, &done.cleared, latest_ms);
         }

@@ -166,7 +166,6 @@ fn is_over(generation: &Generation, now_ms: u64) -> bool {
 
 /// Raises the seal of a shard, or `closes` it. Returns the time below which the shard is final.
 async fn seal<B: Backend>(backend: &B, shard: Shard, closes: bool) -> Result<u64> {
-    // Never as a read: the writes of a read may be left out.
     let command = Command::Seal { shard, closes };
     match backend
         .command(Destination::At(shard.seal()), false, &command)

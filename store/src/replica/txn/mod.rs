@@ -174,11 +174,6 @@ impl Transactions {
             && self.ending.is_empty()
     }
 
-    /// Whether an attempt has begun here, and is not prepared yet.
-    pub fn has_steps(&self) -> bool {
-        !self.workspaces.is_empty()
-    }
-
     /// The records of a participant are as this leader knows them: all entries of a write are there, or none will come.
     pub fn is_written(&mut self, id: &ParticipantId) {
         if let Some(participant) = self.participants.get_mut(id) {

@@ -1,0 +1,82 @@
+"""Measures the stores from outside, and keeps the samples as lines of JSON.
+
+  seconds         since the load began
+  written_bytes   what the cache has written so far, which is nearly all that is written
+  pid             by store. A store that is down is missing here, and in the next four fields
+  memory          anonymous resident memory in MiB, by store. The pages of the program's own files don't count
+  files, threads  by store
+  cpu_seconds     by store, since its start
+  disk            MiB, by store, and of the backup's archive
+  latency         the median time of the operations since the last sample in ms, by workload
+  slowest         the longest of these times
+  load            the machine's load average. It is not judged, and may explain a rise of latencies
+  gauges          the sum of each gauge of /metrics, by store. They are not judged, and help to find the cause of a leak
+"""
+import http.client
+import json
+import os
+import pathlib
+import re
+import statistics
+import urllib.request
+
+from growth import MIB
+from lab import cpu_seconds
+
+FIELDS = ["pid", "memory", "files", "threads", "cpu_seconds", "disk", "latency", "slowest", "gauges"]
+
+
+def take(cluster, archive, times):
+    """A sample, without its first two fields. `times` has the seconds of each operation since the last sample, by workload."""
+    sample = {field: {} for field in FIELDS} | {"load": os.getloadavg()[0]}
+    for store in cluster.stores:
+        sample["disk"][store.name] = disk_mib(store.dir)
+        for field, value in of_process(store.process).items():
+            sample[field][store.name] = value
+        sample["gauges"][store.name] = gauges(store)
+    sample["disk"]["archive"] = disk_mib(archive)
+    for name, seconds in times.items():
+        if seconds:
+            sample["latency"][name], sample["slowest"][name] = statistics.median(seconds) * 1000, max(seconds) * 1000
+    return sample
+
+
+def read(path):
+    return [json.loads(line) for line in path.read_text().splitlines()]
+
+
+def of_process(process):
+    """Empty if the process has ended."""
+    if not process:
+        return {}
+    directory = pathlib.Path(f"/proc/{process.pid}")
+    try:
+        status = dict(re.findall(r"^(\w+):\s+(\d+)", (directory / "status").read_text(), re.M))
+        files, seconds = len(os.listdir(directory / "fd")), cpu_seconds(process)
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return {}
+    if "RssAnon" not in status:
+        return {}
+    return {"pid": process.pid, "memory": int(status["RssAnon"]) / 1024, "files": files, "threads": int(status["Threads"]), "cpu_seconds": seconds}
+
+
+def disk_mib(directory):
+    """The blocks in use. Files come and go meanwhile."""
+    blocks = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            try:
+                blocks += os.stat(f"{parent}/{name}").st_blocks
+            except FileNotFoundError:
+                pass
+    return blocks * 512 / MIB
+
+
+def gauges(store):
+    """Empty if the store does not answer, as when it is paused."""
+    try:
+        with urllib.request.urlopen(f"http://{store.http}/metrics", timeout=2) as page:
+            metrics = json.load(page)
+    except (OSError, http.client.HTTPException):
+        return {}
+    return {name: sum(it["value"] for it in metric["samples"]) for name, metric in metrics.items() if metric["kind"] == "gauge"}

@@ -1,0 +1,241 @@
+#!/usr/bin/env python3
+"""Runs five stores that are 1 ms apart under a steady load, with a fault every minute, and looks for wrong answers and leaks.
+
+The load has counters, a job queue, a cache that evicts, a table with an index and a search index, beside a continuous backup.
+Each reply is checked, and all data after each fault. At the end the newest restore point is restored into another cluster, and
+checked in the same way. The run also fails if memory, disk, file descriptors, threads or latency keep growing. That verdict needs
+a run of 30 minutes at the default rate; tests/soak/growth.py has the rule.
+
+The output directory gets samples.jsonl, soak.svg and the stores' logs. The binaries are $RANGEKV and $RANGEKV_RELAY, by default
+those of the release profile.
+"""
+import argparse
+import collections
+import itertools
+import json
+import pathlib
+import random
+import shutil
+import subprocess
+import sys
+import threading
+import time
+import traceback
+
+BENCH = pathlib.Path(__file__).resolve().parents[2] / "deploy/bench"
+sys.path += [str(BENCH), str(BENCH / "distance"), str(BENCH / "figures")]
+
+import applications  # noqa: E402
+import diagnostics  # noqa: E402
+import faults  # noqa: E402
+import growth  # noqa: E402
+import plot  # noqa: E402
+import samples  # noqa: E402
+from clients import TIME_BUDGET, Redis  # noqa: E402
+from lab import RANGEKV, TARGET, Failure, Lab  # noqa: E402
+from report import table  # noqa: E402
+
+# Caches, logs and the backup's retention are small, so that they are full after the warm-up. The defaults would take days.
+FLAGS = ["--initial-ranges", 4, "--memory", "512MiB", "--cache", "32MiB", "--log-history", "32MiB", "--backup-keep", "2m"]
+SAMPLE_SECONDS = 10
+# The archive is verified after every so many faults.
+FAULTS_PER_VERIFY = 10
+# A run goes on after a wrong answer, since it may have more to show. It ends after this many.
+PROBLEMS_MAX = 20
+
+
+class Soak:
+    """One run. Each workload has a thread, one more takes the samples, and the main thread makes the faults."""
+
+    def __init__(self, lab, options):
+        self.lab, self.options, self.archive = lab, options, lab.work / "archive"
+        self.cluster = lab.cluster("soak", flags=[*FLAGS, "--backup-to", self.archive])
+        given = self.cluster, options.seed
+        self.cache, queue = applications.Cache(*given), applications.Queue(*given)
+        self.workloads = [applications.Counters(*given), queue, self.cache, applications.Table(*given), applications.Search(*given),
+                          *(applications.Consumer(*given, queue, number) for number in range(2))]
+        self.admin = Redis(self.cluster, random.Random(options.seed))
+        # The main thread adds all workloads, and each removes itself when it has checked its data.
+        self.to_check = set()
+        self.times = {it.name: collections.deque() for it in self.workloads if it.share}
+        self.operations, self.problems, self.faults = collections.Counter(), [], 0
+        self.is_writing, self.is_over, self.began = True, threading.Event(), time.monotonic()
+
+    def run(self):
+        try:
+            for workload in self.workloads:
+                workload.create()
+            self.began = time.monotonic()
+            threads = [self.spawn(self.sample), *(self.spawn(self.work, workload) for workload in self.workloads)]
+            self.disturb()
+            self.is_writing = False
+            self.check()
+            self.is_over.set()
+            for thread in threads:
+                thread.join()
+            self.check_restore()
+        except (Failure, subprocess.TimeoutExpired) as failure:
+            self.note(failure)
+        finally:
+            self.is_over.set()
+            for log in self.lab.work.glob("*.log"):
+                shutil.copy(log, self.options.out)
+                self.problems += [f"{log.name}: {line}" for line in diagnostics.read(log).splitlines() if "panicked" in line]
+        errors = sum((workload.client.errors for workload in self.workloads), collections.Counter())
+        self.say(f"{self.faults} faults; operations: {dict(self.operations)}; failed requests: {dict(errors)}")
+
+    def disturb(self):
+        # The kinds have a generator of their own, so that their order depends only on the seed.
+        kinds, details = (random.Random(f"{self.options.seed} {name}") for name in ("kinds", "details"))
+        period, seconds = self.options.fault_seconds, self.options.minutes * 60
+        for due, fault in zip(itertools.count(period / 2, period), faults.draw(kinds)):
+            self.cluster.wait("the next fault is due", lambda: self.seconds() >= min(due, seconds), period + TIME_BUDGET)
+            if self.seconds() >= seconds:
+                return
+            done = fault(self.cluster, details)
+            self.faults += 1
+            self.cluster.wait(f"the cluster is healthy, after: {done}", lambda: self.cluster.is_healthy() and self.cluster.serves(), TIME_BUDGET)
+            self.check()
+            self.say(done)
+            if self.faults % FAULTS_PER_VERIFY == 0:
+                self.attempt(self.verify)
+
+    def check(self):
+        """Has each workload check all its data, and waits for a new restore point."""
+        self.to_check.update(self.workloads)
+        self.cluster.wait("the data is checked", lambda: not self.to_check or self.is_over.is_set(), 5 * TIME_BUDGET)
+        if self.is_over.is_set():
+            raise Failure("the run is given up")
+        self.admin.ask("SAVE")
+
+    def verify(self):
+        self.rangekv("backup", "verify", "--deep", "--scratch", self.lab.work, "--from", self.archive)
+
+    def check_restore(self):
+        self.verify()
+        for store in self.cluster.running:
+            store.stop()
+        self.cluster = self.lab.cluster("restored", stores=1)
+        self.rangekv("restore", "--from", self.archive, "--endpoints", self.cluster.stores[0].grpc)
+        for workload in self.workloads:
+            workload.client.close()
+            workload.client.cluster = self.cluster
+            self.attempt(workload.check, f"restored {workload.name}: ")
+        self.say("restored the newest point, and checked it")
+
+    def work(self, workload):
+        due = time.monotonic()
+        while not self.is_over.wait(max(due - time.monotonic(), 0)):
+            began = time.monotonic()
+            if workload.share:
+                # A workload that was held up does not catch up, so the load has no bursts.
+                due = max(due + 1 / (workload.share * self.options.rate), began)
+            if workload in self.to_check:
+                self.attempt(workload.check, f"{workload.name}: ")
+                self.to_check.remove(workload)
+            elif not workload.share:
+                self.attempt(workload.step, f"{workload.name}: ")
+            elif self.is_writing:
+                self.attempt(workload.step, f"{workload.name}: ")
+                self.times[workload.name].append(time.monotonic() - began)
+                self.operations[workload.name] += 1
+
+    def sample(self):
+        with open(self.options.out / "samples.jsonl", "w") as file:
+            while not self.is_over.wait(SAMPLE_SECONDS - self.seconds() % SAMPLE_SECONDS):
+                times = {name: [kept.popleft() for _ in range(len(kept))] for name, kept in self.times.items()}
+                head = {"seconds": self.seconds(), "written_bytes": self.cache.written_bytes}
+                print(json.dumps(head | samples.take(self.cluster, self.archive, times)), file=file, flush=True)
+
+    def spawn(self, function, *arguments):
+        """Starts a thread. A bug in it ends the run."""
+        def run():
+            try:
+                function(*arguments)
+            except Exception:
+                self.note(traceback.format_exc())
+                self.is_over.set()
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        return thread
+
+    def attempt(self, function, prefix=""):
+        try:
+            function()
+        except Failure as failure:
+            self.note(f"{prefix}{failure}")
+
+    def note(self, problem):
+        """Records a problem. The first one keeps the state of all stores."""
+        self.problems.append(str(problem))
+        self.say(f"FAILED: {problem}")
+        if len(self.problems) >= PROBLEMS_MAX:
+            self.is_over.set()
+        if self.problems[0] == str(problem) and self.problems.count(str(problem)) == 1:
+            diagnostics.keep("soak", [
+                diagnostics.Node(store.name, diagnostics.read(store.log), getattr(store.process, "pid", 0), store.http, store.redis)
+                for store in self.cluster.stores
+            ])
+
+    def rangekv(self, *words):
+        done = subprocess.run([RANGEKV, *map(str, words)], capture_output=True, text=True, timeout=5 * TIME_BUDGET)
+        if done.returncode:
+            raise Failure(f"rangekv {words[0]} {words[1]}: {done.stderr.strip()}")
+
+    def seconds(self):
+        return time.monotonic() - self.began
+
+    def say(self, text):
+        print(f"{int(self.seconds()) // 60:3}:{int(self.seconds()) % 60:02}  {text}", flush=True)
+
+
+def report(directory):
+    """Draws the plot and prints the levels. Returns a problem for each resource that keeps growing."""
+    taken = samples.read(directory / "samples.jsonl")
+    if taken:
+        plot.draw(directory / "soak.svg", taken)
+        print(f"The plot is {directory / 'soak.svg'}")
+    try:
+        verdicts = growth.judge(taken)
+    except growth.TooShort as reason:
+        print(f"GROWTH IS NOT JUDGED: {reason}")
+        return []
+    rows = [[growth.RESOURCES[it.resource].title, it.owner, *(f"{level:.1f}" for level in it.levels), "GROWS" if it.grows else "level"]
+            for it in verdicts]
+    print(table(["resource", "of", "first third", "second", "last", "verdict"], rows))
+    return [f"{it.resource} of {it.owner} keeps growing" for it in verdicts if it.grows]
+
+
+def positive(text):
+    if not float(text) > 0:
+        raise ValueError(text)
+    return float(text)
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="./x soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=positive, default=60, metavar="N", help="how long the load runs (default: 60)")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="draws the faults and the operations (default: random)")
+    parser.add_argument("--rate", type=positive, default=20, metavar="N", help="operations a second, of one to four requests each (default: 20)")
+    parser.add_argument("--fault-seconds", type=positive, default=60, metavar="N", help="time from one fault to the next (default: 60)")
+    parser.add_argument("--out", type=pathlib.Path, default=pathlib.Path(TARGET) / "soak", metavar="DIR",
+                        help="the output directory (default: soak in the target directory)")
+    parser.add_argument("--report-only", action="store_true", help="run nothing: plot and judge the samples in the output directory")
+    options, problems = parser.parse_args(), []
+    if not options.report_only:
+        print(f"./x soak --minutes {options.minutes:g} --seed {options.seed} --rate {options.rate:g} --fault-seconds {options.fault_seconds:g}", flush=True)
+        options.out.mkdir(parents=True, exist_ok=True)
+        (options.out / "samples.jsonl").write_text("")
+        with Lab(rtt_ms=1) as lab:
+            soak = Soak(lab, options)
+            soak.run()
+        problems = soak.problems
+    problems += report(options.out)
+    if problems:
+        sys.exit("\n".join(["The soak has failed:", *problems]))
+    print("The soak has found nothing.")
+
+
+if __name__ == "__main__":
+    main()

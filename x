@@ -4,14 +4,16 @@
 #   ./x demo [FLAGS]      install what is missing, build, then run a cluster of 5 stores here
 #   ./x test              install what is missing, then run the tests that every change must pass
 #   ./x test --quick      only those that start no store and no container
-#   ./x test --long       the tests that are too slow for every change: hours
+#   ./x test --long       the tests that are too slow for every change, slice by slice: hours
+#   ./x test --slice NAME one slice of them, at most 30 minutes after the build. ./x slices lists them
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, model-search, store, pd, net, router,
 #                         router-redis, router-dynamo, backup, transfer, bench, sim, protocol, tidy, rangekv (unit tests of the
 #                         binary), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
+#   ./x soak [FLAGS]      run five stores under load and faults for a long time, and look for leaks (./x soak --help)
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
-#   ./x check [--quick]   format, clippy, ./x test, docs. Changes no file
+#   ./x check [--quick]   format, clippy, ./x test, docs, licences: what CI runs. Changes no file
 #   ./x fix               what can be fixed by itself: format, clippy's suggestions
 #   ./x compare [...]     measure against etcd and Redis (deploy/bench/compare.sh)
 #   ./x compare --rtt 1ms measure job queues on five stores that are a network apart (add --help for its flags)
@@ -22,6 +24,8 @@
 #
 # Build products go to $CARGO_TARGET_DIR, else $RANGEKV_TARGET_DIR, else, if it exists,
 # ~/.cache/rangekv/target (so that several clones can share them), else ./target.
+#
+# Tests have fixed seeds. RANGEKV_FIRST_SEED=N gives others to the long tier.
 #
 # RocksDB comes from conda-forge if micromamba is installed. Otherwise, with RANGEKV_ROCKSDB=source, and for
 # ./x dist, it is compiled once. ROCKSDB_LIB_DIR names a library of your own.
@@ -90,6 +94,7 @@ setup() {
     have cargo || die "cargo is missing: install Rust $(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml) or newer (https://rustup.rs)"
     install_missing missing_for_builds
     provide_rocksdb
+    export RUSTC_WORKSPACE_WRAPPER=$PWD/tests/rustc-wrapper.sh
 }
 
 # What the tests with processes need besides.
@@ -159,7 +164,7 @@ python_clients() {
 
 # The libraries that need JSON and search take 500 MB, so only the long tier installs them.
 search_libraries() {
-    python_packages "$CARGO_TARGET_DIR/search" tests/redis/applications/search/requirements.txt
+    python_packages "$CARGO_TARGET_DIR/search" tests/redis/applications/search/requirements.txt || return
     python_packages "$CARGO_TARGET_DIR/llama-index" tests/redis/applications/search/requirements-llama-index.txt
 }
 
@@ -167,8 +172,8 @@ python_packages() {
     local kept=$1 wanted=$2
     cmp -s "$wanted" "$kept/installed" && return
     say "installing Python packages: $(paste -sd ' ' "$wanted")"
-    python3 -m venv --clear "$kept"
-    "$kept/bin/python3" -m pip install --quiet --disable-pip-version-check --requirement "$wanted"
+    python3 -m venv --clear "$kept" || return
+    "$kept/bin/python3" -m pip install --quiet --disable-pip-version-check --requirement "$wanted" || return
     cp "$wanted" "$kept/installed"
 }
 
@@ -199,26 +204,32 @@ install() {
     done
 }
 
-# Prints the name of a step, runs it, remembers whether it failed.
+# Prints the name of a step, runs it, prints its time, and remembers whether it failed.
 failed=()
 step() {
     local name=$1
     shift
     say "$name"
+    local began=$SECONDS
     "$@" || failed+=("$name")
+    say "$name: $((SECONDS - began)) s"
 }
 
 # Runs tests with nextest, which prints each test's time, or else with cargo. $1 is `usual` or `ignored`.
 runner() {
     local which=$1 flags=()
     shift
+    # Most tests with processes wait most of the time, so more tests run than there are cores. Those of the long tier use all cores.
+    local threads=$(($(nproc) + 2))
+    [ "$which" = usual ] || threads=1
     if have cargo-nextest; then
         [ "$which" = usual ] || flags=(--profile long --run-ignored only)
-        cargo nextest run --locked "${flags[@]}" "$@"
+        NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} cargo nextest run --locked "${flags[@]}" "$@"
     else
         [ "$which" = usual ] || flags=(--ignored)
         [[ " $* " == *" -- "* ]] || flags=(-- "${flags[@]}")
-        cargo test --locked --no-fail-fast "$@" "${flags[@]}" | tee "$RANGEKV_TEST_RESULTS/output.txt" || return
+        RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo test --locked --no-fail-fast "$@" "${flags[@]}" \
+            | tee "$RANGEKV_TEST_RESULTS/output.txt" || return
         # Unlike nextest, cargo succeeds if a mistyped name selects nothing.
         grep --quiet ' [1-9][0-9]* passed;' "$RANGEKV_TEST_RESULTS/output.txt" || { say "no test has run"; return 1; }
     fi
@@ -260,14 +271,32 @@ report_skips() {
     return 1
 }
 
+# The flags of cargo that select all tests but those with processes. Examples only measure, so clippy checks them and no test builds them.
+WITHOUT_PROCESSES="--workspace --lib --bins --test integration --test fuzz"
+
+# Installs what the tests need, and empties the directory of their results. $1 is `processes` if some of them start stores.
+prepare_tests() {
+    setup
+    # The reference for replies. With Debian's Redis 7.0, some comparisons are skipped.
+    conda_program redis redis-server=8.8
+    [ "${1:-}" != processes ] || setup_for_processes
+    export RANGEKV_TEST_RESULTS=$CARGO_TARGET_DIR/test-results
+    rm -rf "$RANGEKV_TEST_RESULTS"
+    mkdir -p "$RANGEKV_TEST_RESULTS"
+    touch "$RANGEKV_TEST_RESULTS/skips.txt"
+    # Property tests repeat one set of cases, as the simulation does. The long tier tries others.
+    export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+}
+
 run_tests() {
-    local tier=usual part='' selected rest=()
+    local tier=usual part='' slice='' selected rest=()
     while [ $# -gt 0 ]; do
         case $1 in
             --quick | --long)
                 [ $tier = usual ] || die "--$tier and $1 are two tiers; choose one"
                 tier=${1#--}
                 ;;
+            --slice) slice=${2:?"--slice needs a name; ./x slices lists them"}; shift ;;
             -p) part=${2:?"-p needs a part, such as store"}; part=${part#rangekv-}; shift ;;
             -h | --help) usage; exit ;;
             --) rest+=("$@"); break ;;
@@ -275,43 +304,111 @@ run_tests() {
         esac
         shift
     done
-    case $tier,$part in
-        quick,process) die "the quick tier has no tests with processes" ;;
-        quick,) selected="--workspace --lib --bins --test integration --test fuzz" ;;
-        *,) selected=--workspace ;;
+    if [ -n "$slice" ]; then
+        [[ $tier != quick && -z "$part${rest[*]}" ]] || die "--slice $slice selects the tests by itself"
+        run_slices "$slice"
+        return
+    fi
+    case $tier,$part,${rest[*]} in
+        long,,) run_slices $(slices); return ;;
+        quick,process,*) die "the quick tier has no tests with processes" ;;
+        quick,,*) selected=$WITHOUT_PROCESSES ;;
+        *,,*) selected="$WITHOUT_PROCESSES --test process" ;;
         *) selected=$(part_flags "$part") ;;
     esac
     read -r -a selected <<< "$selected"
 
-    setup
-    # The reference for replies. With Debian's Redis 7.0, some comparisons are skipped.
-    conda_program redis redis-server=8.8
     if [ $tier != quick ] && [ "${part:-process}" = process ]; then
-        setup_for_processes
+        prepare_tests processes
         [ $tier != long ] || search_libraries
+    else
+        prepare_tests
     fi
-    export RANGEKV_TEST_RESULTS=$CARGO_TARGET_DIR/test-results
-    rm -rf "$RANGEKV_TEST_RESULTS"
-    mkdir -p "$RANGEKV_TEST_RESULTS"
-    touch "$RANGEKV_TEST_RESULTS/skips.txt"
-
-    # Property tests repeat one set of cases, as the simulation does. The long tier tries others.
-    export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     if [ $tier = long ]; then
         [ "${part:-sim}" != sim ] || selected+=(--features rangekv-sim/planted-bugs)
         step "long tests" runner ignored "${selected[@]}" "${rest[@]}"
-        if [ -z "$part${rest[*]}" ]; then
-            PROPTEST_RNG_SEED=$RANDOM
-            step "the quick tier with PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" \
-                runner usual "${selected[@]}" --lib --bins --test integration --test fuzz
-        fi
     else
         step tests runner usual "${selected[@]}" "${rest[@]}"
     fi
-    if [ $tier = usual ] && [ -z "$part${rest[*]}" ] && have cargo-nextest; then
-        step "examples in documentation, which nextest leaves out" cargo test --workspace --locked --doc --quiet
+    if [ $tier = usual ] && [ -z "$part${rest[*]}" ]; then
+        step "examples in documentation" cargo test --workspace --locked --doc --quiet
     fi
     step skips report_skips
+}
+
+# The slices of the long tier: a name, a part, and what the names of its tests hold. The row of a part without such words has the
+# other tests of that part, so no test can be left out. The last three rows are no tests of cargo's.
+SLICES='
+seeds-plain          sim      seeds::plain seeds::slow_stores
+seeds-items          sim      seeds::items
+seeds-cross-range    sim      seeds::cross_range
+seeds-queues         sim      seeds::queues
+seeds-tables         sim      seeds::tables
+seeds-search         sim      seeds::search
+seeds-backups        sim      seeds::backups
+planted-plain        sim      planted::plain
+planted-cross-range  sim      planted::cross_range
+planted-others       sim
+hosts                process  acceptance::
+faults               process  faults::
+upgrade              process  last_release
+release              process  the_release_is_built
+applications         process
+models               models
+fuzz                 fuzz
+soak                 soak'
+
+slices() { awk 'NF { print $1 }' <<< "$SLICES"; }
+
+# Prints the arguments for a test program that select the tests of slice $1 in part $2.
+slice_filter() {
+    awk -v slice="$1" -v part="$2" '
+        $2 == part { for (i = 3; i <= NF; i++) if ($1 == slice) own = own " " $i; else others = others " --skip " $i }
+        END { print own ? own : others }' <<< "$SLICES"
+}
+
+run_slices() {
+    local slice
+    for slice; do
+        slices | grep --quiet --line-regexp --fixed-strings -e "$slice" || die "there is no slice '$slice'; there are $(slices | paste -sd ' ')"
+    done
+    prepare_tests processes
+    export RANGEKV_FIRST_SEED=${RANGEKV_FIRST_SEED:-1}
+    say "the long tier at $(git describe --always --dirty 2>/dev/null || echo 'an unknown commit'), with RANGEKV_FIRST_SEED=$RANGEKV_FIRST_SEED"
+    for slice; do
+        step "slice $slice" run_slice "$slice"
+    done
+    step skips report_skips
+}
+
+# shellcheck disable=SC2046,SC2086 # Flags and filters are lists of plain words.
+run_slice() {
+    local part
+    part=$(awk -v slice="$1" '$1 == slice { print $2 }' <<< "$SLICES")
+    case $part in
+        sim) runner ignored $(part_flags sim) --features rangekv-sim/planted-bugs -- $(slice_filter "$1" sim) ;;
+        process)
+            [ "$1" != applications ] || search_libraries || return
+            runner ignored $(part_flags process) -- $(slice_filter "$1" process)
+            ;;
+        models)
+            runner ignored $WITHOUT_PROCESSES -- --skip seeds:: \
+                && PROPTEST_RNG_SEED=$((RANGEKV_FIRST_SEED + 1)) runner usual $WITHOUT_PROCESSES
+            ;;
+        fuzz) fuzz --seconds 120 ;;
+        soak)
+            cargo build --locked --package rangekv --package rangekv-bench --bins \
+                && RANGEKV=$CARGO_TARGET_DIR/debug/rangekv RANGEKV_RELAY=$CARGO_TARGET_DIR/debug/rangekv-relay \
+                    ./x soak --minutes 10 --fault-seconds 20 --seed "$RANGEKV_FIRST_SEED"
+            ;;
+    esac
+}
+
+fuzz() {
+    local kept=$CARGO_TARGET_DIR/cargo-fuzz
+    PATH=$kept/bin:$PATH
+    have cargo-fuzz || cargo install --locked --debug --root "$kept" cargo-fuzz || return
+    tests/fuzz/run.py "$@"
 }
 
 finish() {
@@ -393,11 +490,21 @@ figures() {
     exec "$CARGO_TARGET_DIR/charts/bin/python3" -B deploy/bench/figures/main.py "$@"
 }
 
+# Runs the release, unless RANGEKV and RANGEKV_RELAY name other programs.
+soak() {
+    setup
+    python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
+    [[ -n ${RANGEKV:-} && -n ${RANGEKV_RELAY:-} || " $* " =~ \ (--help|-h)\  ]] || build_for_benchmarks
+    python_packages "$CARGO_TARGET_DIR/charts" deploy/bench/figures/requirements.txt
+    exec "$CARGO_TARGET_DIR/charts/bin/python3" -B tests/soak/soak.py "$@"
+}
+
 command=${1:-}
 [ $# -gt 0 ] && shift
 target_dir
 case $command in
     test) run_tests "$@"; finish ;;
+    slices) slices ;;
     check) check "$@"; finish ;;
     demo) setup; cargo build --release --locked; exec "$CARGO_TARGET_DIR/release/rangekv" demo "$@" ;;
     sim)
@@ -415,6 +522,7 @@ case $command in
     fix) setup; fix ;;
     compare) compare "$@" ;;
     figures) figures "$@" ;;
+    soak) soak "$@" ;;
     dist) dist ;;
     cargo) setup; exec cargo "$@" ;;
     setup) setup; setup_for_processes ;;

@@ -19,6 +19,7 @@ from typed import settle, type_, until
 SHORT = 3  # seconds that each fault lasts
 SLOW = 10  # seconds from the end of a fault until all nodes serve; after a longer time, diagnostics are kept
 NODES = 5
+SEED = int(os.environ.get("RANGEKV_FIRST_SEED", 1))
 DISK_MIB = 480  # of these, 256 are the node's reserve
 
 
@@ -148,7 +149,7 @@ class Drill(Base):
     @apart
     @only_with("long")
     def test_F10_many_at_random(self):
-        seed = int(time.time())
+        seed = SEED
         print(f"    seed {seed}")
         draw, until_ = random.Random(seed), time.monotonic() + self.options.long
         # By kind of fault: seconds until all five served again, and the longest time without a success.
@@ -168,7 +169,7 @@ class Drill(Base):
         print(f"    {sum(map(len, back.values()))} faults in {self.options.long} s; {load.verdict()}")
 
     def test_F12_transactions_while_ranges_change(self):
-        seed = int(time.time())
+        seed = SEED
         print(f"    seed {seed}")
         settle(self.hosts)
         until("replicas have room to move", lambda: self.ctl("config set replication-factor 3"))

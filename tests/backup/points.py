@@ -2,6 +2,7 @@
 
 import bisect
 import itertools
+import os
 import random
 import signal
 import time
@@ -14,6 +15,9 @@ LINKS = [f"link-{n}" for n in range(7)]
 ELEMENTS = 3_000
 # The clock of restore points is the median of the nodes' clocks, which they measure over the network.
 CLOCKS_MS = 100
+SEED = int(os.environ.get("RANGEKV_FIRST_SEED", 1))
+# The clients' threads share one generator in any order, so faults and points have their own.
+CLIENTS, DRAW = random.Random(SEED), random.Random(SEED + 1)
 
 
 class Load:
@@ -27,7 +31,7 @@ class Load:
         self.sent_ms, self.acknowledged_ms = [], []
 
     def transfer(self):
-        random.choice(self.redis).eval(TRANSFER, 2, *random.sample(ACCOUNTS, 2), random.randrange(1, 50))
+        CLIENTS.choice(self.redis).eval(TRANSFER, 2, *CLIENTS.sample(ACCOUNTS, 2), CLIENTS.randrange(1, 50))
 
     def chain(self):
         """Writes n, and only then n + 1, to another key through another node. A late copy of a write changes nothing."""
@@ -38,13 +42,13 @@ class Load:
 
     def large(self):
         """Both take several entries of a log."""
-        n, client = next(self.numbers), random.choice(self.redis)
+        n, client = next(self.numbers), CLIENTS.choice(self.redis)
         client.set("large", b"%08d" % n * 100_000)
         client.hset("wide", mapping=dict.fromkeys(range(ELEMENTS), n))
         time.sleep(0.3)
 
     def item(self):
-        put(random.choice(self.dynamo), "things", random.randrange(300), next(self.numbers))
+        put(CLIENTS.choice(self.dynamo), "things", CLIENTS.randrange(300), next(self.numbers))
 
 
 def holders_of(one):
@@ -55,7 +59,7 @@ def disturb(cluster, clients, rounds):
     """Kills the tailer's node, pauses others, and splits, merges and moves ranges."""
     stores = {it["id"]: it["name"] for it in cluster.ask("ctl store list")}
     for n in range(rounds):
-        tried = [cluster.begin(f"ctl range split --slot {random.randrange(1, 16_000)}")]
+        tried = [cluster.begin(f"ctl range split --slot {DRAW.randrange(1, 16_000)}")]
         clients.wait(3)
         if n % 2 == 0:
             store = until("a node runs the backup", lambda: cluster.backup().get("store"))
@@ -65,7 +69,7 @@ def disturb(cluster, clients, rounds):
             clients.wait(3)
             cluster.start(victim)
         else:
-            victim = random.choice(cluster.nodes)
+            victim = DRAW.choice(cluster.nodes)
             victim.process.send_signal(signal.SIGSTOP)
             time.sleep(2)
             victim.process.send_signal(signal.SIGCONT)
@@ -73,7 +77,7 @@ def disturb(cluster, clients, rounds):
         ranges = until("all ranges are known", lambda: (found := cluster.ask("ctl range list")[1:])[2:] and found)
         lefts = [left["id"] for left, right in zip(ranges, ranges[1:]) if holders_of(left) == holders_of(right)]
         tried += [cluster.begin(f"ctl range merge {left}") for left in lefts[:1]]
-        moved = random.choice(ranges)
+        moved = DRAW.choice(ranges)
         holders = holders_of(moved)
         for spare in stores.keys() - holders:
             tried.append(cluster.begin(f"ctl range move {moved['id']} {min(holders)} {spare}"))
@@ -83,7 +87,7 @@ def disturb(cluster, clients, rounds):
 
 
 def check_point(cluster, load, point_ms):
-    client, tables = cluster.redis(random.randrange(len(cluster.nodes))), cluster.dynamo()
+    client, tables = cluster.redis(DRAW.randrange(len(cluster.nodes))), cluster.dynamo()
     assert sum(int(value or 0) for value in client.mget(ACCOUNTS)) == 0
     links = sorted(int(client.zscore(link, "n")) for link in LINKS)
     assert links == list(range(links[0], links[0] + len(LINKS))), links
@@ -127,7 +131,7 @@ def check(rounds, points):
     print(source.ask("backup verify --deep --scratch . --from archive"))
     destination = Cluster("b", 3)
     for _ in range(points):
-        at_ms = random.uniform(began_ms, ended_ms)
+        at_ms = DRAW.uniform(began_ms, ended_ms)
         point_ms = destination.ask(f"restore --from archive --at @{at_ms / 1000:.3f}")["point_ms"]
         assert point_ms <= at_ms + 1
         print(f"{(point_ms - began_ms) / 1000:5.1f} s, {at_ms - point_ms:.0f} ms early: {check_point(destination, load, point_ms)}")

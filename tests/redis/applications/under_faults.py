@@ -13,6 +13,7 @@ queue_clients.py has the clients, and says what they check.
 """
 
 import json
+import os
 import random
 import subprocess
 import sys
@@ -26,6 +27,7 @@ SAFE_STORES = 2
 JOBS_PER_STEP = 6
 # The first round cuts the home's range. Later rounds cut anywhere.
 FIRST_CUT = 16_000
+random.seed(int(os.environ.get("RANGEKV_FIRST_SEED", 1)))
 
 
 class Refused(Exception):

@@ -104,6 +104,8 @@ mod tests {
     struct Nobody;
     impl ReplySink for Nobody {
         fn complete(&self, _: u64, _: Response) {}
+
+        fn at_work(&self, _: u64) {}
     }
 
     fn waiting(token: u64) -> Waiting {

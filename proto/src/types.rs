@@ -358,9 +358,10 @@ pub trait ReplySink: Send + Sync {
 
     /// The store is still working on the request that was sent with `token`, and its response will follow. Called
     /// repeatedly, so that the receiver knows that waiting makes sense.
-    fn at_work(&self, token: u64) {
-        let _ = token;
-    }
+    ///
+    /// A sink whose receiver has a deadline must pass this on, usually as [`RequestError::AtWork`]. There is no default,
+    /// because a sink that drops it makes a working store look lost.
+    fn at_work(&self, token: u64);
 
     /// Wakes the receiver of the deposited responses.
     fn nudge(&self) {}

@@ -8,6 +8,8 @@ struct Silent;
 
 impl ReplySink for Silent {
     fn complete(&self, _: u64, _: Response) {}
+
+    fn at_work(&self, _: u64) {}
 }
 
 impl Stores for Silent {

@@ -52,6 +52,9 @@ impl ReplySink for FromWorker {
             load.has_dropped.store(true, Ordering::Relaxed);
         }
     }
+
+    /// A notice answers no request.
+    fn at_work(&self, _: u64) {}
 }
 
 struct Answers(Sender<Heard>);
@@ -61,6 +64,9 @@ impl ReplySink for Answers {
         // The thread ends with the process.
         drop(self.0.send(Heard::Answer(token, response)));
     }
+
+    /// Other nodes answer at once.
+    fn at_work(&self, _: u64) {}
 }
 
 /// Starts the thread, and has the worker of `stores` tell it what is wanted. It ends with the process.

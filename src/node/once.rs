@@ -15,6 +15,9 @@ impl ReplySink for Once {
             let _ = sender.send(response);
         }
     }
+
+    /// The caller waits for a time of its own choice.
+    fn at_work(&self, _: u64) {}
 }
 
 /// A sink for one response, and the response. A sink that is dropped without one has lost it.

@@ -123,6 +123,8 @@ mod tests {
         fn complete(&self, token: u64, response: Response) {
             self.0.send((token, response)).unwrap();
         }
+
+        fn at_work(&self, _: u64) {}
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::prepare::forever;
 use super::running::Running;
 use super::stores::NodeStores;
 use crate::trace::current;
-use rangekv_proto::{Orphan, ReplySink, Response};
+use rangekv_proto::{Orphan, ReplySink, RequestError, Response};
 use rangekv_router::cache::SharedCache;
 use rangekv_router::retry::Policy;
 use rangekv_router::txn::run::{Ended, Io};
@@ -38,6 +38,10 @@ impl ReplySink for Mailbox {
 
     fn nudge(&self) {
         let _ = self.0.send(Mail::Nudge);
+    }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
     }
 }
 

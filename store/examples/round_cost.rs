@@ -48,6 +48,8 @@ impl ReplySink for Replies {
         response.expect("nothing goes wrong here");
         self.0.fetch_add(1, Ordering::Relaxed);
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 struct Cluster {

@@ -23,6 +23,8 @@ impl ReplySink for Replies {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().unwrap().push((token, response));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 fn round(worker: &mut Worker, now: Now, events: Vec<Event>) {

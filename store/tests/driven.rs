@@ -25,6 +25,8 @@ impl ReplySink for Replies {
     fn complete(&self, _: u64, response: Response) {
         self.0.lock().unwrap().push(response);
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 /// A store with one range, which has no other replica.

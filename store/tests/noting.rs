@@ -38,6 +38,8 @@ impl ReplySink for Heard {
         let notice = response.expect("nothing is lost");
         self.all.lock().unwrap().push((token, notice, is_there));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 struct Nobody;
@@ -46,6 +48,8 @@ impl ReplySink for Nobody {
     fn complete(&self, _: u64, response: Response) {
         assert!(response.is_ok(), "{response:?}");
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 struct Store {

@@ -30,6 +30,8 @@ impl ReplySink for Replies {
         let before = self.0.lock().unwrap().insert(token, response);
         assert!(before.is_none(), "request {token} is answered twice");
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 /// A store that leads all its ranges.

@@ -42,6 +42,12 @@ drills! {
     vms,
 }
 
+/// The rows of the drill `faults` that every change must pass.
+#[test]
+fn partitions_between_hosts() {
+    run(&["--only", "F1,F2,F4"]);
+}
+
 #[test]
 #[ignore = "long tier"]
 fn random_faults_for_minutes() {

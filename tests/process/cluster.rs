@@ -24,8 +24,8 @@ const LOG_BYTES_SHOWN: usize = 6000;
 /// Enough keys to hit every data range of a new cluster.
 const SPREAD_KEYS: usize = 64;
 
-/// Waits until no other test of this process runs a cluster: two would compete for the processors. nextest gives each
-/// test a process of its own, and has a test group for this (`.config/nextest.toml`).
+/// Waits until no other test of this process uses what the machine has only once: the guides' ports, or its packages. nextest gives
+/// each test a process of its own, and has a test group for this (`.config/nextest.toml`).
 pub fn take_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
@@ -37,7 +37,6 @@ pub struct Cluster {
     /// n1 first.
     pub nodes: Vec<Node>,
     root: TempDir,
-    _turn: MutexGuard<'static, ()>,
 }
 
 /// One node: its addresses, its directory and, while it runs, its process.
@@ -75,7 +74,6 @@ pub struct Node {
 impl Cluster {
     /// Draws addresses and directories for `size` nodes, and starts none of them. n1 bootstraps.
     pub fn new(size: usize) -> Cluster {
-        let turn = take_turn();
         let root = tempfile::tempdir().unwrap();
         let mut nodes: Vec<Node> = (1..=size).map(|n| Node::new(n, root.path())).collect();
         let members: Vec<String> = nodes
@@ -91,11 +89,7 @@ impl Cluster {
                 members.join(","),
             ];
         }
-        Cluster {
-            nodes,
-            root,
-            _turn: turn,
-        }
+        Cluster { nodes, root }
     }
 
     /// Starts `size` nodes and waits until they serve.

@@ -1,4 +1,4 @@
-//! What a release consists of: the package, the tarball, and the workflow that tests each commit.
+//! What a release consists of: the package, the tarball, and the workflows that test it.
 
 use crate::cluster::take_turn;
 use rangekv_testing::skip;
@@ -25,9 +25,10 @@ fn the_release_is_built_installed_and_runs_a_store() {
 }
 
 #[test]
-fn actionlint_accepts_the_workflow() {
-    let workflow = format!("{ROOT}/.github/workflows/ci.yml");
-    match Command::new("actionlint").arg(workflow).output() {
+fn actionlint_accepts_the_workflows() {
+    let workflows = std::fs::read_dir(format!("{ROOT}/.github/workflows")).unwrap();
+    let workflows = workflows.map(|file| file.unwrap().path());
+    match Command::new("actionlint").args(workflows).output() {
         Ok(output) => assert_success(&output),
         Err(error) => skip!("needs actionlint from conda-forge: {error}"),
     }

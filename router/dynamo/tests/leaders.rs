@@ -46,6 +46,8 @@ struct Nowhere;
 
 impl ReplySink for Nowhere {
     fn complete(&self, _: u64, _: Response) {}
+
+    fn at_work(&self, _: u64) {}
 }
 
 /// Runs a transaction until it is over everywhere.

@@ -88,6 +88,8 @@ struct Nobody;
 
 impl ReplySink for Nobody {
     fn complete(&self, _: u64, _: Response) {}
+
+    fn at_work(&self, _: u64) {}
 }
 
 impl HangUp for Nobody {

@@ -64,6 +64,8 @@ impl ReplySink for Answers {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().unwrap().push((token, response));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 /// A node with its clients, and what it tells the other one.

@@ -164,6 +164,8 @@ mod tests {
 
     impl ReplySink for Sent {
         fn complete(&self, _: u64, _: Response) {}
+
+        fn at_work(&self, _: u64) {}
     }
 
     impl Stores for Sent {

@@ -335,6 +335,8 @@ mod tests {
         fn complete(&self, token: u64, response: Response) {
             self.0.lock().push((token, response));
         }
+
+        fn at_work(&self, _: u64) {}
     }
 
     fn request(bytes: usize) -> Request {

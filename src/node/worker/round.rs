@@ -196,6 +196,8 @@ pub(super) mod tests {
     struct Nobody;
     impl ReplySink for Nobody {
         fn complete(&self, _: u64, _: Response) {}
+
+        fn at_work(&self, _: u64) {}
     }
 
     /// Multiples of 10 are no requests.

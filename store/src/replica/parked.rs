@@ -254,6 +254,8 @@ mod tests {
             let is_woken = response.expect("an answer") == WOKEN;
             self.0.lock().push((token, is_woken.into()));
         }
+
+        fn at_work(&self, _: u64) {}
     }
 
     const READS: Line = Line::All;

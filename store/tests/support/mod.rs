@@ -39,6 +39,8 @@ impl ReplySink for Replies {
             .expect("no test panics while replying")
             .push((token, response));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 struct Node {

@@ -1,7 +1,6 @@
 //! `deploy/bench/drill.py`: under load, stores are killed, limp, restart, join, and are drained and
 //! replaced. After each step the cluster must become well, and have all keys.
 
-use crate::cluster::take_turn;
 use crate::interfaces::grpc::python;
 use std::process::Command;
 
@@ -18,7 +17,6 @@ fn every_step_ends_well_with_more_data_and_longer_absences() {
 }
 
 fn run(flags: &str) {
-    let _turn = take_turn();
     let output = Command::new(python())
         .arg(concat!(
             env!("CARGO_MANIFEST_DIR"),

@@ -93,15 +93,15 @@ fn redis_rs_logs_in_over_tls() {
 
 /// Runs a script that starts its own nodes. Its path begins at tests/security.
 pub fn check(script: &str) {
-    let turn = Cluster::new(0);
+    let scratch = Cluster::new(0);
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/security");
     let mut command = Command::new(python());
     command.env("GRPC_VERBOSITY", "NONE");
     command.arg("-Bu").arg(scripts.join(script));
     command
         .arg(rangekv().get_program())
-        .current_dir(turn.root());
-    let mut process = Process::spawn(script, &mut command, &turn.root().join("output"));
+        .current_dir(scratch.root());
+    let mut process = Process::spawn(script, &mut command, &scratch.root().join("output"));
     let status = process.wait(TIME_BUDGET * 5);
     println!("{}", process.output());
     assert!(

@@ -150,13 +150,13 @@ pub struct Client {
 
 impl Client {
     /// Creates a client that knows no routes.
-    pub fn new(number: u32, policy: Policy, mut rng: SmallRng) -> Client {
+    pub fn new(number: u32, mut rng: SmallRng) -> Client {
         // The longer a client waits, the older the leader that may still reply.
         let read_try_ms = rng.random_range(150..2_500);
         let astray = rng.random_range(0.0..0.3);
         let policy = Policy {
             read_try_ms,
-            ..policy
+            ..Policy::default()
         };
         Client {
             number,

@@ -35,9 +35,7 @@ use rand::Rng;
 use rangekv_pd::bootstrap::{Bootstrap, Member, FIRST_ALLOCATED_ID};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_proto::{Request, Response, Route, StoreId};
-use rangekv_router::retry::Policy;
 use rangekv_router_redis::session::Config as DoorConfig;
-use rangekv_store::config::Config as StoreConfig;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,6 +199,8 @@ pub struct Counts {
     pub forwarded: u64,
     /// Of these, those whose receipts were asked.
     pub fenced: u64,
+    /// How often a door has heard that a leader or a home is still working on its request.
+    pub at_work: u64,
     /// Batches of homes,
     pub batches: u64,
     /// and their members.
@@ -322,29 +322,9 @@ pub struct Cluster {
     pub(crate) forwarded_due: Vec<(usize, u64, Bytes)>,
 }
 
-/// The product's defaults for stores and retries, with the times of this run.
-fn timing_of(faults: &Faults) -> (StoreConfig, Policy) {
-    let (mut store, mut policy) = (StoreConfig::new(StoreId(1), 0), Policy::default());
-    if faults.real_timing.is_none() {
-        // The documented seeds were found with these values.
-        (store.tick_ms, store.election_ticks, store.promise_divisor) = (100, 10, 1);
-        policy.backoff_max_ms = 250;
-    }
-    (store, policy)
-}
-
-fn draw_tuning(
-    seed: u64,
-    store: &StoreConfig,
-    faults: &Faults,
-    workload: &Workload,
-    rng: &mut SmallRng,
-) -> Tuning {
+fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallRng) -> Tuning {
     let small = faults.small_logs;
     Tuning {
-        tick_ms: store.tick_ms,
-        election_ticks: store.election_ticks,
-        promise_divisor: store.promise_divisor,
         idle_ms: faults.idle / MS,
         log_keep_bytes: if small { 1 << 10 } else { 64 << 10 },
         log_max_bytes: if small { 4 << 10 } else { 1 << 20 },
@@ -399,10 +379,9 @@ impl Cluster {
         trace: bool,
     ) -> Result<Cluster, String> {
         let mut rng = stream(seed, "cluster");
-        let (store, policy) = timing_of(&faults);
-        let tuning = draw_tuning(seed, &store, &faults, &workload, &mut rng);
+        let tuning = draw_tuning(seed, &faults, &workload, &mut rng);
         let clients = (0..workload.clients)
-            .map(|n| Client::new(n as u32, policy, stream_of(seed, "client", n as u64)))
+            .map(|n| Client::new(n as u32, stream_of(seed, "client", n as u64)))
             .collect();
         let connections = (0..workload.connections)
             .map(|n| {
@@ -417,7 +396,6 @@ impl Cluster {
         let door_config = DoorConfig {
             deadline_ms: rng.random_range(700..4_000),
             orders_pipelines: !seed.is_multiple_of(5),
-            policy,
             ..draw_door(seed)
         };
         let mut cluster = Cluster {

@@ -3,7 +3,7 @@
 //!
 //! - Bytes arrive in arbitrary pieces. Replies come in the order of the commands.
 //! - Each command is answered within its deadline, possibly with an error. Only commands behind a keyspace scan over all
-//!   ranges may take longer, and commands to a paused store. Commands behind a `WATCH` are processed after its
+//!   ranges may take longer, commands to a paused store, and those on which a store says that it is at work. Commands behind a `WATCH` are processed after its
 //!   reply, and their time starts then.
 //! - `MGET`, `DEL` and `EXISTS` of several keys count as one operation on each key, because they promise
 //!   nothing more across ranges. The two keys of a pair lie in one range and count as one object.
@@ -509,6 +509,15 @@ impl Cluster {
             waits,
         });
         connection.send(args);
+    }
+
+    /// Extends the deadlines of connection `c`, because a store has said that it is working on one of its commands.
+    pub(crate) fn give_more_time(&mut self, c: usize) {
+        let at_work = self.door_config.policy.at_work_ms * MS * 5 / 4;
+        let late_at = self.schedule.now() + at_work + self.answer_time_max();
+        for owed in &mut self.connections[c].owed {
+            owed.late_at = owed.late_at.max(late_at);
+        }
     }
 
     /// Time limit for the reply to a command that the store has received.

@@ -7,6 +7,7 @@
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::finisher::{answered, asked};
 use crate::placement::NO_CONNECTION;
+use crate::requests::is_final;
 use crate::workloads::once::{Doing, NO_SESSION};
 use crate::world::home::{self, HOME};
 use crate::world::schedule::{Time, MS};
@@ -148,6 +149,10 @@ struct Nobody;
 
 impl ReplySink for Nobody {
     fn complete(&self, _: u64, _: Response) {
+        unreachable!("responses are handed over by the simulation");
+    }
+
+    fn at_work(&self, _: u64) {
         unreachable!("responses are handed over by the simulation");
     }
 }
@@ -421,6 +426,7 @@ impl Cluster {
 
     /// Delivers a response to a session.
     pub(crate) fn answered(&mut self, call: DoorCall, response: Response) -> Result<(), String> {
+        self.counts.at_work += u64::from(!is_final(&response));
         if is_finishers(call.token) {
             self.finisher_hears(call, response);
             return Ok(());
@@ -446,6 +452,9 @@ impl Cluster {
             call.token,
             answered(&response)
         );
+        if !is_final(&response) {
+            self.give_more_time(call.connection);
+        }
         self.drive(call.connection, |session, now_ms, stores| {
             session.on_response(call.token, response, now_ms, stores);
         })

@@ -3,7 +3,6 @@
 //!
 //! All values are drawn even if their class is off, so switching a class off changes nothing else.
 
-use crate::timing::RealTiming;
 use crate::world::random::{log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
 use rand::Rng;
@@ -89,6 +88,10 @@ classes! {
     WrongClock = "wrong-clock",
     /// The stores are upgraded to a pretended next version, at different times.
     Upgrade = "upgrade",
+    /// The setting `election-timeout` changes, and each store hears of it at its own time or never.
+    ElectionTimeout = "election-timeout",
+    /// Links between stores end although both processes live.
+    LinkReset = "link-reset",
 }
 
 impl fmt::Display for Class {
@@ -211,8 +214,14 @@ pub struct Faults {
     pub lull_max: Time,
     /// Time without requests after which a group may quiesce.
     pub idle: Time,
-    /// `None` = the stores have the simulation's own timing.
-    pub real_timing: Option<RealTiming>,
+    /// Mean time between changes of `election-timeout`.
+    pub timeout_change_every: Time,
+    /// Share of these changes of which a store never hears.
+    pub timeout_unheard: f64,
+    /// Share of the links to a store that is cut off or paused that end at each check.
+    pub silent_link_reset: f64,
+    /// Share of the other links that end at each check.
+    pub healthy_link_reset: f64,
     /// The zone of each store; empty = no zones.
     pub zones: &'static [&'static str],
 }
@@ -225,16 +234,8 @@ impl Faults {
 
     /// The faults of `seed`, without the classes in `without`.
     pub fn draw(seed: u64, without: &[Class]) -> Faults {
-        Faults::draw_with(seed, &[], without)
-    }
-
-    /// Like [`draw`](Self::draw), but the classes in `with` are on unless they are in `without`.
-    pub fn draw_with(seed: u64, with: &[Class], without: &[Class]) -> Faults {
         let mut rng = stream(seed, "faults");
-        let mut classes = Faults::draw_classes(seed, &mut rng);
-        classes.extend(with);
-        classes.sort_unstable();
-        classes.dedup();
+        let mut classes = Faults::draw_classes(&mut rng);
         classes.retain(|class| !without.contains(class));
         let on = |class| classes.contains(&class);
         let every = |on: bool, time: Time| if on { time } else { 0 };
@@ -249,6 +250,9 @@ impl Faults {
         let power_cut = uniform(0.3, 1.0);
         let slow_reader = uniform(0.05, 0.5);
         let client_loss = uniform(0.0, 0.05);
+        let timeout_unheard = [0.0, 0.1, 0.5][rng.random_range(0..3)];
+        let silent_link_reset = [0.05, 0.5, 1.0][rng.random_range(0..3)];
+        let healthy_link_reset = [0.0, 0.01, 0.2][rng.random_range(0..3)];
         let stores = if rng.random_bool(0.6) { 3 } else { 5 };
         let duration = rng.random_range(6 * SEC..16 * SEC);
         let mut time = |low: Time, high: Time| log_uniform(&mut rng, low, high);
@@ -318,29 +322,29 @@ impl Faults {
                 on(Class::Drain) && on(Class::Placement),
                 time(2 * SEC, 8 * SEC),
             ),
-            real_timing: None,
+            timeout_change_every: every(on(Class::ElectionTimeout), time(500 * MS, 8 * SEC)),
+            timeout_unheard,
+            silent_link_reset: share(on(Class::LinkReset), silent_link_reset),
+            healthy_link_reset: share(on(Class::LinkReset), healthy_link_reset),
             zones: &[],
             classes,
         }
     }
 
     /// The classes of faults that a run has.
-    fn draw_classes(seed: u64, rng: &mut impl Rng) -> Vec<Class> {
+    fn draw_classes(rng: &mut impl Rng) -> Vec<Class> {
         // Some runs have a few classes and some have most of them.
         let density = [0.15, 0.4, 0.7][rng.random_range(0..3)];
         Class::ALL
             .iter()
             .copied()
             .filter(|class| {
-                // Drawn separately: these classes were added later, and older seeds should not change.
-                if matches!(class, Class::Upgrade | Class::WrongClock) {
-                    return stream(seed, class.name()).random_bool(0.4);
-                }
                 let share = match class {
                     // These classes hide other bugs, or end the run's chances to find any.
                     Class::CrashAll | Class::DiskFull | Class::Wipe => density / 2.5,
                     Class::Amnesia | Class::Deafen => 0.3,
-                    Class::Placement => 0.5,
+                    Class::Upgrade | Class::WrongClock | Class::ElectionTimeout => 0.4,
+                    Class::Placement | Class::LinkReset => 0.5,
                     // Merges need many other faults to go wrong.
                     Class::Merge => 0.7,
                     _ => density,

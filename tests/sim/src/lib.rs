@@ -6,8 +6,8 @@
 //!
 //! In reading order:
 //! - [`cluster`] is the event loop; [`stores`] and [`requests`] handle most of its events. [`node`] is one machine.
-//! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults. [`timing`] adds those of the
-//!   product's real timing.
+//! - [`faults`] draws the strength of each fault from the seed, and [`nemesis`] causes the faults. [`timing`] ends links, and
+//!   changes the election timeout.
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tasks` has a DynamoDB table with indexes and Redis's search, and `backups` a continuous backup.

@@ -14,7 +14,7 @@
 use clap::Parser;
 use rangekv_sim::bugs::plant;
 use rangekv_sim::faults::Class;
-use rangekv_sim::measures::failover::failover;
+use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::reshape::{reshape, Change};
 use rangekv_sim::run::{reduce, run, Report, Run};
 use rangekv_sim::world::schedule::MS;
@@ -65,16 +65,13 @@ struct Args {
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
-    /// Use the product's ticks, promises and retries; end links, and change the election timeout again and again.
-    #[arg(long)]
-    real_timing: bool,
     /// Switch off a class of faults; may be repeated.
     #[arg(long)]
     without: Vec<Class>,
     /// End the faults after this many simulated milliseconds.
     #[arg(long)]
     millis: Option<u64>,
-    /// Measure how soon a stopped leader is replaced, in quiesced and in awake groups.
+    /// Measure how soon a stopped leader is replaced: in quiesced and in awake groups, after a crash and after a power cut.
     #[arg(long)]
     failover: bool,
     /// Measure the slowest request during a leader transfer, a split, a merge and a replica move.
@@ -98,7 +95,6 @@ impl Args {
             tables: self.tables,
             search: self.search,
             backup: self.backup,
-            real_timing: self.real_timing,
             without: self.without.clone(),
             duration: self.millis.map(|ms| ms * 1_000_000),
             trace: self.trace,
@@ -216,13 +212,13 @@ fn reshapes(args: &Args) -> ExitCode {
 fn failovers(args: &Args) -> ExitCode {
     let mut exit = ExitCode::SUCCESS;
     let seeds = seeds(args);
-    for quiesced in [true, false] {
+    for case in Case::ALL {
         let mut times = Vec::new();
         for seed in seeds.clone() {
-            match failover(seed, quiesced) {
+            match failover(seed, case) {
                 Ok(time) => times.push(time / MS),
                 Err(what) => {
-                    println!("seed {seed}, quiesced {quiesced}: {what}");
+                    println!("seed {seed}, {case:?}: {what}");
                     exit = ExitCode::FAILURE;
                 }
             }
@@ -230,7 +226,7 @@ fn failovers(args: &Args) -> ExitCode {
         times.sort_unstable();
         let at = |share: usize| times.get(times.len().saturating_sub(1) * share / 100);
         println!(
-            "quiesced {quiesced}: {} times, median {:?} ms, p99 {:?} ms, longest {:?} ms",
+            "{case:?}: {} times, median {:?} ms, p99 {:?} ms, longest {:?} ms",
             times.len(),
             at(50),
             at(99),

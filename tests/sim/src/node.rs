@@ -19,7 +19,9 @@ use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{Indexes, SearchModel};
 use rangekv_pd::pace::Pacer;
 use rangekv_pd::state::PlacementModel;
-use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, ReplySink, Response, StoreId};
+use rangekv_proto::{
+    ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
+};
 use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::config::Config;
 use rangekv_store::engine::cached::Cached;
@@ -44,15 +46,9 @@ const CACHE_BYTES: u64 = 12 << 10;
 /// Records in a memtable of the write buffer, by seed. With one, every batch goes to the engine at once.
 const MEMTABLE_RECORDS: [usize; 3] = [1, 6, 40];
 
-/// Sizes and times for the stores of one run.
+/// Sizes and times for the stores of one run. Ticks, promises and the election timeout are always the product's.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
-    /// Length of a raft tick, ms.
-    pub tick_ms: u64,
-    /// Minimum election timeout, in ticks.
-    pub election_ticks: usize,
-    /// A promise lasts for one part in so many of the election timeout.
-    pub promise_divisor: usize,
     /// Time without requests after which a group may quiesce, in ms.
     pub idle_ms: u64,
     /// Log kept per range, bytes.
@@ -82,6 +78,10 @@ struct Responses(Mutex<Vec<(u64, Response)>>);
 impl ReplySink for Responses {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().expect("one thread").push((token, response));
+    }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
     }
 }
 
@@ -216,9 +216,6 @@ impl Node {
         boot.number(self.store.0);
         boot.number(self.incarnation);
         Config {
-            tick_ms: self.tuning.tick_ms,
-            election_ticks: self.tuning.election_ticks,
-            promise_divisor: self.tuning.promise_divisor,
             idle_ms: self.tuning.idle_ms,
             overlay_bytes_max: 64 << 10,
             waiting_max: 64,
@@ -281,7 +278,7 @@ impl Node {
             (EvaluatorId::SEARCH, Arc::new(search) as _),
         ]);
         let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
-        let least = self.tuning.election_ticks;
+        let least = self.config().election_ticks;
         let draw = Box::new(move |_: RangeId| draws.random_range(least..2 * least));
         let mut worker = Worker::recover(
             self.config(),

@@ -391,6 +391,7 @@ impl Cluster {
         };
         match response {
             Ok(reply) => self.call_ended(node, id, Ok(reply)),
+            Err(RequestError::AtWork) => {}
             Err(error) => {
                 let asked = open.asked.expect("it was sent");
                 let named = matches!(

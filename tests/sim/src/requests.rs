@@ -8,6 +8,11 @@ use crate::world::schedule::{Time, MS};
 use rand::Rng;
 use rangekv_proto::{PeerCall, Request, RequestError, Response, Route, StoreId};
 
+/// Whether `response` ends its request. Otherwise it only says that the store is still at work.
+pub(crate) fn is_final(response: &Response) -> bool {
+    !matches!(response, Err(RequestError::AtWork))
+}
+
 impl Cluster {
     pub(crate) fn token(&mut self) -> u64 {
         self.next_token += 1;
@@ -132,12 +137,18 @@ impl Cluster {
         token: u64,
         response: Response,
     ) -> Result<(), String> {
-        let Some((caller, _)) = self.open_requests[node].remove(&token) else {
+        let Some(&(caller, _)) = self.open_requests[node].get(&token) else {
             return Err(format!(
                 "node {node} answered request {token} twice, or without being asked: {response:?}"
             ));
         };
-        self.refusals.answered(token, &response)?;
+        if is_final(&response) {
+            self.open_requests[node].remove(&token);
+            self.refusals.answered(token, &response)?;
+        } else if !matches!(caller, Caller::Door(_)) {
+            // Only doors wait longer for a store that is at work.
+            return Ok(());
+        }
         if let Caller::Order(of, incarnation) = caller {
             // The request came from the same process: an order, or a read of the placement state.
             if self.running(of, incarnation).is_some() && !self.state_read(of, token, &response)? {
@@ -183,7 +194,7 @@ impl Cluster {
     ) -> Result<(), String> {
         let now = self.schedule.now();
         if let Caller::Door(call) = caller {
-            match self.comes_back(call, token) {
+            match self.comes_back(call, token, is_final(&response)) {
                 Some(true) => {}
                 Some(false) => return Ok(()),
                 None => {

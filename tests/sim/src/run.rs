@@ -2,7 +2,6 @@
 
 use crate::cluster::{Cluster, Counts};
 use crate::faults::{Class, Faults};
-use crate::timing::RealTiming;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, SEC};
 use std::any::Any;
@@ -27,8 +26,6 @@ pub struct Run {
     pub search: bool,
     /// A continuous backup runs beside the clients.
     pub backup: bool,
-    /// The stores have the product's [real timing](crate::timing).
-    pub real_timing: bool,
     /// Classes of faults that are off, whatever the seed draws.
     pub without: Vec<Class>,
     /// The faults end after this time, unless the seed ends them sooner.
@@ -48,7 +45,6 @@ impl Run {
             tables: false,
             search: false,
             backup: false,
-            real_timing: false,
             without: Vec::new(),
             duration: None,
             trace: false,
@@ -109,14 +105,6 @@ impl Run {
         }
     }
 
-    /// The run of `seed` with the real timing.
-    pub fn of_real_timing(seed: u64) -> Run {
-        Run {
-            real_timing: true,
-            ..Run::of(seed)
-        }
-    }
-
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
@@ -124,14 +112,7 @@ impl Run {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
-        // A lease is in danger only if its leader is cut off.
-        let with: &[Class] = if self.real_timing {
-            &[Class::Partition, Class::Clock]
-        } else {
-            &[]
-        };
-        let mut faults = Faults::draw_with(self.seed, with, &without);
-        faults.real_timing = self.real_timing.then(|| RealTiming::draw(self.seed));
+        let mut faults = Faults::draw(self.seed, &without);
         if (self.tables || self.search) && !without.contains(&Class::Split) {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
@@ -160,9 +141,6 @@ impl Run {
         }
         if self.backup {
             command += " --backup";
-        }
-        if self.real_timing {
-            command += " --real-timing";
         }
         for class in &self.without {
             command += &format!(" --without {class}");

@@ -1,10 +1,10 @@
-//! The product's real timing: short ticks, promises of a quarter of the election timeout, and quick retries.
+//! Faults of failure detection: links that end, and changes of the setting `election-timeout`.
 //!
-//! Only runs with this timing tell a store that a link has ended, or that `election-timeout` has changed. Other runs keep
-//! longer ticks and promises, so that their seeds stay the same.
+//! Every run has the product's ticks, promises and retries, and begins with its default election timeout. A store hears that a
+//! link has ended whenever the process at the other end dies.
 
 use crate::cluster::{trace, Cluster, Event};
-use crate::faults::Faults;
+use crate::faults::{Class, Faults};
 use crate::workloads::workload::Workload;
 use crate::world::random::{exponential, log_uniform, stream};
 use crate::world::schedule::{Time, MS, SEC};
@@ -17,32 +17,6 @@ const TIMEOUT_MS_MIN: u64 = 150;
 const TIMEOUT_MS_MAX: u64 = 10_000;
 /// Mean time between two looks for links that end.
 const LINKS_EVERY: Time = 60 * MS;
-
-/// The faults of a run with the real timing. The default has none, but a crash still ends links.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RealTiming {
-    /// Mean time between changes of `election-timeout`; 0 = never.
-    pub change_every: Time,
-    /// Share of changes of which a store never hears.
-    pub unheard: f64,
-    /// Share of the links to a store that is cut off or paused that end at each look.
-    pub broken_links: f64,
-    /// Share of the other links that end at each look.
-    pub false_alarms: f64,
-}
-
-impl RealTiming {
-    /// The faults of `seed`.
-    pub fn draw(seed: u64) -> RealTiming {
-        let mut rng = stream(seed, "real timing");
-        RealTiming {
-            change_every: log_uniform(&mut rng, 500 * MS, 8 * SEC),
-            unheard: [0.0, 0.1, 0.5][rng.random_range(0..3)],
-            broken_links: [0.05, 0.5, 1.0][rng.random_range(0..3)],
-            false_alarms: [0.0, 0.01, 0.2][rng.random_range(0..3)],
-        }
-    }
-}
 
 /// The cluster's `election-timeout`, and the random stream of this module.
 pub(crate) struct Timeouts {
@@ -73,32 +47,28 @@ pub(crate) enum TimingEvent {
 }
 
 impl Cluster {
-    /// Starts the faults of the real timing, if the run has it.
+    /// Starts the faults of this module that the run has.
     pub(crate) fn begin_timing(&mut self) {
-        let Some(timing) = self.faults.real_timing else {
-            return;
-        };
-        if timing.change_every > 0 {
+        if self.has(Class::ElectionTimeout) {
             self.schedule.after(MS, Event::Timing(TimingEvent::Change));
         }
-        if timing.broken_links + timing.false_alarms > 0.0 {
+        if self.has(Class::LinkReset) {
             self.schedule
                 .after(MS, Event::Timing(TimingEvent::EndLinks));
         }
     }
 
     pub(crate) fn timing_event(&mut self, event: TimingEvent) {
-        let timing = self.faults.real_timing.expect("only such runs have them");
         let (again, mean) = match event {
             TimingEvent::Hear(node) => return self.hear_timeout(node),
             TimingEvent::Disconnected { node, other } => return self.disconnect(node, other),
             _ if self.healed => return,
             TimingEvent::Change => {
                 self.change_timeout();
-                (event, timing.change_every)
+                (event, self.faults.timeout_change_every)
             }
             TimingEvent::EndLinks => {
-                self.end_links(timing);
+                self.end_links();
                 (event, LINKS_EVERY)
             }
         };
@@ -120,11 +90,11 @@ impl Cluster {
 
     /// Lets `node` hear the setting after a while, or never. A new process knows only the default.
     pub(crate) fn announce_timeout(&mut self, node: usize) {
-        let (Some(timing), Some(_)) = (self.faults.real_timing, self.timeouts.setting_ms) else {
+        if self.timeouts.setting_ms.is_none() {
             return;
-        };
+        }
         let rng = &mut self.timeouts.rng;
-        if self.healed || !rng.random_bool(timing.unheard) {
+        if self.healed || !rng.random_bool(self.faults.timeout_unheard) {
             // Some stores hear later than the product expects.
             let delay = log_uniform(rng, MS, if self.healed { SEC } else { 6 * SEC });
             self.schedule
@@ -139,16 +109,16 @@ impl Cluster {
         self.deliver(node, StoreEvent::ElectionTimeout(ms));
     }
 
-    fn end_links(&mut self, timing: RealTiming) {
+    fn end_links(&mut self) {
         let (now, nodes) = (self.schedule.now(), self.nodes.len());
         for node in 0..nodes {
             for other in (0..nodes).filter(|other| *other != node) {
                 let process = self.nodes[other].process.as_ref();
                 let runs = process.is_some_and(|it| it.paused_until <= now);
                 let share = if runs && self.net.trip(node, other).is_some() {
-                    timing.false_alarms
+                    self.faults.healthy_link_reset
                 } else {
-                    timing.broken_links
+                    self.faults.silent_link_reset
                 };
                 if self.timeouts.rng.random_bool(share) {
                     self.disconnect(node, other);
@@ -159,9 +129,6 @@ impl Cluster {
 
     /// The operating system closes the connections of a process that has died.
     pub(crate) fn close_links_of(&mut self, other: usize) {
-        if self.faults.real_timing.is_none() {
-            return;
-        }
         for node in (0..self.nodes.len()).filter(|node| *node != other) {
             let delay = log_uniform(&mut self.timeouts.rng, MS / 10, 50 * MS);
             let event = TimingEvent::Disconnected { node, other };
@@ -181,7 +148,6 @@ impl Cluster {
 pub fn restart_under_a_long_lease(seed: u64) -> Result<(), String> {
     let mut faults = Faults::none();
     (faults.stores, faults.idle) = (3, 3_600 * SEC);
-    faults.real_timing = Some(RealTiming::default());
     let mut cluster = Cluster::with_workload(seed, faults, Workload::even(8, 3, 20 * MS), false)?;
     (0..3).for_each(|node| cluster.deliver(node, StoreEvent::ElectionTimeout(TIMEOUT_MS_MAX)));
     cluster.run_until(4 * SEC)?;

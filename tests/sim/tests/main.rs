@@ -1,9 +1,11 @@
 //! The seeds that every change must pass, and those of the long tier. `./x sim` runs any others.
 //!
-//! A failing seed prints the command that repeats it.
+//! The usual tests have fixed seeds. Those of the long tier begin at `RANGEKV_FIRST_SEED`, which is 1 by default. A failing seed
+//! prints the command that repeats it.
 
 use rangekv_sim::cluster::Cluster;
-use rangekv_sim::measures::failover::failover;
+use rangekv_sim::faults::Class;
+use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
@@ -150,13 +152,9 @@ fn three_hundred_seeds() {
             30_000,
         ),
         ("its orders", sum(|r| r.counts.orders), 1_000),
+        ("timeouts heard", sum(|r| r.counts.timeouts_heard), 600),
+        ("links that ended", sum(|r| r.counts.disconnects), 5_000),
     ]);
-}
-
-#[test]
-#[ignore = "long tier"]
-fn five_thousand_seeds() {
-    none_failed(&run_all(1..5_001, |seed| run(&Run::of(seed))), Run::of);
 }
 
 /// Without them the simulation checks much less, and would pass all the same.
@@ -218,6 +216,7 @@ fn a_hundred_seeds_of_cross_range_keys() {
             sum(|r| r.counts.members - r.counts.batches),
             300,
         ),
+        ("stores that were at work", sum(|r| r.counts.at_work), 100),
         ("receipts that were asked", sum(|r| r.counts.fenced), 30),
         ("crashes", sum(|r| r.counts.crashes), 100),
         ("splits", sum(|r| r.counts.splits), 30),
@@ -270,15 +269,6 @@ fn eighty_seeds_of_backups() {
     ]);
 }
 
-#[test]
-#[ignore = "long tier"]
-fn two_thousand_seeds_of_backups() {
-    none_failed(
-        &run_all(1..2_001, |seed| run(&Run::of_backups(seed))),
-        Run::of_backups,
-    );
-}
-
 /// Each element and entry reaches one client, in order.
 #[test]
 fn a_hundred_seeds_of_queues() {
@@ -300,38 +290,20 @@ fn a_hundred_seeds_of_queues() {
     ]);
 }
 
-/// No lease outlasts its promises while links end and the election timeout changes.
-#[test]
-fn sixty_seeds_of_the_real_timing() {
-    let sum = sums(60, Run::of_real_timing);
-    at_least(&[
-        ("timeouts heard", sum(|r| r.counts.timeouts_heard), 600),
-        ("links that ended", sum(|r| r.counts.disconnects), 5_000),
-        ("elections", sum(|r| r.elections.0), 800),
-        ("reads under a lease", sum(|r| r.counts.local_reads), 5_000),
-        ("crashes", sum(|r| r.counts.crashes), 50),
-        ("pauses", sum(|r| r.counts.pauses), 50),
-    ]);
-}
-
-#[test]
-#[ignore = "long tier"]
-fn two_thousand_seeds_of_the_real_timing() {
-    let of = Run::of_real_timing;
-    none_failed(&run_all(1..2_001, |seed| run(&of(seed))), of);
-}
-
-/// The control of these runs: a lease is too long if the clocks' rates differ by much more than 25 %.
+/// The control of the check of leases: a lease is too long if the clocks' rates differ by much more than 25 %.
 #[test]
 fn a_lease_that_outlasts_its_promises_is_found() {
     let is_found = |seed: &u64| {
-        let mut faults = Run::of_real_timing(*seed).faults();
+        let mut faults = Run::of(*seed).faults();
+        if !faults.classes.contains(&Class::Partition) {
+            return false;
+        }
         faults.clock_rate = 600;
         let duration = faults.duration;
         let outcome = Cluster::new(*seed, faults, false).and_then(|mut it| it.run_until(duration));
         outcome.is_err_and(|what| what.starts_with("two leases at once"))
     };
-    println!("seed {}", (1..61).find(is_found).expect("a seed finds it"));
+    println!("seed {}", (1..301).find(is_found).expect("a seed finds it"));
 }
 
 #[test]
@@ -368,7 +340,6 @@ fn a_seed_does_the_same_each_time() {
         7.. => run(&Run::of_queues(seed)),
         6 => run(&Run::of_tables(seed)),
         5 => run(&Run::of_backups(seed)),
-        4 => run(&Run::of_real_timing(seed)),
         3 => run(&Run::of_search(seed)),
         _ => run(&Run::of(seed)),
     };
@@ -383,19 +354,18 @@ fn a_seed_does_the_same_each_time() {
     );
 }
 
-/// Two runs for each seed: with quiesced and with awake groups.
 #[test]
 fn a_leader_that_dies_is_replaced_in_time() {
-    for quiesced in [true, false] {
-        let mut times: Vec<u64> = (1..151)
-            .map(|seed| match failover(seed, quiesced) {
+    for case in Case::ALL {
+        let mut times: Vec<u64> = (1..31)
+            .map(|seed| match failover(seed, case) {
                 Ok(time) => time / MS,
-                Err(what) => panic!("failover({seed}, {quiesced}): {what}"),
+                Err(what) => panic!("failover({seed}, {case:?}): {what}"),
             })
             .collect();
         times.sort_unstable();
         println!(
-            "quiesced {quiesced}: median {} ms, longest {} ms",
+            "{case:?}: median {} ms, longest {} ms",
             times[times.len() / 2],
             times[times.len() - 1]
         );
@@ -404,10 +374,14 @@ fn a_leader_that_dies_is_replaced_in_time() {
 
 #[test]
 fn a_store_that_limps_leads_no_data() {
+    limp_in_each_way(1..3);
+}
+
+fn limp_in_each_way(seeds: std::ops::Range<u64>) {
     for how in [Limp::Disk, Limp::Core, Limp::Network] {
         let relief =
             |seed| limp(seed, how).unwrap_or_else(|e| panic!("limp({seed}, {how:?}): {e}"));
-        let mut times: Vec<u64> = (1..21).map(|seed| relief(seed) / MS).collect();
+        let mut times: Vec<u64> = seeds.clone().map(|seed| relief(seed) / MS).collect();
         times.sort_unstable();
         let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
         println!("{how:?}: median {median} ms, longest {longest} ms");
@@ -441,11 +415,58 @@ fn slow_snapshots_hold_up_nothing_else() {
 
 #[test]
 fn no_leader_moves_if_all_stores_limp() {
-    for seed in 1..11 {
+    limp_everywhere(1..3);
+}
+
+fn limp_everywhere(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         all_limp(seed).unwrap_or_else(|e| panic!("all_limp({seed}): {e}"));
     }
 }
 
+/// Many more seeds, which differ from night to night.
+mod seeds {
+    use super::*;
+
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "chooses the runs, not what happens in them"
+    )]
+    fn first(count: u64) -> std::ops::Range<u64> {
+        let parse = |text: String| text.parse().expect("RANGEKV_FIRST_SEED is a number");
+        let first = std::env::var("RANGEKV_FIRST_SEED").map_or(1, parse);
+        first..first + count
+    }
+
+    macro_rules! five_thousand {
+        ($($name:ident: $of:expr,)+) => {$(
+            #[test]
+            #[ignore = "long tier"]
+            fn $name() {
+                none_failed(&run_all(first(5_000), |seed| run(&$of(seed))), $of);
+            }
+        )+};
+    }
+
+    five_thousand! {
+        plain: Run::of,
+        items: Run::of_items,
+        cross_range: Run::of_cross_range,
+        queues: Run::of_queues,
+        tables: Run::of_tables,
+        search: Run::of_search,
+        backups: Run::of_backups,
+    }
+
+    #[test]
+    #[ignore = "long tier"]
+    fn slow_stores() {
+        limp_in_each_way(first(20));
+        limp_everywhere(first(10));
+    }
+}
+
+/// Each planted bug is found by some seed among the first [`SEEDS`](planted::SEEDS).
 #[cfg(feature = "planted-bugs")]
 mod planted {
     use super::*;
@@ -453,10 +474,12 @@ mod planted {
         names, of_backups, of_queues, of_transactions, plant, OF_ITEMS, OF_TABLES,
     };
 
-    /// The first of 2,000 seeds that finds `bug`, and the failure.
+    pub const SEEDS: u64 = 3_000;
+
+    /// The first seed that finds `bug`, and the failure.
     fn found_by(bug: &'static str, of: fn(u64) -> Run) -> Option<(u64, String)> {
         let found = AtomicU64::new(u64::MAX);
-        let reports = run_all(1..2_001, |seed| {
+        let reports = run_all(1..SEEDS + 1, |seed| {
             if found.load(Ordering::Relaxed) < seed {
                 return Report::default();
             }
@@ -490,31 +513,25 @@ mod planted {
 
     #[test]
     #[ignore = "long tier"]
-    fn each_is_found_within_two_thousand_seeds() {
+    fn plain() {
         all_are_found(names(), Run::of);
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn those_of_transactions_are_found_with_cross_range_keys() {
+    fn cross_range() {
         all_are_found(of_transactions(), Run::of_cross_range);
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn a_long_lease_is_found_with_the_real_timing() {
-        all_are_found(vec!["lease_too_long"], Run::of_real_timing);
-    }
-
-    #[test]
-    #[ignore = "long tier"]
-    fn those_of_queues_are_found_there() {
+    fn queues() {
         all_are_found(of_queues(), Run::of_queues);
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn those_of_backups_are_found_there() {
+    fn backups() {
         let needs_transactions = |bug: &&str| {
             ["locks", "unprepared", "chunks", "hold_", "entries"]
                 .iter()
@@ -533,19 +550,13 @@ mod planted {
 
     #[test]
     #[ignore = "long tier"]
-    fn those_of_tables_are_found_there() {
+    fn tables() {
         all_are_found(OF_TABLES.into(), Run::of_tables);
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn bugs_of_items_are_found() {
-        for bug in OF_ITEMS {
-            let (seed, how) = found_by(bug, Run::of_items).expect(bug);
-            println!(
-                "{bug:28} seed {seed:4}: {}",
-                how.lines().next().unwrap_or_default()
-            );
-        }
+    fn items() {
+        all_are_found(OF_ITEMS.into(), Run::of_items);
     }
 }

@@ -766,6 +766,8 @@ struct Nowhere;
 
 impl ReplySink for Nowhere {
     fn complete(&self, _: u64, _: Response) {}
+
+    fn at_work(&self, _: u64) {}
 }
 
 impl HangUp for Nowhere {

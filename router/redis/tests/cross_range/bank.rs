@@ -23,6 +23,8 @@ impl ReplySink for Inbox {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().push((token, response));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 impl HangUp for Inbox {

@@ -184,6 +184,8 @@ impl ReplySink for Responses {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().push((token, response));
     }
+
+    fn at_work(&self, _: u64) {}
 }
 
 const ORIGIN: Origin = Origin {

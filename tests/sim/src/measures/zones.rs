@@ -6,7 +6,6 @@
 use crate::cluster::Cluster;
 use crate::faults::{Class, Faults};
 use crate::history::{Outcome, Record};
-use crate::timing::RealTiming;
 use crate::workloads::workload::Workload;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
@@ -34,7 +33,7 @@ pub fn lose_zones(
     let mut faults = Faults::none();
     faults.classes.push(Class::Placement);
     (faults.stores, faults.zones) = (zones.len(), zones);
-    (faults.sync_mean, faults.real_timing) = (MS / 2, Some(RealTiming::default()));
+    faults.sync_mean = MS / 2;
     let mut workload = Workload::even(16, 3, 40 * MS);
     workload.clients = 3;
     let mut cluster = Cluster::with_workload(seed, faults, workload, false)?;

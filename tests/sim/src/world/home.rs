@@ -5,7 +5,7 @@ use crate::door::DoorCall;
 use crate::finisher::{answered, asked};
 use crate::workloads::once::NO_SESSION;
 use parking_lot::Mutex;
-use rangekv_proto::{EvaluatorId, ReplySink, Response};
+use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
 use rangekv_router::txn::home::{Decoder, Home};
 use rangekv_router::txn::run::Io;
 use rangekv_router::txn::{is_finishers, Transactions};
@@ -23,6 +23,10 @@ pub(crate) struct Answers(Mutex<Vec<(u64, Response)>>);
 impl ReplySink for Answers {
     fn complete(&self, token: u64, response: Response) {
         self.0.lock().push((token, response));
+    }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
     }
 }
 

@@ -110,7 +110,12 @@ impl Cluster {
     }
 
     /// Whether the response under `token` reaches the sender; `None` = not yet.
-    pub(crate) fn comes_back(&mut self, call: DoorCall, token: u64) -> Option<bool> {
+    pub(crate) fn comes_back(
+        &mut self,
+        call: DoorCall,
+        token: u64,
+        is_final: bool,
+    ) -> Option<bool> {
         if call.stream == 0 {
             return Some(true);
         }
@@ -120,7 +125,11 @@ impl Cluster {
             return Some(false);
         };
         if self.net.is_open(to, from) && !self.net.is_clogged(to, from) {
-            return Some(stream.open.remove(&token).is_some());
+            let is_open = stream.open.contains_key(&token);
+            if is_final {
+                stream.open.remove(&token);
+            }
+            return Some(is_open);
         }
         if self.rng.random_bool(0.3) {
             self.break_stream(from, to);

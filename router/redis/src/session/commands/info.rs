@@ -429,6 +429,8 @@ mod tests {
 
     impl ReplySink for Resets {
         fn complete(&self, _: u64, _: Response) {}
+
+        fn at_work(&self, _: u64) {}
     }
 
     fn door(node: Arc<Resets>) -> Door {

@@ -7,8 +7,9 @@
 //! Invariants:
 //! - A try begins after the one before it has ended: a range has refused it for good, or it has not been prepared
 //!   anywhere. So it takes effect at most once.
-//! - Each run ends in exactly one answer, also if each try makes progress and then fails. If it is dropped before, the
-//!   [`finisher`](super::finisher) takes over what it has begun.
+//! - Each run ends in exactly one answer. If it is dropped before, the [`finisher`](super::finisher) takes over what it has begun.
+//! - Progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it. So a range
+//!   without a leader ends the run at its deadline, however often the other ranges answer.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
 //! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
@@ -49,8 +50,6 @@ pub const TOKENS: u64 = 0b110 << 61;
 /// A leader drops the reservations of an attempt that has been silent for 6 seconds. So it hears of it after this time,
 /// in milliseconds.
 const STAY_MS: u64 = 2_000;
-/// So many tries may fail without news of ranges or leaders. The progress of further ones buys no time for yet another.
-const TRIES_WITHOUT_NEWS_MAX: u32 = 10;
 
 /// The answer to a transaction: the client's reply, or why there is none.
 pub type Ended = Result<Bytes, Failure>;
@@ -80,9 +79,13 @@ pub struct Run {
     shared: Arc<Transactions>,
     work: Held,
     routes: Snapshot,
+    /// The deadline of the current try.
     deadline_ms: u64,
-    /// No try begins after this time. It follows the deadline for [`TRIES_WITHOUT_NEWS_MAX`].
+    /// The deadline with which each try begins. None begins after it.
     tries_until_ms: u64,
+    /// How often the current try has [made progress](Self::note_progress), and the most of any earlier try.
+    progress: u32,
+    progress_max: u32,
     mark: Mark,
     asked: trace::Asked,
     /// It has not been to a home yet.
@@ -95,8 +98,6 @@ pub struct Run {
     busy: u32,
     /// Tries that ended at a held unit.
     conflicts: u32,
-    /// Tries that ended because a leader had dropped their steps, or with an error that brought no news.
-    fruitless: u32,
     /// Tries that the work wanted to be repeated.
     repeats: u32,
     /// The units that the work has named in any try, and whether it may write them. Of trials only the contended ones count.
@@ -230,6 +231,8 @@ impl Run {
             work: Held(Some(work)),
             deadline_ms,
             tries_until_ms: deadline_ms,
+            progress: 0,
+            progress_max: 0,
             mark: Mark::NONE,
             asked: trace::Asked::default(),
             may_forward: true,
@@ -238,7 +241,6 @@ impl Run {
             at_once: 0,
             busy: 0,
             conflicts: 0,
-            fruitless: 0,
             repeats: 0,
             units: BTreeMap::new(),
             keys_reservation: None,
@@ -313,9 +315,8 @@ impl Run {
             if self.role != Role::Own && matches!(self.stage, Stage::Reserving { .. }) {
                 return None;
             }
-            let until_ms = io.now_ms + self.shared.policy.at_work_ms;
+            let until_ms = self.note_progress(io);
             self.timer_ms = self.timer_ms.max(until_ms);
-            self.deadline_ms = self.deadline_ms.max(until_ms);
             self.votes_until_ms = self.votes_until_ms.max(until_ms);
             return None;
         }
@@ -385,9 +386,10 @@ impl Run {
             };
             self.let_go(io);
             self.reply_memory = ReplyMemory::default();
-            if self.conflicts + self.fruitless + self.repeats <= TRIES_WITHOUT_NEWS_MAX {
-                self.tries_until_ms = self.deadline_ms;
+            if self.progress > self.progress_max {
+                (self.progress_max, self.tries_until_ms) = (self.progress, self.deadline_ms);
             }
+            (self.progress, self.deadline_ms) = (0, self.tries_until_ms);
             if io.now_ms + pause_ms >= self.tries_until_ms {
                 flow = Flow::End(Err(self.why.clone()));
                 continue;
@@ -650,7 +652,9 @@ impl Run {
             Stage::Stepping => match wire::answer(response) {
                 Ok(Answer::Yes(answer)) => {
                     self.note(&of, answer.replies, Vote::Yes);
-                    self.put_off_deadline(io);
+                    if self.open == 0 {
+                        self.note_progress(io);
+                    }
                     self.go_on(io)
                 }
                 Ok(Answer::No(answer)) => {
@@ -678,10 +682,14 @@ impl Run {
         }
     }
 
+    /// Puts the try's deadline off, because all ranges have answered a step, or because one is at work. Returns the least new deadline.
+    ///
     /// A script may need thousands of steps. The deadline is for ranges that don't answer, and for units that others hold.
-    fn put_off_deadline(&mut self, io: Io<'_>) {
+    fn note_progress(&mut self, io: Io<'_>) -> u64 {
         let until_ms = io.now_ms + self.shared.policy.at_work_ms;
         self.deadline_ms = self.deadline_ms.max(until_ms);
+        self.progress += 1;
+        until_ms
     }
 
     /// Notes the replies to some of the commands. After a refusal there may be fewer.

@@ -115,6 +115,8 @@ struct Inner {
     responses: BTreeMap<(u64, u64), (Caller, Response)>,
     responses_made: u64,
     down: bool,
+    /// The range whose leader has died, and is still named by its followers.
+    dead_leader: Option<RangeId>,
     pub local_reads: u64,
     wanted: bool,
     seeds: u64,
@@ -196,6 +198,7 @@ impl Fake {
                 responses: BTreeMap::new(),
                 responses_made: 0,
                 down: false,
+                dead_leader: None,
                 local_reads: 0,
                 wanted: false,
                 seeds: 0,
@@ -216,6 +219,12 @@ impl Fake {
     /// Takes the leaders of all ranges away, or gives them back.
     pub fn set_down(&self, down: bool) {
         self.0.lock().down = down;
+    }
+
+    /// The leader of the range at `index` dies, and no other is elected.
+    pub fn kill_leader(&self, index: usize) {
+        let mut inner = self.0.lock();
+        inner.dead_leader = Some(inner.ranges[index].descriptor.id);
     }
 
     /// Sets the clock of evaluations, as a function of the virtual time.
@@ -509,6 +518,9 @@ impl Inner {
         let range = &mut self.ranges[index];
         if range.descriptor.replica_on(store).is_none() {
             return Some(not_found);
+        }
+        if self.dead_leader == Some(id) && store == range.leader {
+            return Some(RequestError::Unavailable("connection refused".into()));
         }
         let hint = LeaderHint {
             store: range.leader,

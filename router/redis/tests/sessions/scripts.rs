@@ -97,6 +97,32 @@ fn a_script_whose_steps_are_lost_again_and_again_gets_an_error() {
     assert!(!world.fake.has_key("k1"));
 }
 
+/// Each try gets answers from the healthy range, and each time a follower names the dead leader anew.
+#[test]
+fn a_range_without_a_leader_ends_a_transaction_although_the_other_answers() {
+    let move_element = ["LMOVE", "b", "a", "LEFT", "RIGHT"];
+    let script = "return redis.call('incrby', 'a', redis.call('llen', 'b'))";
+    for command in [&move_element[..], &["EVAL", script, "2", "b", "a"]] {
+        let mut world = World::new(37, 3, Faults::default());
+        world.fake.split_at(&slot_start(8_000));
+        world.fake.transfer(1, 2);
+        assert_eq!(world.ask("RPUSH b 1"), ":1\r\n");
+        assert_eq!(world.ask("EXISTS a"), ":0\r\n");
+        world.fake.kill_leader(1);
+        world.send_args(command);
+        let config = world.door.config;
+        let late_ms = world.now + config.deadline_ms + config.policy.at_work_ms;
+        world.step();
+        while !world.session.is_idle() {
+            world.step();
+            assert!(world.now < late_ms, "{command:?} is unanswered");
+        }
+        let reply = text(&world.replies()[0]);
+        assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
+        assert_eq!(world.ask("LLEN b"), ":1\r\n");
+    }
+}
+
 #[test]
 fn a_script_is_known_by_its_hash_once_it_was_sent() {
     let mut world = World::new(32, 3, Faults::default());

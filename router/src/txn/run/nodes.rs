@@ -44,7 +44,7 @@ impl Run {
             return Flow::Wait;
         };
         self.open = 0;
-        self.put_off_deadline(io);
+        self.note_progress(io);
         self.compute(answers, io)
     }
 }

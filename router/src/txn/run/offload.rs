@@ -84,10 +84,7 @@ impl Run {
             .then(|| computed.lock().take())
             .flatten()?;
         self.work = Held(Some(work));
-        // What is sent now has as much time as after any sign of life.
-        self.deadline_ms = self
-            .deadline_ms
-            .max(io.now_ms + self.shared.policy.at_work_ms);
+        self.note_progress(io);
         let flow = self.go_on_with(next, io);
         self.follow(flow, io)
     }

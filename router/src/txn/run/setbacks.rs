@@ -99,7 +99,6 @@ impl Run {
                 count(&self.shared.metrics.disturbed);
                 self.shared.cache.on_error(&asked, &error);
                 self.disturbed += 1;
-                self.fruitless += 1;
                 self.why = Failure::Door(DoorError::Unavailable(why));
                 Flow::Again(self.pause(true))
             }
@@ -160,7 +159,6 @@ impl Run {
         // Another connection may have learned it first.
         let news =
             news || is_lost && self.routes.generation != self.shared.cache.snapshot().generation;
-        self.fruitless += u32::from(!news);
         let attempt = Attempt {
             now_ms: io.now_ms,
             deadline_ms: self.deadline_ms,

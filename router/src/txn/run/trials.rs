@@ -106,7 +106,7 @@ impl Run {
         if self.open > 0 {
             return Flow::Wait;
         }
-        self.put_off_deadline(io);
+        self.note_progress(io);
         let votes = std::mem::take(&mut self.replies);
         self.work.tried(votes);
         self.compute(Vec::new(), io)

@@ -38,6 +38,8 @@ scripts!(
     replaced_before_it_has_replayed_a_split,
     log_is_lost,
     replace_a_replica,
+    removed_under_a_long_timeout,
+    shorter_timeout_ends_a_long_wait,
     transfer_ends_the_lease,
     transfer_is_followed,
     unfreeze_of_one_that_absorbs,

@@ -125,7 +125,8 @@ impl Replica {
             )
         };
         let left = match self.campaign.turn.in_ticks {
-            Some(ticks) => ticks,
+            // It may have been drawn under a longer election timeout.
+            Some(ticks) => ticks.min(2 * config.answer_ticks()),
             None if self.raw.raft.leader_id != 0 => TURN_TICKS * (1 + self.rank()),
             None => retry_ticks(self.campaign.turn.failed),
         };

@@ -29,8 +29,9 @@ use rangekv_proto::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica asks whether it is still a member after this many election timeouts without a leader.
-const ASK_AFTER_ELECTIONS: u64 = 5;
+/// A replica asks whether it is still a member after so long without a leader, ns. Asking disturbs no leader, and a removed replica
+/// holds its disk space and its bounds until it asks. So this time does not grow with the election timeout.
+const ASK_AFTER_NS: u64 = 5_000_000_000;
 
 impl Worker {
     /// Admits a message or drops it. Raft recovers from any loss.
@@ -428,7 +429,6 @@ impl Worker {
     /// Has replicas ask whether they are still members if they have heard no leader for long: they
     /// may have been removed while they were away.
     pub(super) fn ask_whether_members(&mut self, now: Now) {
-        let silent = ASK_AFTER_ELECTIONS * self.config.election_ns();
         let mut known: Option<BTreeSet<StoreId>> = None;
         let looks = self.ticks / 20;
         for r in self.replicas.values() {
@@ -436,7 +436,7 @@ impl Worker {
             let ask = if r.is_quiesced() {
                 (looks + r.range.0).is_multiple_of(ASK_EVERY_LOOKS)
             } else {
-                now.mono_ns >= r.last_contact_ns() + silent
+                now.mono_ns >= r.last_contact_ns() + ASK_AFTER_NS
             };
             if r.is_leader() || !ask {
                 continue;

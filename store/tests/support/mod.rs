@@ -185,6 +185,12 @@ impl Cluster {
                 let event = Event::DiskFull(state == "full");
                 worker.expect("a running store").handle(now, event);
             }
+            ["election-timeout", ms] => {
+                let now = self.now;
+                for worker in self.nodes.values_mut().filter_map(|n| n.worker.as_mut()) {
+                    worker.handle(now, Event::ElectionTimeout(number(ms)));
+                }
+            }
             ["crash", s] => self.crash(store(s)),
             ["recover", ref survivors @ ..] => {
                 self.recover(survivors.iter().map(|s| store(s)).collect())

@@ -21,6 +21,10 @@
 //!
 //! Threads, sockets and RocksDB are left out. Tests with real processes cover them.
 
+/// The product's allocator. With glibc's, an eighth of a run is spent in `malloc` and `free`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 pub mod admin;
 mod backups;
 pub mod bugs;

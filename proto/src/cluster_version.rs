@@ -5,8 +5,9 @@
 //! and a new format is used only from its version on. Reading is not restricted: a program reads all formats that it
 //! knows.
 //!
-//! A new format raises [`ClusterVersion::CURRENT`], and gets a named constant here. The code that writes the format
-//! compares the cluster's version with that constant.
+//! A new format gets a named constant here, and the code that writes the format compares the cluster's version with that
+//! constant. All formats that are new in one release share one number: only the first of them raises
+//! [`ClusterVersion::CURRENT`]. Release 0.1.0 has version 8.
 //!
 //! Invariant: the cluster's version never goes back.
 
@@ -21,7 +22,7 @@ impl ClusterVersion {
     /// The oldest version that this program supports. Older data directories, nodes and clusters are refused.
     pub const OLDEST: ClusterVersion = ClusterVersion(8);
     /// The newest version that this program supports.
-    pub const CURRENT: ClusterVersion = ClusterVersion(11);
+    pub const CURRENT: ClusterVersion = ClusterVersion(9);
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
@@ -30,14 +31,13 @@ impl ClusterVersion {
     /// Leaders know trials and receipts, and each node is a home for transactions.
     pub const BATCHES: ClusterVersion = ClusterVersion(9);
     /// Stores serve backups, heed what a restore has closed, and keep the fields of tables that these need.
-    pub const BACKUPS: ClusterVersion = ClusterVersion(10);
+    pub const BACKUPS: ClusterVersion = ClusterVersion(9);
     /// Stores serve imports, and know the records of streams with idempotent ids and released entries.
-    pub const IMPORTS: ClusterVersion = ClusterVersion(11);
-
+    pub const IMPORTS: ClusterVersion = ClusterVersion(9);
     /// Stores keep zones, and heed `election-timeout` and `maxmemory`.
-    pub const ZONES: ClusterVersion = ClusterVersion(11);
+    pub const ZONES: ClusterVersion = ClusterVersion(9);
     /// Stores know JSON documents, and answer searches.
-    pub const SEARCH: ClusterVersion = ClusterVersion(11);
+    pub const SEARCH: ClusterVersion = ClusterVersion(9);
 }
 
 impl Default for ClusterVersion {

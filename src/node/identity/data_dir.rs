@@ -66,7 +66,7 @@ pub enum DataDirError {
         command: &'static str,
     },
     /// Sealed for a later version of the cluster.
-    #[error("{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}: start it with a newer version of rangekv")]
+    #[error("{path} is closed to programs that don't support cluster version {sealed}, and this one supports versions up to {supports}; the directory is unchanged. Start it with the program that last ran on it")]
     Sealed {
         path: PathBuf,
         /// The version that a program has to support.
@@ -470,7 +470,7 @@ mod tests {
         let refusal = DataDir::open(root.path()).err().unwrap().to_string();
         let said = format!(
             "is closed to programs that don't support cluster version {later}, and this one supports \
-             versions up to {}: start it with a newer version of rangekv",
+             versions up to {}; the directory is unchanged. Start it with the program that last ran on it",
             ClusterVersion::CURRENT
         );
         assert!(refusal.ends_with(&said), "{refusal}");

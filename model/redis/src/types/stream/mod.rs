@@ -130,7 +130,7 @@ impl Call<'_, '_> {
     fn check_stream_formats(&self) -> Result<(), CommandError> {
         if self.context.cluster < ClusterVersion::IMPORTS {
             return Err(CommandError::Of(
-                "ERR idempotent ids and released entries of streams need cluster version 11: upgrade all nodes first",
+                "ERR idempotent ids and released entries of streams need cluster version 9: upgrade all nodes first",
             ));
         }
         Ok(())

@@ -74,7 +74,7 @@ fn new_records_wait_for_the_cluster_version() {
         payloads.push(reply.slice(at + 1..reply.len() - 2));
     }
     keyspace = Keyspace::new();
-    keyspace.cluster = ClusterVersion::BACKUPS;
+    keyspace.cluster = ClusterVersion::OLDEST;
     keyspace.run("XADD s 1 f v");
     keyspace.run("XGROUP CREATE s g 0");
     let lines = [

@@ -1,5 +1,5 @@
-//! Prepares a process that starts in a container. It goes on as another user than root, and notes its
-//! address in a file, where a health check without a shell finds it.
+//! Prepares a process that starts in a container or as a service. It goes on as another user than root, and notes its
+//! address in a file, where a health check and `rangekv ctl` find it.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,9 +10,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Names the file that holds the gRPC address of this container's node: `start` writes it, and
-/// `probe` reads it where it is given no address. Set by the image.
+/// Names the file that holds the gRPC address of this machine's node: `start` writes it, and
+/// commands that are given no address read it. Set by the image and by the systemd unit.
 const ADDRESS_FILE: &str = "RANGEKV_ADDRESS_FILE";
+
+/// The file that the systemd unit names. An operator's shell does not have the unit's variables.
+const USUAL_ADDRESS_FILE: &str = "/run/rangekv/address";
 
 /// Where a store without flags listens.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:50051";
@@ -122,6 +125,7 @@ pub fn note_address(bind: &str, secure: Option<&Path>) {
         .replace("0.0.0.0:", "127.0.0.1:")
         .replace("[::]:", "[::1]:");
     let note = secure.map_or(address.clone(), |dir| {
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         format!("{address}\n{}", dir.display())
     });
     // As another user, this process comes here for the second time.
@@ -138,20 +142,30 @@ pub fn note_address(bind: &str, secure: Option<&Path>) {
     }
 }
 
-/// What [`note_address`] noted, else the address of a store without flags.
+/// As [`local_node`], for a health check: it fails if the container's node has noted nothing.
 pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
     let Some(file) = address_file() else {
-        return Ok((DEFAULT_ADDRESS.into(), None));
+        return Ok(local_node());
     };
-    let noted = fs::read_to_string(&file).map(|note| match note.split_once('\n') {
-        Some((address, secure)) => (address.to_owned(), Some(secure.into())),
-        None => (note, None),
-    });
-    noted.map_err(|error| {
+    read_note(&file).map_err(|error| {
         format!(
             "no address is given, and none in {}: {error}",
             file.display()
         )
+    })
+}
+
+/// What [`note_address`] noted on this machine. Without a readable note, the address of a store without flags.
+pub fn local_node() -> (String, Option<PathBuf>) {
+    let file = address_file().unwrap_or_else(|| USUAL_ADDRESS_FILE.into());
+    read_note(&file).unwrap_or_else(|_| (DEFAULT_ADDRESS.into(), None))
+}
+
+fn read_note(file: &Path) -> io::Result<(String, Option<PathBuf>)> {
+    let note = fs::read_to_string(file)?;
+    Ok(match note.split_once('\n') {
+        Some((address, secure)) => (address.to_owned(), Some(secure.into())),
+        None => (note, None),
     })
 }
 

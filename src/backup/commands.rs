@@ -49,7 +49,7 @@ pub fn backup(args: &BackupArgs) -> ExitCode {
             backup_unencrypted,
             cluster,
         } => {
-            let is_secure = cluster.login.secure.is_some();
+            let is_secure = cluster.credentials().secure.is_some();
             match args::check_encrypted(is_secure, common.backup_key.is_some(), *backup_unencrypted)
             {
                 Ok(()) => run(common, create(common, to, cluster)),
@@ -136,14 +136,10 @@ pub(super) fn open(
 
 pub(super) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
     let login = cluster
-        .login
+        .credentials()
         .read()
         .map_err(|error| Error::Refused(with_causes(&error)))?;
-    Ok(Remote::new(
-        login,
-        cluster.endpoints.clone(),
-        cluster.timeout,
-    ))
+    Ok(Remote::new(login, cluster.endpoints(), cluster.timeout))
 }
 
 /// Asks all stores of a cluster.

@@ -3,6 +3,7 @@
 use super::keys::KeyCommand;
 use super::login::LoginArgs;
 use super::recover::RecoverCommand;
+use crate::container::local_node;
 use crate::hex::{hex, unhex};
 use crate::operator::wire::CtlCommand;
 use crate::terminal::Invalid;
@@ -37,17 +38,17 @@ pub struct CtlArgs {
 #[derive(Args, Debug)]
 pub struct ClusterArgs {
     /// gRPC addresses of any of the cluster's stores. If one does not answer, the next is asked.
-    /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s.
+    /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s
+    /// [default: the node of this container or of the systemd unit, with its --secure; else 127.0.0.1:50051].
     #[arg(
         long,
         env = "RANGEKV_ENDPOINTS",
         hide_env_values = true,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
-        default_value = "127.0.0.1:50051",
         global = true
     )]
-    pub endpoints: Vec<String>,
+    endpoints: Vec<String>,
 
     /// Credentials of the caller.
     #[command(flatten)]
@@ -56,6 +57,26 @@ pub struct ClusterArgs {
     /// Give up on an answer after this long.
     #[arg(long, value_parser = parse_duration, default_value = "10s", global = true)]
     pub timeout: Duration,
+}
+
+impl ClusterArgs {
+    /// The addresses that were given, else that of this machine's node.
+    pub fn endpoints(&self) -> Vec<String> {
+        if self.endpoints.is_empty() {
+            vec![local_node().0]
+        } else {
+            self.endpoints.clone()
+        }
+    }
+
+    /// The credentials that were given. For this machine's node, `--secure` defaults to the node's own directory.
+    pub fn credentials(&self) -> LoginArgs {
+        let mut login = self.login.clone();
+        if self.endpoints.is_empty() && login.secure.is_none() {
+            login.secure = local_node().1;
+        }
+        login
+    }
 }
 
 /// Exit statuses of `rangekv ctl`, as its help explains them; 2 is a wrong command line.
@@ -340,7 +361,7 @@ pub enum ConfigCommand {
 /// Prints a store's identity.
 #[derive(Args, Debug)]
 pub struct ProbeArgs {
-    /// gRPC address of the store [default: in a container that of its own node, else
+    /// gRPC address of the store [default: the node of this container or of the systemd unit, else
     /// 127.0.0.1:50051].
     #[arg(value_name = "HOST:PORT")]
     pub address: Option<String>,

@@ -56,7 +56,7 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return Problem::Refused(error).exit(),
     };
-    let login = &match args.cluster.login.read() {
+    let login = &match args.cluster.credentials().read() {
         Ok(login) => login,
         Err(error) => return Problem::Refused(with_causes(&error)).exit(),
     };
@@ -191,9 +191,10 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
     let mut pause = RETRY_PAUSE_MIN;
     // Whether a store may have got the command, and carried it out, without an answer to us.
     let mut sent = false;
+    let endpoints = args.cluster.endpoints();
     loop {
         let mut failures = Vec::new();
-        let mut turn: Vec<String> = args.cluster.endpoints.iter().rev().cloned().collect();
+        let mut turn: Vec<String> = endpoints.iter().rev().cloned().collect();
         while let Some(endpoint) = turn.pop() {
             let status = match ask_one(login, &endpoint, &json, deadline).await {
                 Ok(reply) if reply.error.is_empty() => return Ok(reply.json),
@@ -210,9 +211,7 @@ async fn ask(args: &CtlArgs, login: &Login, command: &CtlCommand) -> Result<Stri
                 return Err(Problem::Refused(format!("{about} ({:?})", status.code())));
             }
             sent |= status.code() != Code::Unavailable;
-            if let Some(leader) =
-                hint(&status).filter(|leader| !args.cluster.endpoints.contains(leader))
-            {
+            if let Some(leader) = hint(&status).filter(|leader| !endpoints.contains(leader)) {
                 if endpoint != leader {
                     turn.push(leader);
                 }

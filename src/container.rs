@@ -46,16 +46,16 @@ impl fmt::Display for User {
     }
 }
 
-/// Gives the data directory to `user` and goes on as that user, if this process is root's:
+/// Gives the directories for data and for backups to `user` and goes on as that user, if this process is root's:
 /// begins anew, in the same process and with the same arguments. Returns where there is nothing
 /// to do.
 ///
 /// Errors: the directory can't be given away, or holds what is not ours.
-pub fn become_user(user: User, data_dir: &Path) -> Result<(), String> {
+pub fn become_user(user: User, data_dir: &Path, backups: Option<&Path>) -> Result<(), String> {
     if !rustix::process::geteuid().is_root() || user.uid == 0 {
         return Ok(());
     }
-    give(data_dir, user).map_err(|error| {
+    give(data_dir, user, &["LOCK", "IDENTITY"]).map_err(|error| {
         let path = data_dir.display();
         format!(
             "{path} can't be given to uid {} ({error}): run `chown -R {user} {path}` on the \
@@ -63,6 +63,17 @@ pub fn become_user(user: User, data_dir: &Path) -> Result<(), String> {
             user.uid
         )
     })?;
+    // A backup that fails must not stop the store. The user may also have the right to write without being the owner.
+    if let Some(dir) = backups.filter(|dir| is_provided(dir)) {
+        if let Err(error) = give(dir, user, &[]) {
+            let path = dir.display();
+            eprintln!(
+                "rangekv: {path} is not given to uid {} ({error}): if backups fail, run \
+                 `chown -R {user} {path}` on the machine that holds it",
+                user.uid
+            );
+        }
+    }
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "rangekv".into());
     // Of root's supplementary groups the standard library lets none pass on.
@@ -78,16 +89,37 @@ pub fn become_user(user: User, data_dir: &Path) -> Result<(), String> {
     ))
 }
 
-/// Makes the directory if need be, and `user` the owner of it and of all that it holds.
-fn give(data_dir: &Path, user: User) -> io::Result<()> {
-    fs::create_dir_all(data_dir)?;
-    if fs::metadata(data_dir)?.uid() == user.uid {
+/// Gives the files that root has made in a store's data directory to the directory's owner, who must be able to write them.
+pub fn give_back(data_dir: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() || !data_dir.join("IDENTITY").exists() {
         return Ok(());
     }
-    // A wrong --data-dir shall not cost another program its files.
-    let ours = |name: &OsStr| name == "LOCK" || name == "IDENTITY";
+    // Under systemd, the usual name is a link.
+    let data_dir = fs::canonicalize(data_dir)?;
+    let owner = fs::metadata(&data_dir)?;
+    let (uid, gid) = (owner.uid(), owner.gid());
+    if uid == 0 {
+        return Ok(());
+    }
+    give_all(&data_dir, User { uid, gid })
+}
+
+/// Whether `dir` or a parent other than `/` exists. Otherwise its volume was forgotten, and a backup would vanish with the container.
+fn is_provided(dir: &Path) -> bool {
+    dir.ancestors()
+        .any(|path| path.parent().is_some() && path.exists())
+}
+
+/// Makes the directory if need be, and `user` the owner of it and of all that it holds. It must be empty, or hold one of `own_files`.
+fn give(dir: &Path, user: User, own_files: &[&str]) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    if fs::metadata(dir)?.uid() == user.uid {
+        return Ok(());
+    }
+    // A wrong path shall not cost another program its files.
+    let ours = |name: &OsStr| own_files.iter().any(|own| name == *own);
     let mut foreign = None;
-    for entry in fs::read_dir(data_dir)? {
+    for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         if ours(&name) {
             foreign = None;
@@ -99,10 +131,10 @@ fn give(data_dir: &Path, user: User) -> io::Result<()> {
     }
     if let Some(foreign) = foreign {
         return Err(io::Error::other(format!(
-            "it is not a data directory of rangekv, but holds {foreign:?}"
+            "it holds {foreign:?}, so it may belong to another program"
         )));
     }
-    give_all(data_dir, user)
+    give_all(dir, user)
 }
 
 /// The directory itself last: if this is interrupted, the next start begins again.
@@ -202,7 +234,15 @@ mod tests {
             uid: other,
             gid: other,
         };
-        let error = give(dir.path(), user).unwrap_err();
+        let error = give(dir.path(), user, &["LOCK"]).unwrap_err();
         assert!(error.to_string().contains("letters"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_for_backups_is_not_made_in_the_root() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(is_provided(dir.path()));
+        assert!(is_provided(&dir.path().join("backups/kv")));
+        assert!(!is_provided(Path::new("/no-such-volume/kv")));
     }
 }

@@ -11,6 +11,7 @@ use super::secure::SecureArgs;
 use super::single::SingleArgs;
 use super::trace::TraceArgs;
 use crate::backup::args::ContinuousArgs;
+use crate::backup::target::Location;
 use crate::container::{self, User};
 use crate::node::options::{FirstStart, Member, NodeOptions, CACHE_BYTES_MIN};
 use crate::pages::Pages;
@@ -216,8 +217,8 @@ pub struct StartArgs {
     #[arg(long, value_name = "SIZE", value_parser = copy_rate_bytes)]
     pub copy_rate: Option<u64>,
 
-    /// If started by root, give the data directory to this user and run as that user. The image
-    /// uses 65532. The flag has no effect unless root starts the store.
+    /// If started by root, give the data directory and an empty directory of --backup-to to this user, and run as that user.
+    /// The image uses 65532. The flag has no effect unless root starts the store.
     #[arg(
         long,
         value_name = "UID[:GID]",
@@ -264,10 +265,15 @@ impl Start {
     pub fn settle(&self) -> Result<(), String> {
         let secure = self.options.secure.as_ref().map(|secure| &*secure.dir.0);
         container::note_address(&self.options.grpc.bind, secure);
-        match self.user {
-            Some(user) => container::become_user(user, &self.options.data_dir),
-            None => Ok(()),
-        }
+        let Some(user) = self.user else {
+            return Ok(());
+        };
+        let backup = self.options.backup.as_ref();
+        let backups = match backup.map(|backup| backup.target.parse::<Location>()) {
+            Some(Ok(Location::Directory(dir))) => Some(dir),
+            _ => None,
+        };
+        container::become_user(user, &self.options.data_dir, backups.as_deref())
     }
 }
 

@@ -17,7 +17,9 @@ mod apply;
 mod plan;
 mod survey;
 
+use crate::container;
 use crate::terminal::output;
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -68,9 +70,9 @@ pub struct ApplyArgs {
 /// Runs one of the commands. Exit status 1 means that it was refused, and nothing was changed.
 pub fn run(command: &RecoverCommand) -> ExitCode {
     let done = match command {
-        RecoverCommand::Survey { data_dir } => survey::run(data_dir),
+        RecoverCommand::Survey { data_dir } => give_back(data_dir, survey::run(data_dir)),
         RecoverCommand::Plan(args) => plan::run(args),
-        RecoverCommand::Apply(args) => apply::run(args),
+        RecoverCommand::Apply(args) => give_back(&args.data_dir, apply::run(args)),
     };
     match done.and_then(|text| output::print(text).map_err(anyhow::Error::msg)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -79,6 +81,17 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Passes on the result of a step that has opened `data_dir`. That makes new files, even if the step fails.
+fn give_back(data_dir: &Path, done: anyhow::Result<String>) -> anyhow::Result<String> {
+    let given = container::give_back(data_dir).with_context(|| {
+        format!(
+            "new files in {} can't be given to its owner",
+            data_dir.display()
+        )
+    });
+    done.and_then(|text| given.map(|()| text))
 }
 
 /// Reads a JSON file that an earlier step has written.

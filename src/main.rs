@@ -37,7 +37,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     match Cli::from_process().command {
-        Command::Start(args) => run(args.plan()),
+        Command::Start(args) => run(args.plan(args.is_member())),
         Command::Pd(args) => run(args.plan()),
         Command::Demo(args) => cli::demo::demo(&args),
         Command::Cert(args) => cli::cert::cert(args),

@@ -3,8 +3,8 @@
 //! How an empty data directory finds its cluster, in this order: `--bootstrap` makes one,
 //! `--join` asks a running one, a bare `--id` (or a Redis map) waits to be given its place by
 //! the member that bootstraps, and without any of these it becomes a cluster of one. On a data
-//! directory that has its place already, all of this is checked but changes nothing, so that
-//! a restart with the same command line is fine. The addresses in it are places where to look for
+//! directory that has its place already, all of this changes nothing, so that a restart with the
+//! same flags is fine, even at another address. The addresses in it are places where to look for
 //! the other stores if they are not where they were.
 
 use super::secure::SecureArgs;
@@ -345,8 +345,22 @@ fn redis_advertised(
 }
 
 impl StartArgs {
-    /// Checks everything that can be checked without touching disk or network.
-    pub fn plan(&self) -> Result<Start, Invalid> {
+    /// Whether the data directory belongs to a cluster already.
+    pub fn is_member(&self) -> bool {
+        self.data_dir().join("IDENTITY").exists()
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        let given = self
+            .data_dir
+            .clone()
+            .filter(|dir| !dir.as_os_str().is_empty());
+        given.unwrap_or_else(|| NodeOptions::default().data_dir)
+    }
+
+    /// Checks everything that can be checked without touching disk or network. A member makes no cluster, so its
+    /// flags for that may be out of date.
+    pub fn plan(&self, is_member: bool) -> Result<Start, Invalid> {
         let grpc = listened("--address", &self.address, "127.0.0.1", GRPC_PORT)?;
         let beside = |flag, typed, port| listened(flag, typed, &grpc.host, port);
         let redis = beside("--redis-address", &self.redis_address, REDIS_PORT)?;
@@ -366,8 +380,11 @@ impl StartArgs {
         let name = given(&self.id).or(given(&self.node_name));
         self.check_environment(name)?;
         self.check_self(name, &advertised, &members)?;
+        if !is_member {
+            self.check_first_start(name, &advertised, &members, &join)?;
+        }
 
-        let first_start = self.first_start(name, &members, &join, !redis_map.is_empty())?;
+        let first_start = self.first_start(name, &members, &join, !redis_map.is_empty());
         let others = members
             .iter()
             .filter_map(|member| address::check("--bootstrap-members", &member.address).ok())
@@ -386,14 +403,10 @@ impl StartArgs {
 
         let redis_advertised = redis_advertised(&redis, &advertised, &redis_map, remote)?;
 
-        let mut options = NodeOptions::default();
-        if let Some(data_dir) = self
-            .data_dir
-            .as_ref()
-            .filter(|dir| !dir.as_os_str().is_empty())
-        {
-            options.data_dir.clone_from(data_dir);
-        }
+        let mut options = NodeOptions {
+            data_dir: self.data_dir(),
+            ..NodeOptions::default()
+        };
         options.name = name.map(str::to_owned);
         options.zone = self.zone.clone().unwrap_or_default();
         options.first_start = first_start;
@@ -461,15 +474,8 @@ impl StartArgs {
         members: &[Member],
         join: &[Address],
         mapped: bool,
-    ) -> Result<FirstStart, Invalid> {
-        if self.bootstrap && !join.is_empty() {
-            return Err(Invalid(
-                "--join and --bootstrap contradict each other: expected --bootstrap on one \
-                 member of a new cluster, --join to enter a running one"
-                    .into(),
-            ));
-        }
-        Ok(if self.bootstrap && !members.is_empty() {
+    ) -> FirstStart {
+        if self.bootstrap && !members.is_empty() {
             FirstStart::Bootstrap(members.to_vec())
         } else if !join.is_empty() {
             FirstStart::Join(join.iter().map(Address::to_string).collect())
@@ -477,7 +483,37 @@ impl StartArgs {
             FirstStart::Wait
         } else {
             FirstStart::Single
-        })
+        }
+    }
+
+    /// An empty store must be told one way into a cluster, and the members must have its present address.
+    fn check_first_start(
+        &self,
+        name: Option<&str>,
+        advertised: &Address,
+        members: &[Member],
+        join: &[Address],
+    ) -> Result<(), Invalid> {
+        if self.bootstrap && !join.is_empty() {
+            return Err(Invalid(
+                "--join and --bootstrap contradict each other: expected --bootstrap on one \
+                 member of a new cluster, --join to enter a running one"
+                    .into(),
+            ));
+        }
+        let own = members
+            .iter()
+            .find(|member| Some(member.name.as_str()) == name);
+        match own {
+            Some(Member { name, address }) if *address != advertised.to_string() => {
+                Err(Invalid(format!(
+                    "--bootstrap-members '{name}={address}': this store says that it is reached at \
+                     '{advertised}'; expected '{name}={advertised}', or another --address or \
+                     --advertise-address"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The refusal of an address at which no other machine reaches this store.
@@ -619,14 +655,6 @@ impl StartArgs {
                 "--bootstrap-members '{name}={}': this store would tell the others '{advertised}', \
                  which is not reachable from other machines: set --advertise-address; expected '{}'",
                 own.address, own.address
-            )));
-        }
-        if own.address != advertised.to_string() {
-            return Err(Invalid(format!(
-                "--bootstrap-members '{name}={}': this store says that it is reached at \
-                 '{advertised}'; expected '{name}={advertised}', or another --address or \
-                 --advertise-address",
-                own.address
             )));
         }
         Ok(())

@@ -10,7 +10,7 @@ fn parse(line: &str) -> Result<Start, String> {
         .chain(line.split_whitespace());
     let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
     match cli.command {
-        Command::Start(args) => args.plan().map_err(|error| error.to_string()),
+        Command::Start(args) => args.plan(false).map_err(|error| error.to_string()),
         other => panic!("{other:?}"),
     }
 }
@@ -158,7 +158,7 @@ fn variables_of_a_container() {
         data_dir: Some("/data".into()),
         ..Default::default()
     };
-    let start = container.plan().unwrap();
+    let start = container.plan(false).unwrap();
     assert_eq!(start.options.name.as_deref(), Some("node4"));
     assert_eq!(
         start.options.first_start,
@@ -172,7 +172,10 @@ fn variables_of_a_container() {
         join: text(""),
         ..container.clone()
     };
-    assert_eq!(first.plan().unwrap().options.first_start, FirstStart::Wait);
+    assert_eq!(
+        first.plan(false).unwrap().options.first_start,
+        FirstStart::Wait
+    );
 
     for (missing, named) in [
         (
@@ -197,9 +200,29 @@ fn variables_of_a_container() {
             "DATA_DIR",
         ),
     ] {
-        let error = missing.plan().unwrap_err().to_string();
+        let error = missing.plan(false).unwrap_err().to_string();
         assert!(error.contains(named), "{named}: {error}");
     }
+}
+
+#[test]
+fn a_member_keeps_its_bootstrap_flags_at_a_new_address() {
+    let moved = StartArgs {
+        id: Some("n1".into()),
+        address: Some("10.1.0.11:50051".into()),
+        data_dir: Some("d".into()),
+        bootstrap: true,
+        bootstrap_members: Some(MEMBERS.into()),
+        ..Default::default()
+    };
+    let joining = StartArgs {
+        join: Some("10.1.0.12:50051".into()),
+        ..moved.clone()
+    };
+    assert!(moved.plan(false).is_err() && moved.plan(true).is_ok());
+    assert!(joining.plan(false).is_err());
+    let contacts = joining.plan(true).unwrap().options.contacts.grpc;
+    assert!(contacts.iter().any(|address| address == "10.1.0.12:50051"));
 }
 
 #[test]
@@ -209,7 +232,10 @@ fn id_goes_before_node_name() {
         node_name: Some("first".into()),
         ..Default::default()
     };
-    assert_eq!(both.plan().unwrap().options.name.as_deref(), Some("n1"));
+    assert_eq!(
+        both.plan(false).unwrap().options.name.as_deref(),
+        Some("n1")
+    );
 }
 
 #[test]

@@ -384,15 +384,16 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[Store], elapsed: Durat
             store.child.id()
         );
     }
+    let rangekv = &program();
     let first = &stores[0];
     let last = &stores[stores.len() - 1];
     if args.secure {
-        print_secure_commands(&dir.join(CERTS), first.ports, last.ports);
+        print_secure_commands(rangekv, &dir.join(CERTS), first.ports, last.ports);
     } else {
-        print_commands(first, last);
+        print_commands(rangekv, first, last);
     }
     if let Some(target) = &args.backup_to {
-        print_backup_commands(target, first.ports, args.secure);
+        print_backup_commands(rangekv, target, first.ports, args.secure);
     }
     if stores.len() >= 3 {
         println!("Kill a store, and read on:");
@@ -401,7 +402,32 @@ fn print_endpoints(args: &DemoArgs, dir: &Path, stores: &[Store], elapsed: Durat
     println!("Ctrl-C stops them all.");
 }
 
-fn print_commands(first: &Store, last: &Store) {
+/// The word that runs this program in a shell. After `./x demo`, the program is not on the PATH.
+fn program() -> String {
+    let Ok(own) = std::env::current_exe() else {
+        return "rangekv".into();
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found =
+        std::env::split_paths(&path).find_map(|dir| dir.join("rangekv").canonicalize().ok());
+    if found.as_ref() == Some(&own) {
+        "rangekv".into()
+    } else {
+        quoted(&own.to_string_lossy())
+    }
+}
+
+/// `text` as one word of a shell.
+fn quoted(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:".contains(c);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+fn print_commands(rangekv: &str, first: &Store, last: &Store) {
     println!("\nWrite through one store, read through another:");
     println!("  redis-cli -p {} SET greeting hello", first.ports.redis);
     println!("  redis-cli -p {} GET greeting", last.ports.redis);
@@ -413,22 +439,27 @@ fn print_commands(first: &Store, last: &Store) {
     }
     println!("See who leads what:");
     println!(
-        "  rangekv ctl status --endpoints 127.0.0.1:{}",
+        "  {rangekv} ctl status --endpoints 127.0.0.1:{}",
         first.ports.grpc
     );
     println!(
-        "  rangekv ctl range list --endpoints 127.0.0.1:{}",
+        "  {rangekv} ctl range list --endpoints 127.0.0.1:{}",
         first.ports.grpc
     );
-    println!("Any user of this machine can read and change everything. `rangekv demo --secure` closes all ports.");
+    println!("Any user of this machine can read and change everything. The flag --secure closes all ports.");
 }
 
-fn print_backup_commands(target: &str, Ports { redis, grpc, .. }: Ports, is_secure: bool) {
+fn print_backup_commands(
+    rangekv: &str,
+    target: &str,
+    Ports { redis, grpc, .. }: Ports,
+    is_secure: bool,
+) {
     let target = match std::path::absolute(target) {
         Ok(path) if !target.contains("://") => path.display().to_string(),
         _ => target.to_owned(),
     };
-    let target = target.replace('\'', r"'\''");
+    let target = quoted(&target);
     let (tls, secure) = if is_secure {
         ("--tls --cacert ca.crt ", "--secure . ")
     } else {
@@ -437,12 +468,12 @@ fn print_backup_commands(target: &str, Ports { redis, grpc, .. }: Ports, is_secu
     println!(
         "The backup takes a restore point each second. Lose all data, and bring it back:
   sleep 2; before=$(date +%s); redis-cli {tls}-p {redis} FLUSHALL
-  rangekv backup list --from '{target}'
-  rangekv restore --from '{target}' --at @$before --database 0 {secure}--endpoints 127.0.0.1:{grpc}"
+  {rangekv} backup list --from {target}
+  {rangekv} restore --from {target} --at @$before --database 0 {secure}--endpoints 127.0.0.1:{grpc}"
     );
 }
 
-fn print_secure_commands(certs: &Path, first: Ports, last: Ports) {
+fn print_secure_commands(rangekv: &str, certs: &Path, first: Ports, last: Ports) {
     let Ports { redis, grpc, .. } = first;
     let Ports {
         redis: other,
@@ -451,11 +482,11 @@ fn print_secure_commands(certs: &Path, first: Ports, last: Ports) {
         ..
     } = last;
     let certs = std::path::absolute(certs).unwrap_or_else(|_| certs.to_owned());
-    let certs = certs.display().to_string().replace('\'', r"'\''");
+    let certs = quoted(&certs.to_string_lossy());
     println!(
         "
 Every port needs TLS and credentials. They are here:
-  cd '{certs}'
+  cd {certs}
 Write through one store, read through another:
   export REDISCLI_AUTH=$(cat redis-password)
   redis-cli --tls --cacert ca.crt -p {redis} SET greeting hello
@@ -465,7 +496,7 @@ Use DynamoDB:
   export AWS_SHARED_CREDENTIALS_FILE=$PWD/dynamo-credentials
   aws dynamodb list-tables --region local --ca-bundle ca.crt --endpoint-url https://127.0.0.1:{dynamo}
 See who leads what:
-  rangekv ctl status --secure . --endpoints 127.0.0.1:{grpc}
+  {rangekv} ctl status --secure . --endpoints 127.0.0.1:{grpc}
 The status page takes any user name, and the text of token.reader.monitor as the password."
     );
 }

@@ -32,8 +32,11 @@ macro_rules! drills {
 }
 
 drills! {
+    #[ignore = "long tier"] backups,
     compose,
+    #[ignore = "long tier"] docker,
     #[ignore = "long tier"] faults,
+    guides,
     image,
     #[ignore = "long tier"] placement,
     #[ignore = "long tier"] room,
@@ -52,6 +55,18 @@ fn partitions_between_hosts() {
 #[ignore = "long tier"]
 fn random_faults_for_minutes() {
     run(&["--only", "F10,F12", "--long", "300"]);
+}
+
+/// Each command in the users' documents is typed by a test or marked, and has only flags that exist.
+#[test]
+fn commands_of_the_documents_are_tested() {
+    let output = Command::new(python())
+        .args(["-B", &format!("{FOLDER}/pages.py")])
+        .arg(env!("CARGO_BIN_EXE_rangekv"))
+        .output()
+        .expect("a Python that runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
 }
 
 /// Runs run.py. Records the rows that it skips, and names those that fail.

@@ -16,7 +16,6 @@ use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::index::Index;
 use rangekv_model_dynamo::keys::{self, table_end, table_start};
 use rangekv_model_dynamo::schema::KeySchema;
-use rangekv_model_dynamo::token::is_token;
 use rangekv_model_redis::layout::check::check_all;
 use rangekv_proto::internal::TableRecord;
 use rangekv_store::engine::{StateEngine, WriteBatch};
@@ -180,7 +179,7 @@ fn each_item(
 ) -> Result<u64, String> {
     let (mut count, mut result) = (0, Ok(()));
     view.scan(&table_start(id), &table_end(id), &mut |key, record| {
-        if !is_token(record) && !keys::is_plan(key) {
+        if !keys::is_plan(key) {
             count += 1;
             result = visit(key, record);
         }

@@ -95,20 +95,9 @@ pub fn unjoinable(store: &str, cluster: ClusterVersion) -> Option<String> {
     };
     // The cluster registers a store before it names its version. That store would hold the version back.
     Some(format!(
-        "the cluster {has}, and the program of {store} needs version {oldest} or later: remove \
-         {store} if the cluster lists it (`rangekv ctl store remove {store}`), {}, then start \
-         {store} again",
-        way_to_oldest()
+        "the cluster {has}, and the program of {store} needs version {oldest} or later: no release \
+         can upgrade this cluster. If it lists {store}, run `rangekv ctl store remove {store}`"
     ))
-}
-
-/// How a cluster below [`ClusterVersion::OLDEST`] gets to that version, as a clause for people.
-pub fn way_to_oldest() -> String {
-    let oldest = ClusterVersion::OLDEST;
-    format!(
-        "run all nodes with an earlier development build that supports both their version and \
-         version {oldest} until `rangekv ctl status` shows cluster version {oldest}"
-    )
 }
 
 /// Takes over the cluster's version from a store's directory if range 1 doesn't know it yet. That

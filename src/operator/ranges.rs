@@ -31,11 +31,9 @@ use std::time::{Duration, Instant};
 /// A merge may take a transfer first, and each step waits for a heartbeat.
 const MERGE_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// Where a cut is made if it is asked for at `key`: the records of one user key stay together, and
-/// an item with what is known of transactions that begin with it.
+/// Where a cut is made if it is asked for at `key`: the records of one user key stay together.
 pub fn cut_at(key: &[u8]) -> Vec<u8> {
-    let whole = keys::user_key_prefix(key).or_else(|| rangekv_model_dynamo::keys::beside(key));
-    whole.unwrap_or(key).to_vec()
+    keys::user_key_prefix(key).unwrap_or(key).to_vec()
 }
 
 impl Cluster<'_> {

@@ -17,7 +17,6 @@ use rangekv_backup::{time_text, verify};
 use rangekv_model::eval::View;
 use rangekv_model_dynamo::codec::decode_item;
 use rangekv_model_dynamo::keys::{is_plan, table_end, table_start};
-use rangekv_model_dynamo::token::is_token;
 use rangekv_model_dynamo::value::item_size;
 use rangekv_model_redis::layout::keys::{FUNCTIONS, SLOTS};
 use rangekv_model_redis::rdb::file::{self, Fault, Selection, Written};
@@ -236,7 +235,7 @@ impl<'a> Export<'a> {
                 .scan(&start, &table_end(table.id), &mut |key, record| {
                     if gzip.get_ref().len() >= FILE_BYTES {
                         next = Some(key.to_vec().into());
-                    } else if !is_token(record) && !is_plan(key) {
+                    } else if !is_plan(key) {
                         written = write_item(&mut gzip, key, record).map(|bytes| {
                             (files.items, files.bytes) = (files.items + 1, files.bytes + bytes)
                         });

@@ -6,6 +6,7 @@
 use super::codec::{put_bytes, put_length, put_map, Input};
 use super::effects::Effect;
 use super::encoded::EncodedItems;
+use super::keys::TOKENS;
 use super::plan::Plan;
 use super::schema::{KeyAttribute, KeySchema, KeyType};
 use super::stream::Shard;
@@ -115,9 +116,6 @@ pub enum Command {
     Each(Vec<Operation>),
     /// Several operations: all are carried out, or none.
     All(Vec<Operation>),
-    /// As [`Command::All`], unless it was already carried out with this token. The token's record lies beside the first
-    /// item.
-    Once(Vec<Operation>, Token),
     /// As [`Command::All`], unless the token was claimed before. The token's record lies at a place of its own. Without
     /// operations this is the token's participant in a cross-range transaction.
     Claim(Vec<Operation>, Token),
@@ -136,8 +134,6 @@ pub enum Command {
     },
     /// Removes records of tokens that no longer count.
     Sweep {
-        /// The table's id.
-        table: u32,
         /// First key to look at.
         start: Bytes,
         /// The most records to look at.
@@ -220,15 +216,14 @@ pub struct PageFound {
 /// The answer to a [`Command`].
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
-    /// To [`Command::One`] and [`Command::Each`]. To [`Command::All`], [`Command::Once`] and [`Command::Claim`] if all
+    /// To [`Command::One`] and [`Command::Each`]. To [`Command::All`] and [`Command::Claim`] if all
     /// operations were carried out.
     Ended(Vec<Ended>),
-    /// To [`Command::All`], [`Command::Once`] and [`Command::Claim`] if an operation failed: nothing was written.
+    /// To [`Command::All`] and [`Command::Claim`] if an operation failed: nothing was written.
     Cancelled(Vec<Ended>),
-    /// To [`Command::Once`] and [`Command::Claim`]: the operations were carried out before, and not again.
+    /// To [`Command::Claim`]: the operations were carried out before, and not again.
     Repeated,
-    /// To [`Command::Once`] and [`Command::Claim`]: the token was used before, for other operations. Nothing was
-    /// written.
+    /// To [`Command::Claim`]: the token was used before, for other operations. Nothing was written.
     OtherContent,
     /// To [`Command::Look`]: the stamp, and the results.
     Looked(Bytes, Vec<Ended>),
@@ -538,11 +533,6 @@ impl Command {
                 put_length(&mut out, (*table).into());
                 put_length(&mut out, (*max).into());
             }
-            Command::Once(all, token) => {
-                out.push(7);
-                encode_operations(&mut out, all);
-                token.put(&mut out);
-            }
             Command::Claim(all, token) => {
                 out.push(11);
                 encode_operations(&mut out, all);
@@ -556,9 +546,9 @@ impl Command {
                 out.push(10);
                 list(&mut out, items, pair);
             }
-            Command::Sweep { table, start, max } => {
+            Command::Sweep { start, max } => {
                 out.push(8);
-                put_length(&mut out, (*table).into());
+                put_length(&mut out, TOKENS.into());
                 put_bytes(&mut out, start);
                 put_length(&mut out, (*max).into());
             }
@@ -626,10 +616,8 @@ impl Command {
                 table: small(input)?,
                 max: small(input)?,
             },
-            // 6 was used below cluster version 8.
-            7 => Command::Once(many(input, Operation::get)?, Token::get(input)?),
-            8 => Command::Sweep {
-                table: small(input)?,
+            // 6 and 7 were used below cluster version 8.
+            8 if small(input)? == TOKENS => Command::Sweep {
                 start: bytes(input)?,
                 max: small(input)?,
             },

@@ -3,8 +3,7 @@
 //! Invariants:
 //! - An operation whose condition fails, or that can't be carried out, writes nothing.
 //! - Either all operations of a [`Command::All`] write, or none.
-//! - [`Command::Once`] and [`Command::Claim`] write their items and the record that identifies a repetition together, or
-//!   neither of them.
+//! - [`Command::Claim`] writes its items and the record that identifies a repetition together, or neither of them.
 //! - A page never leaves its range. It says where it stopped, or how far the range reaches.
 
 use super::codec::{decode_item, encode_item};
@@ -58,15 +57,15 @@ impl Evaluator for DynamoModel {
         })
     }
 
-    /// An item with the records of tokens beside it, the changes of an item in one millisecond, or any other record.
+    /// The changes of an item in one millisecond, or any other record.
     fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
         match record.first() {
             Some(&stream::TAG) => stream::unit(record),
-            _ => keys::beside(record).unwrap_or(record),
+            _ => record,
         }
     }
 
-    /// Between any two items. The records of tokens stay with their item.
+    /// Between any two items.
     fn split_key(&self, start: &[u8], end: &[u8], near: &[u8]) -> Option<Bytes> {
         let near = match *near.first()? {
             keys::TAG => keys::cut_at(near),
@@ -97,7 +96,7 @@ impl Evaluator for DynamoModel {
         let mut token = None;
         let operations = match Command::decode(command).map(Command::bare) {
             Some(Command::One(operation)) => vec![operation],
-            Some(Command::Each(all) | Command::All(all) | Command::Once(all, _)) => all,
+            Some(Command::Each(all) | Command::All(all)) => all,
             Some(Command::Claim(all, claimed)) => {
                 token = Some(keys::token(&claimed.text));
                 all
@@ -123,12 +122,9 @@ impl Evaluator for DynamoModel {
     fn may_grow(&self, command: &Bytes) -> bool {
         match Command::decode(command).map(Command::bare) {
             Some(Command::One(operation)) => operation.may_grow(),
-            Some(
-                Command::Each(all)
-                | Command::All(all)
-                | Command::Once(all, _)
-                | Command::Claim(all, _),
-            ) => all.iter().any(Operation::may_grow),
+            Some(Command::Each(all) | Command::All(all) | Command::Claim(all, _)) => {
+                all.iter().any(Operation::may_grow)
+            }
             Some(Command::Apply(effects)) => effects.iter().any(Effect::may_grow),
             _ => false,
         }
@@ -209,20 +205,7 @@ fn carry_out(
             Ok(Reply::Ended(ended.collect::<Result<_, _>>()?))
         }
         Command::All(all) => all_or_none(context, &all, effects, txn),
-        Command::Once(all, token) => {
-            let first = all.first().and_then(|one| key_of(&one.table, &one.item));
-            let first = first.ok_or_else(invalid_key)?;
-            let at = keys::token_beside(&first, &token.text);
-            once(context, &all, &token, at, effects, txn)
-        }
-        Command::Claim(all, token) => once(
-            context,
-            &all,
-            &token,
-            keys::token(&token.text),
-            effects,
-            txn,
-        ),
+        Command::Claim(all, token) => claim(context, &all, &token, effects, txn),
         Command::Look(all) => cross_range::look(context, &all, txn),
         Command::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
         Command::Page(page) => scan_page(context, &page, txn),
@@ -232,7 +215,7 @@ fn carry_out(
             max,
             txn,
         ),
-        Command::Sweep { table, start, max } => sweep(context, table, &start, max, txn),
+        Command::Sweep { start, max } => sweep(context, &start, max, txn),
         Command::WithEffects(command) => carry_out(context, *command, effects, txn),
         Command::Apply(all) => effects::apply(context, all, txn).map(|()| Reply::Ended(Vec::new())),
         Command::Publish(table, plan) => plan::publish(context, table, &plan, txn),
@@ -268,15 +251,15 @@ pub(super) fn all_or_none(
     Ok(Reply::Cancelled(ended))
 }
 
-/// Carries out the operations, unless the record of their token is at `at`.
-fn once(
+/// Carries out the operations, unless their token was claimed before.
+fn claim(
     context: &Context<'_>,
     all: &[Operation],
     token: &Token,
-    at: Bytes,
     effects: &mut Effects,
     txn: &mut Txn<'_>,
 ) -> Result<Reply, Stop> {
+    let at = keys::token(&token.text);
     if !is_inside(context, &at) {
         return Err(Stop::OutsideRange);
     }
@@ -471,42 +454,21 @@ fn read(record: &[u8], key: &[u8]) -> Result<Item, Stop> {
     decode_item(record).ok_or_else(|| unreadable(key))
 }
 
-/// After so many records of tokens in a row, a scan seeks beyond the others instead of stepping over each.
-const PASSED_BY: u32 = 16;
-
-/// Visits the items of `[start, end)`, but not the records of tokens and plans beside them.
+/// Visits the items of `[start, end)`, but not the records of plans among them.
 fn scan_items(txn: &Txn<'_>, start: &[u8], end: &[u8], reverse: bool, visit: Visitor<'_>) {
-    let (mut start, mut end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-    while end.is_empty() || start < end {
-        let (mut passed, mut beyond) = (0, None);
-        let mut step = |key: &[u8], record: &[u8]| {
-            if plan::is_plan(record) {
-                return ControlFlow::Continue(());
-            }
-            if !token::is_token(record) {
-                passed = 0;
-                return visit(key, record);
-            }
-            passed += 1;
-            if passed < PASSED_BY {
-                return ControlFlow::Continue(());
-            }
-            beyond = keys::beside(key).map(keys::tokens);
-            match beyond {
-                Some(_) => ControlFlow::Break(()),
-                None => ControlFlow::Continue(()),
-            }
-        };
-        if reverse {
-            txn.scan_reverse(&start, &end, &mut step)
-        } else {
-            txn.scan(&start, &end, &mut step)
+    if !end.is_empty() && start >= end {
+        return;
+    }
+    let mut step = |key: &[u8], record: &[u8]| {
+        if plan::is_plan(record) {
+            return ControlFlow::Continue(());
         }
-        match beyond {
-            Some(tokens) if reverse => end = tokens.start,
-            Some(tokens) => start = tokens.end,
-            None => return,
-        }
+        visit(key, record)
+    };
+    if reverse {
+        txn.scan_reverse(start, end, &mut step)
+    } else {
+        txn.scan(start, end, &mut step)
     }
 }
 
@@ -635,14 +597,11 @@ fn clear(start: &[u8], end: &[u8], txn: &mut Txn<'_>) -> Option<Reply> {
     (stopped > first).then(|| Reply::Removed(seen as u32, stopped))
 }
 
-fn sweep(
-    context: &Context<'_>,
-    table: u32,
-    from: &[u8],
-    max: u32,
-    txn: &mut Txn<'_>,
-) -> Result<Reply, Stop> {
-    let (first, to) = (keys::table_start(table), keys::table_end(table));
+fn sweep(context: &Context<'_>, from: &[u8], max: u32, txn: &mut Txn<'_>) -> Result<Reply, Stop> {
+    let (first, to) = (
+        keys::table_start(keys::TOKENS),
+        keys::table_end(keys::TOKENS),
+    );
     let (start, end) = clip(context, from.max(&first), &to);
     let (mut seen, mut doomed) = (0, Vec::new());
     let mut next = Bytes::copy_from_slice(end);
@@ -654,16 +613,14 @@ fn sweep(
                 return ControlFlow::Break(());
             }
             seen += 1;
-            if token::is_token(record) {
-                match token::read(record) {
-                    Some((at_ms, _)) if token::is_over(at_ms, context.now_ms) => {
-                        doomed.push(Bytes::copy_from_slice(key));
-                    }
-                    Some(_) => {}
-                    None => {
-                        stop = Some(unreadable(key));
-                        return ControlFlow::Break(());
-                    }
+            match token::read(record) {
+                Some((at_ms, _)) if token::is_over(at_ms, context.now_ms) => {
+                    doomed.push(Bytes::copy_from_slice(key));
+                }
+                Some(_) => {}
+                None => {
+                    stop = Some(unreadable(key));
+                    return ControlFlow::Break(());
                 }
             }
             ControlFlow::Continue(())

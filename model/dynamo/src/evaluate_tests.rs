@@ -323,7 +323,7 @@ fn count_once(sorts: &[i64], text: &str) -> Command {
     };
     let all: Vec<Operation> = sorts.iter().map(add).collect();
     let token = Token::of(text, &all);
-    Command::Once(all, token)
+    Command::Claim(all, token)
 }
 
 fn counters(records: &mut Records) -> Vec<(Value, Value)> {
@@ -362,18 +362,10 @@ fn a_transaction_with_a_token_is_done_once_for_ten_minutes() {
     assert_eq!(again, Reply::Repeated);
 }
 
-/// The same transaction, with its token at a place that follows from the token alone.
-fn claiming(transaction: Command) -> Command {
-    match transaction {
-        Command::Once(all, token) => Command::Claim(all, token),
-        other => other,
-    }
-}
-
 #[test]
 fn a_claimed_token_is_known_whatever_the_items_are() {
     let mut records = Records::new();
-    let transaction = claiming(count_once(&[1, 2], "t"));
+    let transaction = count_once(&[1, 2], "t");
     assert!(matches!(run(&mut records, &transaction), Reply::Ended(ended) if ended.len() == 2));
     assert!(records.contains_key(&keys::token("t")));
     let after = records.clone();
@@ -383,12 +375,12 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
     for ms in [0, token::WINDOW_MS - 1] {
         assert_eq!(later(&mut records, &transaction, ms), Reply::Repeated);
         for other in [&[3][..], &[2, 1], &[1], &[1, 2, 3]] {
-            let other = claiming(count_once(other, "t"));
+            let other = count_once(other, "t");
             assert_eq!(later(&mut records, &other, ms), Reply::OtherContent);
         }
     }
     assert_eq!(records, after);
-    let other = claiming(count_once(&[3], "t"));
+    let other = count_once(&[3], "t");
     let over = later(&mut records, &other, token::WINDOW_MS);
     assert!(matches!(over, Reply::Ended(_)));
     let counted = [(n(1), n(1)), (n(2), n(1)), (n(3), n(1))];
@@ -399,7 +391,7 @@ fn a_claimed_token_is_known_whatever_the_items_are() {
 #[test]
 fn a_token_is_claimed_without_items() {
     let mut records = Records::new();
-    let Command::Once(_, token) = count_once(&[1], "t") else {
+    let Command::Claim(_, token) = count_once(&[1], "t") else {
         unreachable!()
     };
     let claim = Command::Claim(Vec::new(), token);
@@ -410,7 +402,7 @@ fn a_token_is_claimed_without_items() {
     assert_eq!(claimed, Reply::Ended(Vec::new()));
     assert_eq!(within(&mut records, &claim, &start, &end), Reply::Repeated);
     // It is the transaction of the whole command as well.
-    let transaction = claiming(count_once(&[1], "t"));
+    let transaction = count_once(&[1], "t");
     assert_eq!(run(&mut records, &transaction), Reply::Repeated);
     assert_eq!(DynamoModel.named(&claim.encode()), [keys::token("t")]);
     assert!(!DynamoModel.may_grow(&claim.encode()));
@@ -419,12 +411,12 @@ fn a_token_is_claimed_without_items() {
 #[test]
 fn a_transaction_that_fails_is_not_remembered() {
     let mut records = Records::new();
-    let Command::Once(mut all, _) = count_once(&[1, 2], "t") else {
+    let Command::Claim(mut all, _) = count_once(&[1, 2], "t") else {
         unreachable!()
     };
     all[1].expressions.condition = Some("attribute_exists(c)".into());
     let token = Token::of("t", &all);
-    let transaction = Command::Once(all, token);
+    let transaction = Command::Claim(all, token);
     for _ in 0..2 {
         assert!(matches!(
             run(&mut records, &transaction),
@@ -439,86 +431,15 @@ fn a_transaction_that_fails_is_not_remembered() {
 }
 
 #[test]
-fn a_repeated_transaction_is_known_wherever_its_range_was_cut() {
-    let mut records = Records::new();
-    let transaction = count_once(&[2, 1, 3], "t");
-    run(&mut records, &transaction);
-    let first = keys::item(9, &Value::S("a".into()), Some(&n(2)));
-    let remembered = keys::token_beside(&first, "t");
-    assert!(records.contains_key(&remembered));
-    // Wherever a cut is requested, it does not separate the item from its token's record.
-    let cut = |near: &[u8]| DynamoModel.split_key(b"", b"", near);
-    let all: Vec<Bytes> = records.keys().cloned().collect();
-    for near in &all {
-        let cut = cut(near).expect("inside");
-        assert_eq!(cut <= first, cut <= remembered, "{near:02x?}");
-        let (start, end): (&[u8], &[u8]) = if cut <= first {
-            (&cut, b"")
-        } else {
-            (b"", &cut)
-        };
-        let reply = within(&mut records, &transaction, start, end);
-        assert_eq!(reply, Reply::Repeated, "{near:02x?}");
-    }
-    assert_eq!(cut(&remembered).as_deref(), Some(&first[..]));
-    assert_eq!(DynamoModel.split_key(&first, b"", &remembered), None);
-    assert_eq!(DynamoModel.unit(&remembered), &first[..]);
-    // Even a cut in that place causes no second execution.
-    let before = records.clone();
-    let left = within(&mut records, &transaction, b"", &remembered);
-    assert_eq!((left, &records), (Reply::OutsideRange, &before));
-}
-
-#[test]
-fn scans_skip_the_records_of_tokens() {
-    let mut records = Records::new();
-    for i in 0..100 {
-        run(&mut records, &count_once(&[1, 2], &format!("t{i}")));
-    }
-    run(&mut records, &count_once(&[2], "t"));
-    run(&mut records, &count_once(&[3, 1], "t"));
-    assert_eq!(records.len(), 105);
-    let all = page(keys::table_start(9), keys::table_end(9));
-    for (reverse, items_max) in [(false, 100), (true, 100), (false, 3), (true, 3), (false, 1)] {
-        let page = Page {
-            reverse,
-            items_max,
-            ..all.clone()
-        };
-        let Reply::Page(found) = run(&mut records, &Command::Page(page)) else {
-            panic!("no page")
-        };
-        let mut sorts: Vec<Value> = found
-            .items
-            .decode()
-            .unwrap()
-            .iter()
-            .map(|i| i["sk"].clone())
-            .collect();
-        if reverse {
-            sorts.reverse();
-        }
-        let expected = [1, 2, 3].map(n);
-        assert_eq!(sorts[..], expected[..sorts.len()], "{reverse} {items_max}");
-        assert_eq!(found.scanned, items_max.min(3));
-    }
-}
-
-#[test]
 fn what_is_remembered_is_swept_when_it_is_over() {
     let mut records = Records::new();
     run(&mut records, &count_once(&[1, 2], "old"));
     let half = NOW_MS + token::WINDOW_MS / 2;
     within_at(&mut records, &count_once(&[2], "new"), b"", b"", half);
     let sweep = |records: &mut Records, now_ms: u64, max: u32| {
-        let (mut start, mut swept) = (keys::table_start(9), 0);
-        while start < keys::table_end(9) {
-            let command = Command::Sweep {
-                table: 9,
-                start,
-                max,
-            };
-            let reply = within_at(records, &command, b"", b"", now_ms);
+        let (mut start, mut swept) = (Bytes::new(), 0);
+        while start < keys::table_end(keys::TOKENS) {
+            let reply = within_at(records, &Command::Sweep { start, max }, b"", b"", now_ms);
             let Reply::Removed(removed, next) = reply else {
                 panic!("{reply:?}")
             };
@@ -534,23 +455,6 @@ fn what_is_remembered_is_swept_when_it_is_over() {
     assert_eq!(sweep(&mut records, later, 100), 1);
     assert_eq!(records.len(), 2);
     assert_eq!(counters(&mut records), [(n(1), n(1)), (n(2), n(2))]);
-    // Those at places of their own are swept like a table.
-    run(&mut records, &claiming(count_once(&[1], "t")));
-    let sweep = |records: &mut Records, now_ms: u64| {
-        let command = Command::Sweep {
-            table: keys::TOKENS,
-            start: Bytes::new(),
-            max: 10,
-        };
-        within_at(records, &command, b"", b"", now_ms)
-    };
-    let end = keys::table_end(keys::TOKENS);
-    assert_eq!(
-        sweep(&mut records, over - 1),
-        Reply::Removed(0, end.clone())
-    );
-    assert_eq!(sweep(&mut records, over), Reply::Removed(1, end));
-    assert_eq!(records.len(), 2);
 }
 
 #[test]

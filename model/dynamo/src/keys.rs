@@ -18,16 +18,6 @@
 //! 0x40 | 0, 4 bytes | hash of the token, 2 bytes | digest of the token, 16 bytes
 //! ```
 //!
-//! A cluster that began below cluster version 4 may also have such records beside a
-//! transaction's first item:
-//!
-//! ```text
-//! key of the item | 0x00 0x02 | digest of the transaction's token, 16 bytes
-//! ```
-//!
-//! Since no item's key is a prefix of another's, no other record lies between an item and the records beside it.
-//! No split separates them either: a cut that is requested among them is made before the item.
-//!
 //! Secondary indexes have table ids of their own (`index.rs`). The record of a table's plan (`plan.rs`) lies at the
 //! table's first key. In a range that begins inside the table, it lies at:
 //!
@@ -52,12 +42,6 @@ pub const TOKENS: u32 = 0;
 
 /// First key after all tables.
 pub const END: [u8; 1] = [TAG + 1];
-
-/// Separates an item's key from the digest of a token.
-const TOKEN: [u8; 2] = [0x00, 0x02];
-
-/// Bytes that a token's key has in addition to its item's.
-const TOKEN_BYTES: usize = TOKEN.len() + 16;
 
 /// Ends the key of a plan's record. No item's key ends like this.
 const PLAN: [u8; 2] = [0x00, 0x03];
@@ -156,7 +140,7 @@ pub(super) fn cut_at(key: &[u8]) -> &[u8] {
     let start = key
         .strip_suffix(&PLAN)
         .filter(|start| table_of(start).is_some());
-    beside(key).or(start).unwrap_or(key)
+    start.unwrap_or(key)
 }
 
 /// The key of the record of a transaction's token.
@@ -165,31 +149,6 @@ pub fn token(token: &str) -> Bytes {
     key.extend(hash(token.as_bytes()).to_be_bytes());
     key.extend(digest(token.as_bytes()).to_be_bytes());
     key.into()
-}
-
-/// The older key of the record of a transaction's token. `item` is the key of the transaction's first item.
-pub fn token_beside(item: &[u8], token: &str) -> Bytes {
-    let digest = digest(token.as_bytes()).to_be_bytes();
-    [item, &TOKEN, &digest].concat().into()
-}
-
-/// The key of the item beside which `key` lies, if `key` is the older one of a token.
-///
-/// The end of a number and the beginning of the next one may look like the separator. But what precedes that separator
-/// ends with a digit, and no item's key does.
-pub fn beside(key: &[u8]) -> Option<&[u8]> {
-    const ENDS: [u8; 3] = [0x00, 0x01, 0xff];
-    let at = key.len().checked_sub(TOKEN_BYTES)?;
-    let (item, rest) = key.split_at(at);
-    let is_item = at > PREFIX && ENDS.contains(&item[at - 1]);
-    (key.first() == Some(&TAG) && is_item && rest.starts_with(&TOKEN)).then_some(item)
-}
-
-/// The records of tokens beside an item.
-pub fn tokens(item: &[u8]) -> Range<Bytes> {
-    let start = [item, &TOKEN].concat();
-    let end = after_prefix(&start);
-    start.into()..end
 }
 
 /// The attributes that a stored key consists of, given in their order there.
@@ -372,23 +331,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tokens_lie_beside_their_item((kind, a, b) in pairs(), text in "[a-z0-9-]{1,36}") {
-            let (x, y) = (item(1, &a, None), item(1, &b, None));
-            let schema = KeySchema { partition: KeyAttribute { name: "k".into(), kind }, sort: None };
-            let key = token_beside(&x, &text);
-            prop_assert_eq!(beside(&key), Some(&x[..]));
-            prop_assert_eq!(decode(schema.attributes(), &key), None);
-            prop_assert!(tokens(&x).contains(&key) && tokens(&x).start > x);
-            if x < y {
-                prop_assert!(tokens(&x).end <= y);
-            }
-        }
-
-        #[test]
         fn tokens_have_places_of_their_own(text in "\\PC{1,36}", other in "\\PC{1,36}") {
             let key = token(&text);
             prop_assert!(key >= table_start(TOKENS) && key < table_start(1));
-            prop_assert_eq!(beside(&key), None);
             prop_assert_eq!(key == token(&other), text == other);
         }
 
@@ -402,16 +347,6 @@ mod tests {
             prop_assert_eq!(item(1, &b, Some(&c)).starts_with(&partition(1, &a)), a == b);
             prop_assert_eq!(decode(schema.attributes(), &x), Some(Item::from([("p".into(), a), ("s".into(), c)])));
             prop_assert!(!is_plan(&x) && is_plan(&plan(1, &x)));
-            prop_assert_eq!(beside(&x), None);
-        }
-
-        #[test]
-        fn long_numbers_are_no_tokens(partition in 1u64.., digits in "[1-9]{20,38}") {
-            let number = |text: &str| Value::N(Number::parse(text).unwrap());
-            let x = item(1, &number(&partition.to_string()), Some(&number(&digits)));
-            prop_assert_eq!(beside(&x), None);
-            let of_token = token_beside(&x, "t");
-            prop_assert_eq!(beside(&of_token), Some(&x[..]));
         }
 
         #[test]

@@ -31,7 +31,6 @@ pub fn copy_of(source: &TableRecord, name: &str, uuid: String, now_ms: u64) -> T
         write_units: source.write_units,
         throughput: source.throughput,
         table_class: source.table_class.clone(),
-        tokens_ms: source.tokens_ms,
         indexes: indexes.map(index).collect(),
         creating: true,
         restore: Some(TableRestore {

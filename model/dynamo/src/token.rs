@@ -6,11 +6,7 @@
 //! more participant of the cross-range transaction (`Command::Claim`). It counts for [`WINDOW_MS`];
 //! `Command::Sweep` removes it later.
 //!
-//! Clusters below version 4 wrote the record beside the transaction's first item (`Command::Once`).
-//! Such records are still heeded and swept.
-//!
-//! A record is the format byte 0x02, then time, token and digest. It is not an item, and scans skip
-//! it.
+//! A record is the format byte 0x02, then time, token and digest.
 
 use super::codec::{put_bytes, put_length, Input};
 use super::command::{encode_operations, Operation};
@@ -49,11 +45,6 @@ impl Token {
         out.extend(self.digest.to_be_bytes());
         out
     }
-}
-
-/// Whether `record` is that of a token, rather than an item.
-pub fn is_token(record: &[u8]) -> bool {
-    record.first() == Some(&FORMAT)
 }
 
 /// When the transaction was carried out, and its token; `None` if the record is damaged.

@@ -123,14 +123,14 @@ impl Keyspace {
         reply
     }
 
-    /// Stores a string in one record, however long it is. Early clusters stored all strings so.
+    /// Stores a string in one record, however long it is. Commands do so only under a very long key.
     pub fn set_whole(&mut self, key: &str, bytes: &[u8]) {
         let key = keys::record_key(self.db, key.as_bytes());
         self.records.insert(key, value::string(0, None, &[bytes]));
     }
 
-    /// Gives each element of the collection at `key`, if there is one, a record of its own. Early clusters stored all
-    /// collections so. If it `stays`, the next command does not pack it.
+    /// Gives each element of the collection at `key`, if there is one, a record of its own, as if the collection
+    /// had once been large. If it `stays`, the next command does not pack it.
     pub fn spread(&mut self, key: &str, stays: bool) {
         let key = keys::record_key(self.db, key.as_bytes());
         self.edit(|call| {

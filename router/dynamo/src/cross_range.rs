@@ -9,12 +9,13 @@
 use super::backend::Backend;
 use super::error::{DynamoError, Exception};
 use crate::api::items::key_of;
-use crate::api::transact::{cancelled, Memory};
+use crate::api::transact::cancelled;
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
 use rangekv_model_dynamo::effects::Effect;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::stream::Shard;
+use rangekv_model_dynamo::token::Token;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{Ask, Forwarded, HomeChoice, Member, Next, Vote, Work, LOOKS_MAX};
@@ -26,7 +27,7 @@ const FORWARDED_BYTES_MAX: usize = 1 << 20;
 
 /// Carries out a transaction whose items lie in several ranges.
 pub(super) async fn run<B: Backend>(backend: &B, items: Items) -> Result<Reply, DynamoError> {
-    let (has_token, independent) = (items.memory.is_some(), items.independent);
+    let (has_token, independent) = (items.token.is_some(), items.independent);
     let keys = items.keys.clone();
     match backend.transact(Box::new(items)).await {
         Ok(reply) => Ok(Reply::decode(&reply).unwrap_or(Reply::OutsideRange)),
@@ -67,7 +68,7 @@ pub struct Items {
     operations: Vec<Operation>,
     /// The keys of the items.
     keys: Vec<Bytes>,
-    memory: Option<Memory>,
+    token: Option<Token>,
     read_only: bool,
     /// Whether the other operations are carried out if one fails.
     independent: bool,
@@ -83,11 +84,11 @@ pub struct Items {
 
 impl Items {
     /// A transaction with these operations, of which no two are about the same item.
-    pub fn new(operations: Vec<Operation>, memory: Option<Memory>, read_only: bool) -> Self {
+    pub fn new(operations: Vec<Operation>, token: Option<Token>, read_only: bool) -> Self {
         Items {
             keys: operations.iter().map(key_of).collect(),
             operations,
-            memory,
+            token,
             read_only,
             independent: false,
             has_remote_effects: false,
@@ -100,17 +101,15 @@ impl Items {
 
     /// The [decoder](rangekv_router::txn::home::Decoder) of DynamoDB's transactions.
     pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn Member>> {
-        let with = |token, beside| Some(Memory { token, beside });
-        let (operations, memory, independent) = match Command::decode(encoded)? {
+        let (operations, token, independent) = match Command::decode(encoded)? {
             Command::Each(operations) => (operations, None, true),
             Command::All(operations) => (operations, None, false),
-            Command::Once(operations, token) => (operations, with(token, true), false),
-            Command::Claim(operations, token) => (operations, with(token, false), false),
+            Command::Claim(operations, token) => (operations, Some(token), false),
             _ => return None,
         };
         Some(Box::new(Items {
             independent,
-            ..Items::new(operations, memory, false)
+            ..Items::new(operations, token, false)
         }))
     }
 
@@ -146,7 +145,7 @@ impl Items {
     /// The first command of a transaction with a token. Even if its range refuses a later command as well, it answers this
     /// one.
     fn claim(&self) -> Option<Ask> {
-        let token = &self.memory.as_ref()?.token;
+        let token = self.token.as_ref()?;
         Some(Ask {
             units: vec![(keys::token(&token.text), true)],
             command: self.encode(Command::Claim(Vec::new(), token.clone())),
@@ -156,22 +155,20 @@ impl Items {
     /// What a range with these operations gets.
     fn ask(&self, of: &[usize]) -> Ask {
         let operations: Vec<_> = of.iter().map(|i| self.operations[*i].clone()).collect();
-        let beside = self.memory.as_ref().filter(|m| m.beside && of[0] == 0);
         let writes = |i: usize| {
-            let reads = matches!(
+            !matches!(
                 self.operations[i].verb,
                 Verb::Get | Verb::Check | Verb::Fill
-            );
-            // What lies beside an item is of its unit.
-            !reads || i == 0 && beside.is_some()
+            )
         };
         let units = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
         let units = units.collect();
-        let command = match beside {
-            _ if self.looks => Command::Look(operations),
-            Some(memory) => Command::Once(operations, memory.token.clone()),
-            None if self.independent => Command::Each(operations),
-            None => Command::All(operations),
+        let command = if self.looks {
+            Command::Look(operations)
+        } else if self.independent {
+            Command::Each(operations)
+        } else {
+            Command::All(operations)
         };
         Ask {
             units,
@@ -194,7 +191,7 @@ impl Items {
     fn route_effects(&mut self, replies: &[Bytes], routes: &Routes) -> Next {
         let mut all = Vec::new();
         let mut groups = BTreeMap::<_, Vec<Effect>>::new();
-        for reply in &replies[usize::from(self.memory.is_some())..] {
+        for reply in &replies[usize::from(self.token.is_some())..] {
             let Some(Reply::WithEffects(ended, effects)) = Reply::decode(reply) else {
                 let why = "a range has not answered the effects of a write";
                 return Next::GiveUp(Reply::Failed(why.into()).encode());
@@ -291,7 +288,7 @@ impl Work for Items {
             Some(Reply::Ended(ended)) => Some(ended),
             _ => None,
         };
-        let claims = usize::from(self.memory.is_some());
+        let claims = usize::from(self.token.is_some());
         let all = replies[claims..].iter().map(ended).collect();
         Next::Reply(Reply::Ended(self.merged(all)).encode())
     }
@@ -304,10 +301,9 @@ impl Work for Items {
         let mut has_remote_effects = false;
         let mut all = Vec::with_capacity(votes.len());
         let mut whole = None;
-        let claims = usize::from(self.memory.is_some());
-        let beside = usize::from(self.memory.as_ref().is_some_and(|m| m.beside));
+        let claims = usize::from(self.token.is_some());
         // Where there may be a record of the token, the answer counts.
-        let is_known = votes[..claims + beside].iter().all(|v| *v != Vote::Missing);
+        let is_known = votes[..claims].iter().all(|v| *v != Vote::Missing);
         for vote in votes {
             let reply = match &vote {
                 Vote::Yes(reply) | Vote::No(reply) => Reply::decode(reply),
@@ -347,7 +343,7 @@ impl Work for Items {
 
     /// After a step the results are known. With a token it is answered like a repetition.
     fn without_replies(&self) -> Option<Bytes> {
-        let repeated = self.memory.as_ref().map(|_| &Reply::Repeated);
+        let repeated = self.token.as_ref().map(|_| &Reply::Repeated);
         self.ended.as_ref().or(repeated).map(Reply::encode)
     }
 
@@ -361,9 +357,8 @@ impl Work for Items {
 
     fn for_home(&self) -> Option<Forwarded> {
         let operations = (!self.read_only).then(|| self.operations.clone())?;
-        let command = match &self.memory {
-            Some(memory) if memory.beside => Command::Once(operations, memory.token.clone()),
-            Some(memory) => Command::Claim(operations, memory.token.clone()),
+        let command = match &self.token {
+            Some(token) => Command::Claim(operations, token.clone()),
             None if self.independent => Command::Each(operations),
             None => Command::All(operations),
         };
@@ -387,7 +382,6 @@ mod tests {
     use super::*;
     use rangekv_model_dynamo::command::{Expressions, Table};
     use rangekv_model_dynamo::schema::{KeyAttribute, KeySchema, KeyType};
-    use rangekv_model_dynamo::token::Token;
     use rangekv_model_dynamo::value::{Item, Value};
 
     fn put() -> Operation {
@@ -418,31 +412,19 @@ mod tests {
         let failed = Reply::Cancelled(vec![Ended::ConditionFailed(None)]).encode();
         let unclaimed = Reply::Ended(Vec::new()).encode();
         let repeated = Reply::Repeated.encode();
-        for beside in [false, true] {
-            let memory = Memory {
-                token: Token::of("t", &[put()]),
-                beside,
-            };
-            let mut items = Items::new(vec![put()], Some(memory), false);
-            items.begin(0);
-            let Next::Commit(asks) = items.next(Vec::new(), &Routes::default()) else {
-                panic!("no commit")
-            };
-            assert_eq!(asks.len(), 2);
-            for (claim, expected) in [
-                (Vote::Yes(unclaimed.clone()), Next::Reply(failed.clone())),
-                (Vote::No(repeated.clone()), Next::Reply(repeated.clone())),
-                (Vote::Missing, Next::Again),
-            ] {
-                let votes = vec![claim, Vote::No(failed.clone())];
-                assert_eq!(items.refused(votes), expected, "{beside}");
-            }
-            let votes = vec![Vote::Yes(unclaimed.clone()), Vote::No(repeated.clone())];
-            assert_eq!(items.refused(votes), Next::Reply(repeated.clone()));
-            // The other participant has refused.
-            let votes = vec![Vote::Yes(unclaimed.clone()), Vote::Missing];
-            let is_again = items.refused(votes) == Next::Again;
-            assert_eq!(is_again, beside);
+        let mut items = Items::new(vec![put()], Some(Token::of("t", &[put()])), false);
+        items.begin(0);
+        let Next::Commit(asks) = items.next(Vec::new(), &Routes::default()) else {
+            panic!("no commit")
+        };
+        assert_eq!(asks.len(), 2);
+        for (claim, expected) in [
+            (Vote::Yes(unclaimed.clone()), Next::Reply(failed.clone())),
+            (Vote::No(repeated.clone()), Next::Reply(repeated.clone())),
+            (Vote::Missing, Next::Again),
+        ] {
+            let votes = vec![claim, Vote::No(failed.clone())];
+            assert_eq!(items.refused(votes), expected);
         }
     }
 }

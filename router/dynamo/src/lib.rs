@@ -47,7 +47,6 @@ use serde_json::Value as Json;
 
 pub use api::backups::needs as needs_backup;
 pub use api::tables::define_table;
-pub use api::transact::{Memory, BESIDE_FOR_MS};
 pub use api::transfers;
 pub use cross_range::Items;
 

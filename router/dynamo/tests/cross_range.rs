@@ -6,7 +6,6 @@ use futures::executor::block_on;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::number::Number;
 use rangekv_model_dynamo::value::Value;
-use rangekv_proto::internal::placement_command::{Kind, UpdateTable};
 use rangekv_router_dynamo::backend::Backend;
 use serde_json::{json, Value as Json};
 
@@ -329,39 +328,6 @@ fn a_token_is_known_whatever_items_it_is_used_for() {
         c.ok("TransactWriteItems", first);
         assert!(*c.records.lock() == before);
     }
-}
-
-/// A cluster below version 4 has marked the table, and left the record of a token beside the first item.
-#[test]
-fn tokens_beside_items_are_known_while_the_mark_is_fresh() {
-    let c = Cluster::with_table();
-    let marked = || block_on(c.table("tab")).unwrap().unwrap().tokens_ms;
-    let repeat = |token: &str| {
-        c.ok("TransactWriteItems", once(&[count(1), count(2)], token));
-        counts(&c)
-    };
-    let began_ms = c.now_ms();
-    let mut record = (*block_on(c.table("tab")).unwrap().unwrap()).clone();
-    record.tokens_ms = began_ms;
-    let record = Some(record);
-    block_on(c.change(Kind::UpdateTable(UpdateTable { record })))
-        .unwrap()
-        .unwrap();
-    assert_eq!(repeat("t-1"), ["1", "1"]);
-    // Only the record beside the item is left.
-    assert!(c.records.lock().remove(&keys::token("t-1")).is_some());
-    assert_eq!(repeat("t-1"), ["1", "1"]);
-    assert_eq!(repeat("t-2"), ["2", "2"]);
-    // When no record beside an item counts any more, no others are written there.
-    *c.elapsed_ms.lock() += 1_200_000;
-    let beside = |c: &Cluster| {
-        let records = c.records.lock();
-        records.keys().filter(|k| keys::beside(k).is_some()).count()
-    };
-    assert_eq!(beside(&c), 2);
-    assert_eq!(repeat("t-3"), ["3", "3"]);
-    assert_eq!(repeat("t-3"), ["3", "3"]);
-    assert_eq!((beside(&c), marked()), (2, began_ms));
 }
 
 /// The token's range may be the one that does not answer.

@@ -7,10 +7,7 @@
 //! The records of a deleted table or index are left alone for [`LEAVE_ALONE`]. After that no node takes it for
 //! alive, and nothing is written behind the scan that removes its records.
 //!
-//! Transactions with tokens leave records where table 0 would lie. Clusters that began below
-//! version 4 may also have such records in tables, which are marked. Tables without a mark are
-//! not scanned, so that their ranges may sleep. A mark is removed by a scan that began when all transactions
-//! under it had expired.
+//! Transactions with tokens leave records where table 0 would lie.
 
 use super::catalog::FRESH;
 use super::ranges::Ranges;
@@ -21,11 +18,11 @@ use rangekv_model_dynamo::command::Command;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::token::WINDOW_MS;
 use rangekv_proto::backup::{order, Restore, SetRestore};
-use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use rangekv_router_dynamo::{streams, table, upkeep, BESIDE_FOR_MS};
+use rangekv_router_dynamo::{streams, table, upkeep};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,10 +45,7 @@ const EXPIRE_MAX: u32 = 500;
 const EXPIRING_MAX: usize = 1;
 /// Between two scans over the records of tokens.
 const SWEEP_EVERY: Duration = Duration::from_millis(WINDOW_MS);
-/// A mark of this age has nothing under it that is not over; with some minutes for clocks that
-/// differ, and for requests that take their time.
-const MARK_OVER_MS: u64 = BESIDE_FOR_MS + WINDOW_MS + 5 * 60 * 1000;
-/// Records that one command looks at for those of tokens; they need not be decoded.
+/// Records of tokens that one command looks at.
 const SWEEP_MAX: u32 = 2_000;
 
 /// What may be due for a table.
@@ -223,10 +217,7 @@ pub async fn run(node: Arc<Running>) {
         if swept.elapsed() >= SWEEP_EVERY {
             swept = Instant::now();
             let what = "forgetting old transactions";
-            report("all tables", what, forget(&ranges, keys::TOKENS).await);
-            for table in tables.iter().filter(|t| !t.deleting && t.tokens_ms != 0) {
-                report(&table.name, what, sweep(&ranges, table).await);
-            }
+            report("all tables", what, forget(&ranges).await);
         }
     }
 }
@@ -267,37 +258,14 @@ async fn end_restore(
 }
 
 /// Removes the records of tokens that no longer count.
-async fn forget(ranges: &Ranges, table: u32) -> Result<u64, DynamoError> {
-    let span = keys::table_start(table)..keys::table_end(table);
+async fn forget(ranges: &Ranges) -> Result<u64, DynamoError> {
+    let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
     // As a read: it becomes a write where something is over.
     upkeep::remove(ranges, span, true, |start| Command::Sweep {
-        table,
         start,
         max: SWEEP_MAX,
     })
     .await
-}
-
-async fn sweep(ranges: &Ranges, table: &TableRecord) -> Result<u64, DynamoError> {
-    let began_ms = ranges.now_ms();
-    let removed = forget(ranges, table.id).await?;
-    if began_ms < table.tokens_ms.saturating_add(MARK_OVER_MS) {
-        return Ok(removed);
-    }
-    let unmarked = TableRecord {
-        tokens_ms: 0,
-        ..table.clone()
-    };
-    let unmark = Kind::UpdateTable(UpdateTable {
-        record: Some(unmarked),
-    });
-    let time_max = super::ranges::REQUEST_TIME_MAX;
-    let reply = ranges.node.calls.placement(unmark, time_max).await?;
-    if !reply.error.is_empty() {
-        // It was changed meanwhile, perhaps marked anew.
-        tracing::debug!(table = table.name, why = reply.error, "the mark stays");
-    }
-    Ok(removed)
 }
 
 #[cfg(test)]

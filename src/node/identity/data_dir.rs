@@ -25,7 +25,6 @@ use super::durable::{self, DurableError};
 use crate::hex::{hex, unhex};
 use crate::identity::Identity;
 use rangekv_pd::state::StoreRole;
-use rangekv_pd::version::way_to_oldest;
 use rangekv_proto::{ClusterVersion, RangeDescriptor};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -75,7 +74,7 @@ pub enum DataDirError {
         supports: ClusterVersion,
     },
     /// Last used in a cluster below the oldest supported version.
-    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. To keep its data, {}, then start this program again. If the rest of the cluster has that version already, you can instead remove this store (`rangekv ctl store remove`), empty the directory, and start with --join", ClusterVersion::OLDEST, way_to_oldest())]
+    #[error("{path} has cluster version {found}, and this program needs version {} or later; the directory is unchanged. It comes from a development build, and no release reads it. Copy its data out with the program that last ran on it", ClusterVersion::OLDEST)]
     TooOld {
         path: PathBuf,
         /// The cluster's version, as the directory last heard it.
@@ -448,8 +447,7 @@ mod tests {
             let refusal = DataDir::open(root.path()).err().unwrap().to_string();
             for said in [
                 &format!("has cluster version {found}, and this program needs version 8 or later"),
-                "until `rangekv ctl status` shows cluster version 8",
-                "empty the directory, and start with --join",
+                "no release reads it",
             ] {
                 assert!(refusal.contains(said), "{refusal}");
             }

@@ -402,7 +402,7 @@ mod tests {
             let why = refusal(version);
             assert!(why.starts_with(&format!("the cluster {has},")), "{why}");
             assert!(why.contains("`rangekv ctl store remove n2`"), "{why}");
-            assert!(why.contains("shows cluster version 8"), "{why}");
+            assert!(why.contains("needs version 8 or later"), "{why}");
         }
         let why = refusal(ClusterVersion::CURRENT.0 + 1);
         assert!(why.ends_with("a newer version of rangekv"), "{why}");

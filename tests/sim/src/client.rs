@@ -186,9 +186,7 @@ impl Client {
                 (EvaluatorId::REDIS, command, None)
             }
         };
-        // Some clients first leave the token's record beside the item.
-        let is_older = self.number % 4 == 3;
-        let once = item.as_ref().and_then(|op| op.once(name, is_older));
+        let once = item.as_ref().and_then(|op| op.once(name));
         self.busy = Some(InFlight {
             id,
             record,
@@ -234,13 +232,9 @@ impl Client {
         };
         let members = &route.range.replicas;
         assert!(op.attempt.is_none(), "client {} sends twice", self.number);
-        let mut command = op.command.clone();
+        let command = op.command.clone();
         let for_door = match &op.once {
-            Some(once) if once.is_older() && op.tries == 0 => {
-                command = once.older_command();
-                None
-            }
-            Some(once) if once.is_older() || !route.range.contains(&once.claimed()) => {
+            Some(once) if !route.range.contains(&once.claimed()) => {
                 Some(DoorRequest::Transaction(once.work()))
             }
             // A command with a token stays with the client, which must see a split between its item and its token.

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::codec::encode_item;
 use rangekv_model_dynamo::keys;
-use rangekv_model_dynamo::token::is_token;
 use rangekv_model_dynamo::value::Item;
 use rangekv_proto::backup::import::Phase;
 use rangekv_proto::backup::Cutover;
@@ -164,7 +163,7 @@ impl Copy<'_> {
                 .into_iter()
                 .filter_map(|(key, record)| Some((key, record?)))
             {
-                if key < end && !is_token(&record) && !keys::is_plan(&key) {
+                if key < end && !keys::is_plan(&key) {
                     summaries.add(&key, &summary(&record));
                     count += 1;
                 }

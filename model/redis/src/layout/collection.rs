@@ -14,9 +14,8 @@
 //! The form changes within one evaluation:
 //! - A packed collection becomes spread when an element does not fit.
 //! - A spread collection is packed again before an element is set, if at most `PACKED_AGAIN_MAX`
-//!   elements are left and they fit. This includes collections from before there was a packed
-//!   form. If the elements are too long to fit, a flag in the metadata says so, which saves reading
-//!   them in vain each time.
+//!   elements are left and they fit. If the elements are too long to fit, a flag in the metadata
+//!   says so, which saves reading them in vain each time.
 
 use super::keys;
 use super::meta::{Encoding, Meta, NO_VERSION};
@@ -350,7 +349,7 @@ impl Collection {
         });
         if fits {
             (self.meta.version, self.meta.salt) = (NO_VERSION, NO_VERSION);
-            (self.meta.height, self.meta.closing) = (0, false);
+            self.meta.height = 0;
             (self.packed, self.prefix) = (Some(elements), Vec::new());
         } else {
             self.meta.long = true;

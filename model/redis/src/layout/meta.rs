@@ -4,7 +4,7 @@
 //! version, 8 bytes | size, 8 bytes                            hash, set
 //!                                  | deadline, 8              hash with fields that expire: see hash_expiry.rs
 //!                                  | first, 8 | last, 8       list: positions of its ends
-//!                                  | salt, 8 | height, 1      sorted set: see rank.rs; the height's first bit is `closing`
+//!                                  | salt, 8 | height, 1      sorted set: see rank.rs; the height's first bit is set
 //! ```
 //!
 //! A small hash, set or sorted set has its elements in the same record. Its type byte says so, and its payload is:
@@ -42,8 +42,8 @@ const ENCODING_SHIFT: u8 = 1;
 const FRACTIONAL: u8 = 1 << 3;
 const LONG: u8 = 1 << 4;
 const DEADLINES: u8 = 1 << 5;
-/// In the byte of the height.
-const CLOSING: u8 = 1 << 7;
+/// Set in the byte of the height. Development builds left it out for another layout of counts, which is not read.
+const HEIGHT_MARK: u8 = 1 << 7;
 
 /// The version of a collection without other records. No clock gives this number.
 pub(crate) const NO_VERSION: u64 = 0;
@@ -72,8 +72,6 @@ pub(crate) struct Meta {
     pub salt: u64,
     /// Sorted sets: levels of counts in use, at most [`LEVELS`](super::keys::LEVELS).
     pub height: u8,
-    /// Sorted sets: the record of a count stands where what it counts ends, not where that begins.
-    pub closing: bool,
 }
 
 impl Meta {
@@ -95,7 +93,6 @@ impl Meta {
             next_deadline_ms: None,
             salt: version,
             height: 0,
-            closing: false,
         }
     }
 
@@ -132,8 +129,7 @@ impl Meta {
             Kind::SortedSet => {
                 meta.salt = number()?;
                 let (height, after) = rest.split_first()?;
-                meta.height = *height & !CLOSING;
-                meta.closing = height & CLOSING != 0;
+                meta.height = height.checked_sub(HEIGHT_MARK)?;
                 rest = after;
             }
             _ => {}
@@ -166,7 +162,7 @@ impl Meta {
             }
             Kind::SortedSet => {
                 payload.extend_from_slice(&self.salt.to_be_bytes());
-                payload.push(self.height | if self.closing { CLOSING } else { 0 });
+                payload.push(self.height | HEIGHT_MARK);
             }
             _ => {}
         }
@@ -228,7 +224,7 @@ mod tests {
             1..u64::MAX,
             any::<i64>(),
             any::<i64>(),
-            any::<(u64, bool)>(),
+            any::<u64>(),
         );
         (
             kind,
@@ -245,10 +241,7 @@ mod tests {
                     match kind {
                         Kind::Hash => meta.next_deadline_ms = (numbers.2 > 0).then_some(7),
                         Kind::List => (meta.first, meta.last) = (numbers.2, numbers.3),
-                        Kind::SortedSet => {
-                            (meta.salt, meta.closing) = numbers.4;
-                            meta.height = height;
-                        }
+                        Kind::SortedSet => (meta.salt, meta.height) = (numbers.4, height),
                         _ => {}
                     }
                     (meta.fractional, meta.long) = (fractional, !fractional);
@@ -257,19 +250,16 @@ mod tests {
             )
     }
 
-    /// Sets that were written before counts could stand where intervals end have no first bit in the height.
     #[test]
     fn layout_is_as_documented() {
         let mut meta = Meta::new(Kind::SortedSet, 0x0102);
         (meta.encoding, meta.size, meta.salt, meta.height) = (Encoding::Large, 3, 4, 2);
         let number = |last: [u8; 2]| [[0; 6].as_slice(), &last].concat();
         let numbers = [number([1, 2]), number([0, 3]), number([0, 4])].concat();
-        for (closing, height) in [(false, 0x02), (true, 0x82)] {
-            meta.closing = closing;
-            let record = [&[0x05, 0x02][..], &numbers, &[height]].concat();
-            assert_eq!(meta.record(), record);
-            assert_eq!(Meta::parse(&Value::parse(record)), Some(meta.clone()));
-        }
+        let record = |height: u8| [&[0x05, 0x02][..], &numbers, &[height]].concat();
+        assert_eq!(meta.record(), record(0x82));
+        assert_eq!(Meta::parse(&Value::parse(record(0x82))), Some(meta));
+        assert_eq!(Meta::parse(&Value::parse(record(0x02))), None);
     }
 
     proptest! {

@@ -9,9 +9,8 @@
 //! then the level below from where that scan ended, and so on down to the members themselves.
 //!
 //! An interval's record stands at the place where the interval ends; the last one's stands behind all
-//! members. So one step forward from any place finds the interval around it. Sets that began to count
-//! below cluster version 3 keep the record where the interval begins. There it takes a
-//! step backwards, which costs RocksDB several times as much, and more after every change of the record.
+//! members. So one step forward from any place finds the interval around it. A step backwards would cost RocksDB
+//! several times as much.
 //!
 //! Why a skip list, and not blocks of a fixed size or a tree: an insertion never moves or splits
 //! anything. It adds 1 to one record per level in use (none below some 64 members, two or three at
@@ -77,11 +76,7 @@ fn interval_of(set: &Collection, view: &dyn View, level: u8, place: &[u8]) -> (V
         found = Some((key.to_vec(), count_of(record)));
         ControlFlow::Break(())
     };
-    if set.meta.closing {
-        view.scan(&at, &set.sub_key(COUNTS + level + 1, &[]), &mut visit);
-    } else {
-        view.scan_reverse(&set.sub_key(COUNTS + level, &[]), &at, &mut visit);
-    }
+    view.scan(&at, &set.sub_key(COUNTS + level + 1, &[]), &mut visit);
     found.expect("a level in use covers all places")
 }
 
@@ -95,13 +90,6 @@ fn intervals(
     visit: &mut dyn FnMut(&[u8], u64) -> ControlFlow<()>,
 ) {
     let end = set.sub_key(COUNTS + level + 1, &[]);
-    if !set.meta.closing {
-        let start = set.sub_key(COUNTS + level, &[from]);
-        view.scan(&start, &end, &mut |key, record| {
-            visit(set.tail(key), count_of(record))
-        });
-        return;
-    }
     // The record at `from` itself is that of the interval before.
     let past: &[u8] = if from.is_empty() { &[] } else { &[0] };
     let start = set.sub_key(COUNTS + level, &[from, past]);
@@ -118,13 +106,9 @@ fn intervals(
 /// To be called before the set's size is changed.
 pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], member: &[u8]) {
     let own = level(set, member);
-    if set.meta.height == 0 {
-        set.meta.closing = true;
-    }
     while set.meta.height < own {
         set.meta.height += 1;
-        let only = if set.meta.closing { END } else { &[] };
-        let key = set.sub_key(COUNTS + set.meta.height, &[only]);
+        let key = set.sub_key(COUNTS + set.meta.height, &[END]);
         put_count(txn, key, set.meta.size);
     }
     for level in 1..=set.meta.height {
@@ -136,11 +120,9 @@ pub(crate) fn insert(set: &mut Collection, txn: &mut Txn<'_>, place: &[u8], memb
         // The member cuts the interval in two. The part on the side of the old record is counted on the
         // level below, where the member is counted already.
         let record = set.tail(&key);
-        let part = match (set.meta.closing, level) {
-            (true, 1) => 1 + count_between(set, txn, place, record),
-            (true, _) => sum_between(set, txn, level - 1, place, record),
-            (false, 1) => count_between(set, txn, record, place),
-            (false, _) => sum_between(set, txn, level - 1, record, place),
+        let part = match level {
+            1 => 1 + count_between(set, txn, place, record),
+            _ => sum_between(set, txn, level - 1, place, record),
         };
         put_count(txn, key, part);
         let key = set.sub_key(COUNTS + level, &[place]);
@@ -322,13 +304,6 @@ pub(crate) fn check(set: &Collection, view: &dyn View) {
     }
 }
 
-/// Makes an empty set keep its counts where intervals begin.
-#[cfg(test)]
-pub(crate) fn use_opening_counts(set: &mut Collection, txn: &mut Txn<'_>) {
-    (set.meta.height, set.meta.closing) = (1, false);
-    put_count(txn, set.sub_key(COUNTS + 1, &[]), 0);
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::meta::Meta;
@@ -391,30 +366,22 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_stored_where_intervals_end_or_in_old_sets_where_they_begin() {
+    fn counts_are_stored_where_intervals_end() {
         let members = members();
         let (plain, high) = (&members[..3], &members[8]);
-        let place = |score, member: &str| place(score, member.as_bytes());
-        for (closing, expected) in [
-            (false, [(1, Vec::new(), 1), (1, place(2.0, high), 3)]),
-            (true, [(1, place(2.0, high), 1), (1, END.to_vec(), 3)]),
+        let (records, mut set) = (BTreeMap::new(), empty());
+        let mut txn = Txn::new(&records);
+        for (score, member) in [
+            (1.0, &plain[0]),
+            (2.0, high),
+            (3.0, &plain[1]),
+            (4.0, &plain[2]),
         ] {
-            let (records, mut set) = (BTreeMap::new(), empty());
-            let mut txn = Txn::new(&records);
-            if !closing {
-                use_opening_counts(&mut set, &mut txn);
-            }
-            for (score, member) in [
-                (1.0, &plain[0]),
-                (2.0, high),
-                (3.0, &plain[1]),
-                (4.0, &plain[2]),
-            ] {
-                add(&mut set, &mut txn, score, member);
-            }
-            assert_eq!(counts(&set, &txn), expected);
-            assert_eq!((set.meta.height, set.meta.closing), (1, closing));
+            add(&mut set, &mut txn, score, member);
         }
+        let expected = [(1, place(2.0, high.as_bytes()), 1), (1, END.to_vec(), 3)];
+        assert_eq!(counts(&set, &txn), expected);
+        assert_eq!(set.meta.height, 1);
     }
 
     proptest! {
@@ -422,13 +389,9 @@ mod tests {
         #[test]
         fn ranks_are_those_of_a_sorted_vector(
             changes in proptest::collection::vec((0..32usize, 0..5usize), 1..150),
-            closing in any::<bool>(),
         ) {
             let (records, mut set) = (BTreeMap::new(), empty());
             let mut txn = Txn::new(&records);
-            if !closing {
-                use_opening_counts(&mut set, &mut txn);
-            }
             let mut model: Vec<Vec<u8>> = Vec::new();
             for (member, score) in changes {
                 let (member, score) = (&members()[member], SCORES_USED[score]);

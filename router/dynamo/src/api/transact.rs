@@ -6,10 +6,6 @@
 //! A transaction with a token leaves a record at a place that follows from the token, so that a
 //! repetition is recognized. The record is written with the items. If it belongs in another range than
 //! these, that makes a transaction across ranges, too.
-//!
-//! Clusters below version 4 kept the record beside the first item, and marked the item's table in the
-//! catalog. As long as such a mark is fresh, transactions heed and leave these records as well. So a
-//! repetition is recognized even if the cluster was upgraded minutes ago. No new marks are made.
 
 use super::items::{self, key_of, usable, Draft};
 use crate::backend::{not_understood, try_in_range, Backend};
@@ -23,7 +19,7 @@ use crate::table::check_key;
 use rangekv_model_dynamo::command::{Command, Done, Ended, Operation, Reply, Verb};
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::schema::EMPTY_KEY;
-use rangekv_model_dynamo::token::{Token, WINDOW_MS};
+use rangekv_model_dynamo::token::Token;
 use rangekv_model_dynamo::value::{item_size, Value};
 use rangekv_proto::internal::TableRecord;
 use serde_json::{json, Value as Json};
@@ -38,18 +34,6 @@ const ITEMS_MAX: usize = 100;
 const BYTES_MAX: usize = 4 << 20;
 /// Most characters of a token.
 const TOKEN_MAX: usize = 36;
-/// So long after the mark of a table, in milliseconds, a token beside one of its items may still count: it
-/// may have been written one window after the mark.
-pub const BESIDE_FOR_MS: u64 = 2 * WINDOW_MS;
-
-/// The token of a transaction, and where it is remembered.
-#[derive(Clone, Debug)]
-pub struct Memory {
-    /// By which a repetition of the transaction is recognised.
-    pub token: Token,
-    /// Whether it also lies beside the first item, where an earlier request may have left it.
-    pub beside: bool,
-}
 
 /// TransactGetItems.
 pub async fn get<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<Json> {
@@ -103,12 +87,9 @@ pub async fn write<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<J
         )));
     }
     let (operations, records) = operations(backend, &drafts).await?;
-    let memory = token.map(|token| Memory {
-        token: Token::of(token, &operations),
-        beside: backend.now_ms() < records[0].tokens_ms.saturating_add(BESIDE_FOR_MS),
-    });
+    let token = token.map(|token| Token::of(token, &operations));
     let mut response = json!({});
-    match run(backend, &operations, &records, memory, false).await? {
+    match run(backend, &operations, &records, token, false).await? {
         Some(done) => {
             let units = |done: &Done| Units::of_write(done, 2.0);
             add_capacity(
@@ -238,10 +219,10 @@ async fn run<B: Backend>(
     backend: &B,
     operations: &[Operation],
     records: &[Arc<TableRecord>],
-    memory: Option<Memory>,
+    token: Option<Token>,
     read_only: bool,
 ) -> Result<Option<Vec<Done>>> {
-    let reply = match in_one_range(backend, operations, memory.as_ref()) {
+    let reply = match in_one_range(backend, operations, token.as_ref()) {
         Some(command) => try_in_range(backend, key_of(&operations[0]), read_only, &command).await?,
         None => Reply::OutsideRange,
     };
@@ -249,7 +230,7 @@ async fn run<B: Backend>(
         Reply::OutsideRange | Reply::NeedsOtherRanges => {
             let has_remote_effects =
                 !read_only && records.iter().any(|record| record.plan_version > 0);
-            let items = Items::new(operations.to_vec(), memory, read_only);
+            let items = Items::new(operations.to_vec(), token, read_only);
             cross_range::run(backend, items.with_remote_effects(has_remote_effects)).await?
         }
         reply => reply,
@@ -276,17 +257,14 @@ async fn run<B: Backend>(
 fn in_one_range<B: Backend>(
     backend: &B,
     operations: &[Operation],
-    memory: Option<&Memory>,
+    token: Option<&Token>,
 ) -> Option<Command> {
-    if memory.is_some_and(|memory| memory.beside) {
-        return None;
-    }
     let range = backend.range_of(&key_of(&operations[0]));
-    let token = memory.map(|memory| keys::token(&memory.token.text));
-    let mut others = operations[1..].iter().map(key_of).chain(token);
+    let claimed = token.map(|token| keys::token(&token.text));
+    let mut others = operations[1..].iter().map(key_of).chain(claimed);
     let is_in_one_range = others.all(|key| backend.range_of(&key) == range);
-    is_in_one_range.then(|| match memory {
-        Some(memory) => Command::Claim(operations.to_vec(), memory.token.clone()),
+    is_in_one_range.then(|| match token {
+        Some(token) => Command::Claim(operations.to_vec(), token.clone()),
         None => Command::All(operations.to_vec()),
     })
 }

@@ -7,8 +7,7 @@
 //! - Counts only increase. So an increment that is lost or counted twice contradicts some reply.
 //!
 //! Ranges are split at items and merged again while transactions are repeated. The record of a token lies in a range of
-//! its own most of the time, so that the transaction goes across ranges ([`super::once`]). Some clients begin with the
-//! older form, whose record lies beside the item, and go on with the newer one: a cluster may still hold such records.
+//! its own most of the time, so that the transaction goes across ranges ([`super::once`]).
 
 use crate::history::{Op, Reply};
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use rangekv_model_dynamo::token::Token;
 use rangekv_model_dynamo::value::{Item, Value};
 use rangekv_model_dynamo::{keys, DynamoModel};
 use rangekv_router::txn::work::Work;
-use rangekv_router_dynamo::{Items as Transaction, Memory};
+use rangekv_router_dynamo::Items as Transaction;
 use std::sync::Arc;
 
 /// The table of all items.
@@ -80,25 +79,19 @@ impl ItemOp {
     }
 
     /// The transaction, if the operation has a token.
-    pub fn once(&self, name: &Bytes, is_older: bool) -> Option<Once> {
+    pub fn once(&self, name: &Bytes) -> Option<Once> {
         let ItemOp::Once(_, token) = self else {
             return None;
         };
         let operation = self.operation(name);
         let token = Token::of(token, std::slice::from_ref(&operation));
-        Some(Once {
-            operation,
-            memory: Memory {
-                token,
-                beside: is_older,
-            },
-        })
+        Some(Once { operation, token })
     }
 
     /// The encoded command, for the range that holds all that it touches.
     pub fn command(&self, name: &Bytes) -> Bytes {
-        let command = match self.once(name, false) {
-            Some(once) => Command::Claim(vec![once.operation], once.memory.token),
+        let command = match self.once(name) {
+            Some(once) => Command::Claim(vec![once.operation], once.token),
             None => Command::One(self.operation(name)),
         };
         command.encode()
@@ -160,29 +153,19 @@ impl ItemOp {
 #[derive(Debug)]
 pub struct Once {
     operation: Operation,
-    memory: Memory,
+    token: Token,
 }
 
 impl Once {
-    /// Whether an earlier attempt may have been of the older form.
-    pub fn is_older(&self) -> bool {
-        self.memory.beside
-    }
-
-    /// The command of the older form.
-    pub fn older_command(&self) -> Bytes {
-        Command::Once(vec![self.operation.clone()], self.memory.token.clone()).encode()
-    }
-
     /// The key of the token's record.
     pub fn claimed(&self) -> Bytes {
-        keys::token(&self.memory.token.text)
+        keys::token(&self.token.text)
     }
 
     /// The transaction across ranges.
     pub fn work(&self) -> Box<dyn Work> {
-        let (operations, memory) = (vec![self.operation.clone()], self.memory.clone());
-        Box::new(Transaction::new(operations, Some(memory), false))
+        let (operations, token) = (vec![self.operation.clone()], self.token.clone());
+        Box::new(Transaction::new(operations, Some(token), false))
     }
 }
 
@@ -224,7 +207,7 @@ impl<V: View + Send + Sync> Evaluator for Items<V> {
             return reply;
         }
         if crate::bugs::is_planted("token_forgotten") {
-            if let Some(Command::Once(all, _) | Command::Claim(all, _)) = Command::decode(command) {
+            if let Some(Command::Claim(all, _)) = Command::decode(command) {
                 let command = Command::All(all).encode();
                 return DynamoModel.evaluate(context, &command, txn);
             }

@@ -106,9 +106,7 @@ fn changes_have_events_and_dry_runs_have_no_effect() {
 fn an_older_cluster_gets_no_documents() {
     let mut keyspace = Keyspace::new();
     keyspace.cluster = ClusterVersion::OLDEST;
-    assert!(keyspace
-        .run("JSON.SET k $ 1")
-        .contains("cluster version 9"));
+    assert!(keyspace.run("JSON.SET k $ 1").contains("cluster version 9"));
     assert!(keyspace
         .run("JSON.MSET k $ 1")
         .contains("cluster version 9"));

@@ -468,27 +468,8 @@ mod tests {
 
     #[test]
     fn counts_hold_through_growth_and_decay() {
-        grow_and_decay(Keyspace::new(), BTreeMap::new());
-    }
-
-    /// Their counts stand where intervals begin, for good.
-    #[test]
-    fn counts_of_old_sets_hold_as_well() {
         let mut keyspace = Keyspace::new();
-        keyspace.edit(|call| {
-            let meta = crate::layout::meta::Meta::new(Kind::SortedSet, call.fresh_version());
-            let mut set = super::Collection::new(keys::record_key(0, b"z"), meta);
-            // This keeps it from being packed while it is small.
-            set.meta.long = true;
-            rank::use_opening_counts(&mut set, call.txn);
-            super::insert(call, &mut set, b"first", 0.0);
-            call.save(&set);
-        });
-        grow_and_decay(keyspace, BTreeMap::from([("first".to_owned(), 0)]));
-    }
-
-    /// `model` has the members that `z` begins with.
-    fn grow_and_decay(mut keyspace: Keyspace, mut model: BTreeMap<String, i64>) {
+        let mut model: BTreeMap<String, i64> = BTreeMap::new();
         let mut random = crate::random::Random::new(1);
         for n in 0..6000 {
             let member = format!("m{}", random.below(2000));

@@ -7,7 +7,7 @@
 //! Some clients, such as those in JavaScript, read a cursor as a floating-point number and round it above 2^53. Their
 //! scan then skips keys or never ends. So cursors are below 2^53.
 //!
-//! The last 11 bits are ignored here. They must be written, because earlier builds of cluster version 8 check them.
+//! The last 11 bits are ignored here. They keep a cursor from being 0, which ends a scan.
 //!
 //! `HSCAN` and its relatives have cursors of 48 bits, which are never too long (`model/redis/src/types/generic/scan.rs`).
 

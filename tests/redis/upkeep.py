@@ -1,5 +1,5 @@
 """Commands that reach beyond one connection: MIGRATE, CLIENT PAUSE for all nodes, SHUTDOWN.
-`upkeep.py HOST:PORT HOST:PORT HOST:PORT` are the nodes of a cluster."""
+`upkeep.py HOST:PORT HOST:PORT HOST:PORT` are the nodes of a cluster whose leaders stay."""
 
 import sys
 import threading
@@ -70,9 +70,9 @@ while counting.is_alive():
     try:
         migrate("counter")
     except redis.ResponseError as error:
-        # Then it stays. If the range has got a new leader meanwhile, the target may keep an outdated copy.
-        assert "stays here" in str(error), error
-        there.delete("counter")
+        # Then it stays, and the target keeps no outdated copy.
+        assert "changed all the time" in str(error), error
+        assert not there.exists("counter")
     moved += int(there.getdel("counter") or 0)
 counting.join()
 assert moved + int(first.get("counter") or 0) == COUNT, (moved, first.get("counter"))

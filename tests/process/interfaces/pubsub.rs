@@ -5,6 +5,8 @@ use crate::cluster::{until, Cluster, Node};
 use crate::resp::{Door, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
 
 const PUBLISHERS: usize = 3;
 const MESSAGES: usize = 600;
@@ -13,6 +15,9 @@ const PIPELINE: usize = 50;
 /// kernel's buffers hold.
 const FLOOD: usize = 1_200;
 const FLOOD_BYTES: usize = 60_000;
+/// A reply that has come sooner than this has not given up on a running node. A door waits a second for the answers of
+/// other nodes, and a link ends after 750 ms of silence at the earliest.
+const GIVING_UP_MIN: Duration = Duration::from_millis(500);
 
 /// A connection in subscriber mode.
 fn subscribed(node: &Node, command: &str, name: &str) -> Door {
@@ -38,6 +43,18 @@ fn publish(door: &mut Door, channel: &str, payload: &str) -> i64 {
         Ok(Reply::Integer(receivers)) => receivers,
         other => panic!("{}", crate::resp::describe(&other)),
     }
+}
+
+/// Checks the count in the reply to a command that was `sent` at that time. A busy machine may delay another node until
+/// the door gives up on it. Only such a late reply may count too few, and it still counts the door's `own` subscribers.
+#[track_caller]
+fn assert_counted(count: i64, expected: RangeInclusive<i64>, own: i64, sent: Instant) {
+    let waited = sent.elapsed();
+    let is_late = waited >= GIVING_UP_MIN && (own..*expected.start()).contains(&count);
+    assert!(
+        expected.contains(&count) || is_late,
+        "{count} subscribers after {waited:?}, expected {expected:?}"
+    );
 }
 
 /// Publishes until `receivers` subscribers get the message. [`in_order`] skips its payload.
@@ -105,6 +122,7 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
             scope.spawn(move || {
                 let mut door = node.door();
                 for first in (0..MESSAGES).step_by(PIPELINE) {
+                    let sent = Instant::now();
                     for number in first..first + PIPELINE {
                         let payload = format!("{publisher}:{number}");
                         door.send(&[b"PUBLISH", b"news", payload.as_bytes()])
@@ -112,9 +130,10 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
                         door.send(&[b"SET", b"k", payload.as_bytes()]).unwrap();
                     }
                     for _ in 0..PIPELINE {
-                        // Fewer than 6 if a node took too long to answer.
-                        let heard = door.receive().unwrap();
-                        assert!(matches!(heard, Reply::Integer(2..=6)), "{heard:?}");
+                        match door.receive().unwrap() {
+                            Reply::Integer(heard) => assert_counted(heard, 6..=6, 2, sent),
+                            other => panic!("{other:?}"),
+                        }
                         assert_eq!(door.receive().unwrap(), Reply::Simple("OK".into()));
                     }
                 }
@@ -128,13 +147,23 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     // Shard channels have a name space of their own, and also work across nodes.
     let mut shard = subscribed(&cluster.nodes[2], "SSUBSCRIBE", "news");
     let mut door = cluster.nodes[0].door();
-    assert_eq!(
-        door.call(&[b"SPUBLISH", b"news", b"s"]).unwrap(),
-        Reply::Integer(1)
-    );
+    let sent = Instant::now();
+    match door.call(&[b"SPUBLISH", b"news", b"s"]).unwrap() {
+        Reply::Integer(heard) => assert_counted(heard, 1..=1, 0, sent),
+        other => panic!("{other:?}"),
+    }
     assert_eq!(next(&mut shard), b"s");
-    let counted = door.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
-    assert_eq!(format!("{counted:?}"), r#"["news", :3]"#);
+    let counted = until("all nodes answer in time", || {
+        let sent = Instant::now();
+        let counted = door.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
+        let counted = format!("{counted:?}");
+        if sent.elapsed() < GIVING_UP_MIN {
+            Ok(counted)
+        } else {
+            Err(counted)
+        }
+    });
+    assert_eq!(counted, r#"["news", :3]"#);
 
     let _slow = subscribed(&cluster.nodes[1], "SUBSCRIBE", "flood");
     let mut good = subscribed(&cluster.nodes[2], "SUBSCRIBE", "flood");
@@ -143,8 +172,9 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
             let mut door = cluster.nodes[0].door();
             for number in 0..FLOOD {
                 let payload = format!("{number:0>FLOOD_BYTES$}");
-                let receivers = publish(&mut door, "flood", &payload);
-                assert!((0..=2).contains(&receivers), "{receivers} at {number}");
+                // The slow subscriber counts until it is cut off.
+                let sent = Instant::now();
+                assert_counted(publish(&mut door, "flood", &payload), 1..=2, 0, sent);
             }
         });
         for number in 0..FLOOD {
@@ -169,8 +199,9 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     for (publisher, node) in cluster.nodes[..2].iter().enumerate() {
         let mut door = node.door();
         for number in 0..PIPELINE {
+            let sent = Instant::now();
             let heard = publish(&mut door, "news", &format!("{publisher}:{number}"));
-            assert!((2..=4).contains(&heard), "{heard}");
+            assert_counted(heard, 4..=4, 2, sent);
         }
     }
     for subscriber in &mut subscribers {

@@ -37,17 +37,25 @@ fn operators_steer_a_cluster_by_redis() {
 /// `MIGRATE`, `CLIENT PAUSE` and `SHUTDOWN`.
 #[test]
 fn keys_move_pauses_hold_and_nodes_end_by_redis() {
-    let mut cluster = Cluster::serving(3);
+    let mut cluster = with_steady_leaders();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
     run("upkeep.py", &nodes, &mut cluster);
 }
 
 #[test]
 fn migrate_keeps_the_last_copy_of_a_value() {
-    let mut cluster = Cluster::serving(3);
-    keep_leaders(&cluster);
+    let mut cluster = with_steady_leaders();
     let nodes: Vec<String> = cluster.doors().iter().map(ToString::to_string).collect();
     run("migrate.py", &nodes, &mut cluster);
+}
+
+/// A cluster whose leaders stay, even if a busy machine stalls a node. A new leader can't tell whether another `MIGRATE` has
+/// moved a key, so the command then leaves a copy on both servers.
+fn with_steady_leaders() -> Cluster {
+    let cluster = Cluster::serving(3);
+    ctl(&cluster, &["config", "set", "election-timeout", "10s"]);
+    keep_leaders(&cluster);
+    cluster
 }
 
 fn of_many_ranges() -> Cluster {

@@ -9,6 +9,9 @@ RANGEKV=${RANGEKV:-rangekv}
 HOST=${HOST:-127.0.0.1}
 BASE=${BASE:-$PWD/rangekv-six}
 NODES=6
+# start.sh changes to BASE, where relative paths would mean something else.
+[[ $RANGEKV != */* || $RANGEKV == /* ]] || RANGEKV=$PWD/$RANGEKV
+[[ $BASE == /* ]] || BASE=$PWD/$BASE
 
 die() { echo "$(basename "$0"): $*" >&2; exit 1; }
 name() { echo "node$1"; }

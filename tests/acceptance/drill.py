@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from lab import DEPLOY, Skip  # noqa: F401
+from terminal import Terminal
 
 sys.path.append(str(DEPLOY / "bench"))
 
@@ -29,9 +30,12 @@ def only_with(option):
 class Drill:
     """One cluster, and the rows that run on it."""
 
+    # "containers" or "namespaces", if the drill runs only on that kind of hosts.
+    needs = None
+
     def __init__(self, lab, options):
         self.lab, self.options = lab, options
-        self.hosts = []
+        self.hosts, self.terminals = [], []
         self.setup()
 
     @property
@@ -45,6 +49,16 @@ class Drill:
         host = self.lab.host(self.name, name, number)
         self.hosts.append(host)
         return host
+
+    def terminal(self, host):
+        """Opens a shell on `host`, for the commands of a page."""
+        self.terminals.append(Terminal(host))
+        return self.terminals[-1]
+
+    def machines(self, **numbers):
+        """Replaces all hosts by empty ones with these names and numbers. Returns a shell on each."""
+        Drill.close(self)
+        return [self.terminal(self.host(name, number)) for name, number in numbers.items()]
 
     def show(self):
         """After a failure: prints the end of each log, and keeps the logs and the stacks of silent nodes."""
@@ -67,4 +81,7 @@ class Drill:
         return nodes
 
     def close(self):
+        for terminal in self.terminals:
+            terminal.close()
         self.lab.retire(self.hosts)
+        self.hosts, self.terminals = [], []

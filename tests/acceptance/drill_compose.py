@@ -4,16 +4,20 @@ Without containers the same nodes run with the same variables in network namespa
 """
 
 import json
+import shlex
 import shutil
 import time
 
 from drill import Drill as Base
 from drill import Skip
-from lab import DEPLOY, run
+from lab import DEPLOY, ROOT, run
+from pages import block
 from typed import http, redis, settle, type_, until
 
 NAMES = ["node1", "node2", "node3"]
 MEMBERS = ",".join(f"{name}={name}:50051" for name in NAMES)
+
+CD, UP, COUNT_NODES, PROBE, STOP, START, LOGS, UP_FOURTH, DOWN = block("deploy/README.md", "docker-compose up")
 
 
 class Service:
@@ -81,6 +85,13 @@ class Drill(Base):
             self.ips.clear()
         return type_(f"docker-compose {words}", cwd=DEPLOY, environment=self.variables)
 
+    def guide(self, command):
+        """Types a command of the guide. `docker-compose exec` needs a terminal."""
+        self.ips.clear()
+        line = f"{CD} && {command.replace('127.0.0.1', self.bind)}"
+        return type_(f"script -qec {shlex.quote(line)} /dev/null </dev/null" if command == PROBE else line,
+                     cwd=ROOT, environment=self.variables)
+
     def run_node(self, host, environment=(), arguments=("start",)):
         host.run(["/app", *arguments], {"NODE_ID": host.name, "RAFT_ADDR": f"{host.name}:50051",
                                         "DATA_DIR": host.data, **dict(environment)})
@@ -93,19 +104,21 @@ class Drill(Base):
             settle(self.hosts)
             raise Skip("docker-compose needs a Docker Engine; the nodes run without it")
         began = time.monotonic()
-        self.compose("up -d")
+        self.guide(UP)
         up = time.monotonic()
         settle(self.hosts)
         print(f"    up after {up - began:.1f} s, serving {time.monotonic() - up:.1f} s later")
         assert redis(self.bind, "SET", "composed", "yes") == "OK"
-        self.compose("stop node2")
+        until("three nodes", lambda: self.guide(COUNT_NODES) == "3")
+        assert "node2" in self.guide(PROBE)
+        self.guide(STOP)
         assert redis(self.bind, "GET", "composed") == "yes"
-        self.compose("start node2")
+        self.guide(START)
         settle(self.hosts)
         until("healthy", lambda: all("healthy" in run("docker", "inspect", "-f", "{{.State.Health.Status}}", host.container).split()
                                      for host in self.hosts))
-        assert "node1" in self.compose("logs --tail=100 node1")
-        self.compose("down")
+        assert "node1" in self.guide(LOGS)
+        self.guide(DOWN)
         self.compose("up -d")
         settle(self.hosts)
         assert redis(self.bind, "GET", "composed") == "yes"
@@ -194,7 +207,7 @@ class Drill(Base):
         finally:
             self.lab.retire([stranger])
         if self.composed:
-            self.compose("--profile node4 up -d node4")
+            self.guide(UP_FOURTH)
             self.hosts.append(Service(self, "node4"))
         else:
             self.run_node(self.host("node4", 54), {"JOIN_ADDR": "node1:50051,node2:50051"})

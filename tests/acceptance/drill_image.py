@@ -48,15 +48,23 @@ class Drill(Base):
         self.image_only()
         host = self.host("d2", 240)
         # The engine creates the volume with root as its owner.
-        host.run(["/app", "--address", f"{host.ip}:50051", "--data-dir", host.data])
+        backups = self.lab.directory / "backups"
+        host.run(["/app", "--address", f"{host.ip}:50051", "--data-dir", host.data, "--backup-to", "/backups/kv"],
+                 flags=["-v", f"{backups}:/backups/kv"])
         settle([host], keys=2)
         assert {(host.disk / "LOCK").stat().st_uid, host.disk.stat().st_uid} == {65532}
         status = open(f"/proc/{host.state()['Pid']}/status").read()
         assert re.search(r"^Uid:\t65532\t65532\t65532\t65532$", status, re.M), status
         assert re.search(r"^Groups:\s*$", status, re.M), status
         until("healthy", lambda: host.state()["Health"]["Status"] == "healthy")
-        status, out = host.exec("probe")
-        assert status == 0 and host.grpc in out, out
+        for command in ["probe"], ["ctl", "store", "list"]:
+            status, out = host.exec(*command)
+            assert status == 0 and host.grpc in out, out
+        until("a restore point", lambda: json.loads(type_(f"rangekv backup list --json --from {backups}"))["windows"])
+        # A recovery runs as root, and leaves no file that the store can't write.
+        host.stop()
+        type_(f"rangekv ctl recover survey --data-dir {host.disk}")
+        assert {path.lstat().st_uid for path in host.disk.rglob("*")} == {65532}
         self.lab.retire([host])
         self.hosts.remove(host)
         # Refused directories: one of another program, one that is read-only, and one of another user.
@@ -133,20 +141,3 @@ class Drill(Base):
         copy.write_text(unit.read_text().replace("/usr/local/bin/rangekv", "/bin/true"))
         out = run("systemd-analyze", "verify", copy, check=False)
         assert "rangekv.service" not in out, out
-
-    @apart
-    def test_D6_the_guides_say_the_same_in_both_languages(self):
-        def typed(name):
-            blocks = re.findall(r"^```\n(.*?)^```", (DEPLOY / name).read_text(), re.M | re.S)
-            return [[line.split("  #")[0].rstrip() for line in block.splitlines()] for block in blocks]
-        english, japanese = typed("README.md"), typed("README.ja.md")
-        assert english == japanese and len(english) >= 6, [pair for pair in zip(english, japanese) if pair[0] != pair[1]]
-        lines = [line for block in english for line in block]
-        for path in {path for line in lines for path in re.findall(r"\bdeploy/[\w./-]+", line)}:
-            assert (DEPLOY.parent / path).exists(), path
-        # The binary knows every flag in the guides.
-        help_ = type_("rangekv start --help; rangekv ctl --help; docker-compose --help; docker build --help", ok=False).out
-        known = set(re.findall(r"--[a-zA-Z][\w-]*", help_)) | {"--now", "--replicas"}
-        start = " ".join(line for line in lines if "/app --" in line or "raftBoot" in line)
-        aliases = {"--redisAddress", "--dynamoAddress", "--raftId", "--raftDataDir", "--raftBootstrapMembers", "--raftBootstrap"}
-        assert set(re.findall(r"--[a-zA-Z][\w-]*", start)) <= known | aliases, start

@@ -9,6 +9,7 @@ import time
 from drill import Drill as Base
 from drill import Skip, diagnostics
 from lab import DEPLOY, PATIENCE, run
+from pages import block
 from typed import type_, until
 
 SCRIPTS = DEPLOY / "six-nodes"
@@ -38,9 +39,14 @@ class Drill(Base):
         for script in ("init-cluster.sh", "start.sh"):
             early = self.here(f"{SCRIPTS}/{script}", ok=False, RANGEKV="/does/not/exist")
             assert early.status != 0 and "/does/not/exist" in early.err, early
-        self.here(f"{SCRIPTS}/start.sh")
-        self.here(f"{SCRIPTS}/init-cluster.sh")
+        # The guide's commands, in a directory that looks like the repository.
+        (self.lab.directory / "deploy").symlink_to(DEPLOY)
+        (self.lab.directory / "target/release").mkdir(parents=True)
+        (self.lab.directory / "target/release/rangekv").symlink_to(self.lab.binary)
+        said = self.here(" && ".join(block("deploy/README.md", "six-nodes/start.sh")), BASE=self.base.name)
+        assert "\nOK\n" in said and said.endswith("node6 stopped"), said
         # Both scripts may be repeated.
+        self.here(f"{SCRIPTS}/start.sh")
         again = self.here(f"{SCRIPTS}/start.sh")
         assert again.count("runs already") == 6, again
         self.here(f"{SCRIPTS}/init-cluster.sh")

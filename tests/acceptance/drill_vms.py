@@ -8,6 +8,7 @@ import time
 import botocore.exceptions
 from drill import Drill as Base
 from lab import DEPLOY
+from pages import block, replaced, span
 from typed import REQUEST_MAX, dynamo, grpc, http, redis, settle, type_, until
 
 NODES = 5
@@ -17,13 +18,19 @@ class Drill(Base):
     def setup(self):
         for n in range(1, NODES + 1):
             self.host(f"n{n}", 10 + n)
-        self.members = ",".join(f"{host.name}={host.grpc}" for host in self.hosts)
         self.map = ",".join(f"{host.grpc}={host.ip}:6379" for host in self.hosts)
 
     def argv(self, host, bootstrap=False):
-        return ["/app", "--address", host.grpc, "--redisAddress", f"{host.ip}:6379", "--dynamoAddress",
-                f"{host.ip}:8000", "--raftId", host.name, "--raftDataDir", host.data, "--raftRedisMap", self.map,
-                *(["--raftBootstrapMembers", self.members, "--raftBootstrap"] if bootstrap else [])]
+        """The guide's command line for this host, from `/app` on, and a map of Redis addresses."""
+        members, variables, start = block("deploy/README.md", "MEMBERS=")
+        variables = replaced(variables, "ID=n2 IP=10.0.0.12", f"ID={host.name} IP={host.ip}")
+        flags = span("deploy/README.md", "--raftBootstrapMembers") if bootstrap else ""
+        line = replaced(start[start.index("/app"):], "/var/lib/$ID", host.data)
+        return [*type_(f"{self.here(members)}; {variables}; printf '%s\\n' {line} {flags}").splitlines(), "--raftRedisMap", self.map]
+
+    def here(self, command):
+        """A command of the guide, with the addresses of the lab."""
+        return replaced(command, "10.0.0.", f"{self.lab.prefix}.")
 
     def leader(self, group=None):
         """The leader of a group, once all running nodes agree."""
@@ -177,6 +184,8 @@ class Drill(Base):
         assert not faults, faults
 
     def test_E10_written_through_one_read_through_another(self):
+        said = self.terminal(self.hosts[0]).type(*block("deploy/README.md", "until grpcurl"))
+        assert '"servers"' in said and "\nOK\nok\n" in said and '"TableNames"' in said, said
         one, other = self.hosts[0].ip, self.hosts[1].ip
         for n in range(5):
             assert type_(f"redis-cli -h {one} SET health ok{n}") == "OK"

@@ -281,6 +281,7 @@ class NamespaceHost(Host):
     def __init__(self, lab, label, name, ip):
         super().__init__(lab, label, name, ip)
         self.process = None
+        self.log.unlink(missing_ok=True)
         lab.attach(self)
 
     @property
@@ -361,6 +362,11 @@ class NamespaceHost(Host):
             self.kill()
         if self.disk.is_mount():
             run("umount", "--lazy", self.disk)
+        for pid in run("ip", "netns", "pids", self.namespace, check=False).split():
+            if pid.isdigit():
+                run("kill", "-9", pid, check=False)
+        # The kernel removes a namespace's links only later, and the next host may have the same address.
+        run("ip", "-n", self.namespace, "link", "del", "eth0", check=False)
         run("ip", "netns", "del", self.namespace, check=False)
         shutil.rmtree(f"/etc/netns/{self.namespace}", ignore_errors=True)
         shutil.rmtree(self.disk, ignore_errors=True)

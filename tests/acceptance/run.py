@@ -68,27 +68,14 @@ def main():
     began = time.monotonic()
     # On SIGTERM exit normally, so that hosts and networks are removed.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    try:
-        lab, reasons = open_lab(binary, options.hosts)
-    except Unavailable as error:
-        print(f"SKIPPED  all rows: this machine has no hosts to give ({error})")
-        return 0
-    print(f"hosts: {lab.kind} on {lab.prefix}.0/24" + "".join(f" (no {reason})" for reason in reasons), flush=True)
-    programs = lab.directory / "bin"
-    programs.mkdir()
-    (programs / "rangekv").symlink_to(binary)
-    # Programs that typed commands find: this Python, rangekv, and a substitute for grpcurl if that is not installed.
-    os.environ["PATH"] = ":".join(map(str, [pathlib.Path(sys.executable).parent, programs, os.environ["PATH"], HERE / "bin"]))
-    awaited = not_there_yet()
     outcomes, failures = {}, []
-    try:
-        for drill, wanted in plan.items():
-            for row, outcome, why in run_drill(drill, wanted, lab, options, awaited) if wanted else ():
-                outcomes.setdefault(row, []).append(outcome)
-                if outcome == "FAILED":
-                    failures.append(f"{row}: {why}")
-    finally:
-        lab.close()
+    kinds = {drill: drill.needs or options.hosts for drill, wanted in plan.items() if wanted}
+    for kind in dict.fromkeys(kinds.values()):
+        drills = {drill: plan[drill] for drill in kinds if kinds[drill] == kind}
+        for row, outcome, why in run_drills(drills, binary, kind, options):
+            outcomes.setdefault(row, []).append(outcome)
+            if outcome == "FAILED":
+                failures.append(f"{row}: {why}")
     failed = [row for row, all_ in outcomes.items() if "FAILED" in all_]
     skipped = [row for row, all_ in outcomes.items() if "SKIPPED" in all_]
     late = [row for row, all_ in outcomes.items() if "NOT YET" in all_]
@@ -99,6 +86,28 @@ def main():
           f"not there yet: {' '.join(late) or 'none'}, skipped: {' '.join(skipped) or 'none'}; "
           f"{time.monotonic() - began:.0f} s")
     return 1 if failed else 0
+
+
+def run_drills(plan, binary, kind, options):
+    """Runs drills in one lab of this kind of hosts. Yields (row, outcome, why) for each row."""
+    try:
+        lab, reasons = open_lab(binary, kind)
+    except Unavailable as error:
+        print(f"SKIPPED  all rows: needs {'hosts' if kind == 'auto' else kind} ({error})", flush=True)
+        return
+    path = os.environ["PATH"]
+    try:
+        print(f"hosts: {lab.kind} on {lab.prefix}.0/24" + "".join(f" (no {reason})" for reason in reasons), flush=True)
+        programs = lab.directory / "bin"
+        programs.mkdir()
+        (programs / "rangekv").symlink_to(binary)
+        # Programs that typed commands find: this Python, rangekv, and a substitute for grpcurl if that is not installed.
+        os.environ["PATH"] = ":".join(map(str, [pathlib.Path(sys.executable).parent, programs, path, HERE / "bin"]))
+        for drill, wanted in plan.items():
+            yield from run_drill(drill, wanted, lab, options, not_there_yet())
+    finally:
+        os.environ["PATH"] = path
+        lab.close()
 
 
 def run_drill(drill, wanted, lab, options, awaited):

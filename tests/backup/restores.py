@@ -2,13 +2,17 @@
 
 import json
 import os
-import re
 import shutil
 import subprocess
+import sys
 import time
 from pathlib import Path
 
 from clusters import BINARY, PATIENCE, ROOT, Clients, Cluster, create_table, items, put, refused, run, until
+
+sys.path.append(str(ROOT / "tests/acceptance"))
+
+from pages import block  # noqa: E402
 
 KEYS = 2_000
 
@@ -36,11 +40,7 @@ def fill(client):
 
 def drill(cluster):
     """Types the lines of the guides. Only the place and the time are others."""
-    def lines(name):
-        [block] = [it for it in re.findall(r"^```\w*\n(.*?)^```", (ROOT / name).read_text(), re.M | re.S) if "14:02:59" in it]
-        return [line.split("  #")[0].rstrip() for line in block.splitlines()]
-    typed, client, door = lines("docs/OPERATIONS.md"), cluster.redis(), cluster.nodes[0]
-    assert typed == lines("deploy/README.ja.md")
+    typed, client, door = block("docs/OPERATIONS.md", "14:02:59"), cluster.redis(), cluster.nodes[0]
     before = dump(client)
     cluster.wait_for_point()
     time.sleep(1)
@@ -49,7 +49,7 @@ def drill(cluster):
     client.flushall()
     client.set("written", "since")
     script = "\n".join(typed).replace("/backups/kv", "archive").replace("14:02:59", moment)
-    script = script.replace("rangekv", BINARY).replace("redis-cli", f"redis-cli -h {door.host} -p {door.ports['Redis']}")
+    script = script.replace("rangekv", BINARY).replace("-h 10.0.0.11", f"-h {door.host} -p {door.ports['Redis']}")
     said = subprocess.run(["bash", "-ec", script], env=os.environ | {"RANGEKV_ENDPOINTS": cluster.endpoints}, text=True,
                           stdout=subprocess.PIPE, timeout=PATIENCE, check=True).stdout
     print(said)

@@ -2,7 +2,8 @@
 """Installs what deploy/dist.sh has packed, and runs a store from it: install.py DISTDIR
 
 The package is installed, upgraded, removed and purged. Then the tarball is installed, and its store must find the data
-of the first one. All of this happens in a chroot (see sandbox.py). systemd does not run there: the test reads the unit
+of the first one. Both are installed by the commands of deploy/README.md.
+All of this happens in a chroot (see sandbox.py). systemd does not run there: the test reads the unit
 and starts its command, and stand-ins record what the package's scripts ask of systemd.
 
 Exits with status 77 and a line `SKIPPED: why` if this machine can't make the chroot.
@@ -10,6 +11,7 @@ Exits with status 77 and a line `SKIPPED: why` if this machine can't make the ch
 
 import contextlib
 import hashlib
+import platform
 import re
 import shlex
 import shutil
@@ -23,7 +25,12 @@ sys.dont_write_bytecode = True
 import sandbox
 from sandbox import TIMEOUT_SECONDS, output
 
+sys.path.append(str(Path(__file__).resolve().parents[1] / "acceptance"))
+from pages import block, replaced
+
 SETTINGS = "/etc/rangekv/rangekv.env"
+# Not 127.0.0.1, where commands look for a store by default.
+ADDRESS = "127.0.0.11"
 DATA = "/var/lib/rangekv"
 ENABLED = "/etc/systemd/system/multi-user.target.wants/rangekv.service"
 # The unit has DynamicUser=yes, and systemd takes such users from 61184 to 65519.
@@ -54,7 +61,7 @@ def main():
     [tarball], [deb] = dist.glob("rangekv-*.tar.gz"), dist.glob("rangekv_*.deb")
     root = sandbox.enter()
     check_sums(dist, [tarball, deb])
-    for archive in tarball, deb:
+    for archive in tarball, deb, dist / "SHA256SUMS":
         shutil.copy(archive, root.path("/tmp"))
 
     install_package(root, deb)
@@ -62,6 +69,9 @@ def main():
     with running_store(root, "/usr") as store:
         expect(redis(store, "SET", "greeting", "hello"), "OK")
         expect(redis(store, "GET", "greeting"), "hello")
+        upgrade_package(root, deb)
+        # A store of release 0.1 has not noted its address.
+        root.path("/run/rangekv/address").unlink()
         upgrade_package(root, deb)
         expect(redis(store, "GET", "greeting"), "hello")
     remove_package(root)
@@ -81,7 +91,10 @@ def check_sums(dist, archives):
 def install_package(root, deb):
     depends = re.findall(r"(?:^|, )([^\s,]+)", output("dpkg-deb", "--field", deb, "Depends"))
     root.declare_installed(depends)
-    root.run("dpkg", "--install", f"/tmp/{deb.name}")
+    check, install = block("deploy/README.md", "apt-get install")
+    # The chroot has no apt-get, which would hand the file to dpkg.
+    architecture = output("dpkg-deb", "--field", deb, "Architecture").strip()
+    root.type(check, replaced(replaced(install, "apt-get install", "dpkg --install"), "amd64", architecture))
     expect(root.systemd_calls(), [RELOAD])
     expect(root.run("dpkg", "--verify", "rangekv"), "")
     check_files(root, "/usr", PACKAGE_FILES)
@@ -96,9 +109,12 @@ def install_package(root, deb):
 def upgrade_package(root, deb):
     """Installs the same version again, for which dpkg runs the scripts as for an upgrade."""
     settings = root.path(SETTINGS).read_text()
-    root.run("dpkg", "--install", f"/tmp/{deb.name}")
+    said = root.run("dpkg", "--install", f"/tmp/{deb.name}")
     expect(root.systemd_calls(), [RELOAD])
     expect(root.path(SETTINGS).read_text(), settings)
+    # The package's hint finds the store. A store that is alone may never stop, which is exit status 5.
+    [hint] = re.findall(r"'(rangekv ctl .*?)'", said)
+    assert "n1" in root.type(replaced(hint, "--wait", "--wait=1ms") + " || [ $? = 5 ]")
 
 
 def remove_package(root):
@@ -118,13 +134,10 @@ def remove_package(root):
 
 
 def install_tarball(root, tarball):
-    """Follows deploy/README.md."""
     with tarfile.open(tarball) as archive:
         expect({member.name.split("/")[0] for member in archive}, {tarball.name.removesuffix(".tar.gz")})
-    root.run("tar", "-xf", f"/tmp/{tarball.name}", "-C", "/usr/local", "--strip-components=1", "--no-overwrite-dir")
+    root.type(*(it.replace("x86_64", platform.machine()) for it in block("deploy/README.md", "tar -xf")))
     check_files(root, "/usr/local", TARBALL_FILES)
-    root.path(SETTINGS).parent.mkdir()
-    shutil.copy(root.path("/usr/local/share/rangekv/rangekv.env"), root.path(SETTINGS))
 
 
 def check_files(root, prefix, own_files):
@@ -159,21 +172,22 @@ def native(packages):
 def edit_settings(root):
     """Turns the example of three machines into a cluster of one. The network is private, so all ports are free."""
     settings = root.path(SETTINGS)
-    settings.write_text(re.sub(r",n\d=[\d.:]+", "", settings.read_text()).replace("10.0.0.11", "127.0.0.1"))
+    settings.write_text(re.sub(r",n\d=[\d.:]+", "", settings.read_text()).replace("10.0.0.11", ADDRESS))
 
 
 @contextlib.contextmanager
 def running_store(root, prefix):
     """Runs the command of the unit below `prefix` as systemd would, and stops it with SIGTERM."""
-    unit = assignments(root.path(f"{prefix}/lib/systemd/system/rangekv.service"))
-    environment = dict([unit["Environment"].split("=", 1)]) | assignments(root.path(unit["EnvironmentFile"]))
+    text = root.path(f"{prefix}/lib/systemd/system/rangekv.service").read_text(encoding="utf-8")
+    unit = assignments(text)
+    environment = assignments(text, "Environment=") | assignments(root.path(unit["EnvironmentFile"]).read_text(encoding="utf-8"))
     command = []
     for word in shlex.split(unit["ExecStart"]):
         command += shlex.split(environment[word[1:]]) if word.startswith("$") else [word]
     expect(command[0], f"{prefix}/bin/rangekv")
-    state = root.path(f"/var/lib/{unit['StateDirectory']}")
-    state.mkdir(exist_ok=True)
-    shutil.chown(state, USER, USER)
+    for directory in f"/var/lib/{unit['StateDirectory']}", f"/run/{unit['RuntimeDirectory']}":
+        root.path(directory).mkdir(exist_ok=True)
+        shutil.chown(root.path(directory), USER, USER)
 
     log = root.path("/tmp/store.log")
     with log.open("wb") as file:
@@ -188,8 +202,8 @@ def running_store(root, prefix):
         raise
 
 
-def assignments(path):
-    return dict(re.findall(r"^(\w+)=(.*)$", path.read_text(encoding="utf-8"), re.MULTILINE))
+def assignments(text, prefix=""):
+    return dict(re.findall(rf"^{prefix}(\w+)=(.*)$", text, re.MULTILINE))
 
 
 def redis(store, *words):
@@ -197,7 +211,7 @@ def redis(store, *words):
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
         try:
-            with socket.create_connection(("127.0.0.1", 6379), TIMEOUT_SECONDS) as connection:
+            with socket.create_connection((ADDRESS, 6379), TIMEOUT_SECONDS) as connection:
                 connection.sendall(" ".join(words).encode() + b"\r\n")
                 with connection.makefile() as replies:
                     reply = replies.readline().strip()

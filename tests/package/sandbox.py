@@ -22,7 +22,7 @@ PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The package's scripts take /run/systemd/system as the sign that systemd runs.
 DIRECTORIES = ["/dev", "/etc", "/proc", "/run/systemd/system", "/tmp", "/usr/bin", "/usr/local", "/var/lib/dpkg/info",
                "/var/lib/dpkg/updates"]
-PROGRAMS = ["diff", "dpkg", "dpkg-deb", "dpkg-split", "gzip", "rm", "sh", "tar"]
+PROGRAMS = ["cp", "diff", "dpkg", "dpkg-deb", "dpkg-split", "gzip", "mkdir", "rm", "sed", "sh", "sha256sum", "tar"]
 # These only record their arguments. dpkg refuses to run without the last two, but does not call them.
 STAND_INS = ["deb-systemd-invoke", "systemctl", "ldconfig", "start-stop-daemon"]
 UNSHARE = ["unshare", "--mount", "--propagation", "private", "--net", "--pid", "--fork", "--kill-child"]
@@ -110,6 +110,10 @@ class Root:
     def run(self, *command):
         """Runs a command as root, and returns its output."""
         return output(shutil.which("chroot"), self.directory, *command, env={"PATH": PATH})
+
+    def type(self, *commands):
+        """Types lines into a shell of root in /tmp, and returns their output."""
+        return self.run("sh", "-ec", "\n".join(["cd /tmp", *commands]))
 
     def start(self, command, environment, user, log):
         """Starts a command as `user`. chroot executes it directly, so the returned process is the command's."""

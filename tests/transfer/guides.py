@@ -13,12 +13,23 @@ from servers import BINARY, BUILD, PROGRAMS, ROOT, Cluster, Server, run, spawn, 
 
 from clusters import create_table, put
 
+sys.path.append(str(ROOT / "tests/acceptance"))
 
-def type_guide(name, variables, after=lambda command: None):
+from pages import block, replaced, sessions  # noqa: E402
+
+
+def variables(commands, examples):
+    """The variables that a guide's first block sets, with the test's values in place of its examples."""
+    script = "\n".join(commands)
+    for example, value in examples.items():
+        script = replaced(script, example, value)
+    said = subprocess.check_output(["bash", "-ec", f"set -a\n{script}\nenv"], env={"PATH": os.environ["PATH"]}, text=True)
+    return dict(line.split("=", 1) for line in said.splitlines())
+
+
+def type_guide(name, text, variables, after=lambda command: None):
     folders = [Path("bin").absolute(), PROGRAMS["redis-8.8"].parent, os.environ["PATH"]]
-    environment = variables | {"PATH": ":".join(map(str, folders)), "TMPDIR": os.getcwd(), "AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any",
-                               "AWS_DEFAULT_REGION": "local"}
-    text = "".join(re.findall(r"```console\n(.*?)```", (ROOT / "docs" / name).read_text(), re.S))
+    environment = variables | {"PATH": ":".join(map(str, folders)), "TMPDIR": os.getcwd(), "AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
     running = []
     for n, step in enumerate(re.split(r"^\$ ", text, flags=re.M)[1:]):
         (command, *lines), log = step.splitlines(), Path(f"{name}-{n}.log")
@@ -70,7 +81,9 @@ def from_redis(cluster):
             application("work", new)
             until("no job is lost", lambda: jobs("produce") <= jobs("work"))
 
-    type_guide("FROM_REDIS.md", {"RANGEKV_ENDPOINTS": cluster.endpoints, "OLD": old.url, "NEW": new}, after)
+    examples = {"kv1.example.com:50051": cluster.endpoints, "redis://old.example.com:6379": old.url, "redis://kv1.example.com:6379": new,
+                "export RANGEKV_SOURCE_PASSWORD=…": ""}
+    type_guide("redis", sessions("docs/FROM_REDIS.md"), variables(block("docs/FROM_REDIS.md", "OLD="), examples), after)
 
 
 def from_dynamodb(cluster):
@@ -80,8 +93,9 @@ def from_dynamodb(cluster):
     for key in range(300):
         put(source, "orders", key, key % 7)
     old.ask("export --table orders --to bucket/monday --scratch .")
-    urls = {name: f"http://{it.nodes[0].address('DynamoDB')}" for name, it in [("OLD", old), ("NEW", cluster)]}
-    type_guide("FROM_DYNAMODB.md", urls | {"RANGEKV_ENDPOINTS": cluster.endpoints})
+    examples = {"kv1.example.com:50051": cluster.endpoints, "kv1.example.com:8000": cluster.nodes[0].address("DynamoDB"),
+                "https://dynamodb.eu-west-1.amazonaws.com": f"http://{old.nodes[0].address('DynamoDB')}"}
+    type_guide("dynamodb", sessions("docs/FROM_DYNAMODB.md"), variables(block("docs/FROM_DYNAMODB.md", "OLD="), examples))
     until("the files are imported", lambda: cluster.dynamo().scan(TableName="archive", Select="COUNT")["Count"] == 300)
 
 

@@ -105,6 +105,29 @@ fn metric(node: &Node, name: &str) -> u64 {
         .unwrap()
 }
 
+/// Shard channels have a name space of their own, and also work across nodes. The channel `news` has three subscribers.
+fn shard_channels_are_apart(cluster: &Cluster) {
+    let mut shard = subscribed(&cluster.nodes[2], "SSUBSCRIBE", "news");
+    let mut door = cluster.nodes[0].door();
+    let sent = Instant::now();
+    match door.call(&[b"SPUBLISH", b"news", b"s"]).unwrap() {
+        Reply::Integer(heard) => assert_counted(heard, 1..=1, 0, sent),
+        other => panic!("{other:?}"),
+    }
+    assert_eq!(next(&mut shard), b"s");
+    let counted = until("all nodes answer in time", || {
+        let sent = Instant::now();
+        let counted = door.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
+        let counted = format!("{counted:?}");
+        if sent.elapsed() < GIVING_UP_MIN {
+            Ok(counted)
+        } else {
+            Err(counted)
+        }
+    });
+    assert_eq!(counted, r#"["news", :3]"#);
+}
+
 #[test]
 fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
     let mut cluster = Cluster::serving(PUBLISHERS);
@@ -144,26 +167,7 @@ fn messages_reach_all_nodes_in_order_past_slow_readers_and_dead_nodes() {
         }
     });
 
-    // Shard channels have a name space of their own, and also work across nodes.
-    let mut shard = subscribed(&cluster.nodes[2], "SSUBSCRIBE", "news");
-    let mut door = cluster.nodes[0].door();
-    let sent = Instant::now();
-    match door.call(&[b"SPUBLISH", b"news", b"s"]).unwrap() {
-        Reply::Integer(heard) => assert_counted(heard, 1..=1, 0, sent),
-        other => panic!("{other:?}"),
-    }
-    assert_eq!(next(&mut shard), b"s");
-    let counted = until("all nodes answer in time", || {
-        let sent = Instant::now();
-        let counted = door.call(&[b"PUBSUB", b"NUMSUB", b"news"]).unwrap();
-        let counted = format!("{counted:?}");
-        if sent.elapsed() < GIVING_UP_MIN {
-            Ok(counted)
-        } else {
-            Err(counted)
-        }
-    });
-    assert_eq!(counted, r#"["news", :3]"#);
+    shard_channels_are_apart(&cluster);
 
     let _slow = subscribed(&cluster.nodes[1], "SUBSCRIBE", "flood");
     let mut good = subscribed(&cluster.nodes[2], "SUBSCRIBE", "flood");

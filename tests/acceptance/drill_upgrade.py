@@ -1,5 +1,5 @@
-"""A rolling upgrade as described in docs/OPERATIONS.md, under a load that checks its history. It begins with the
-binary of `--previous`, or with the same binary if that is not given.
+"""The commands of a rolling upgrade in docs/OPERATIONS.md, under a load that checks its history. It begins with the
+binary of `--previous`. Without that it is a rolling restart: tests/upgrade tests the upgrade from the last release.
 """
 
 import json

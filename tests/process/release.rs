@@ -1,6 +1,9 @@
-//! What a release consists of: the package, the tarball, and the workflows that test it.
+//! What a release consists of: the package, the tarball, and the workflows that test it. Also the upgrade from earlier
+//! releases, whose scripts are in tests/upgrade.
 
-use crate::cluster::take_turn;
+use crate::cluster::{take_turn, Cluster, TIME_BUDGET};
+use crate::interfaces::grpc::python;
+use crate::process::Process;
 use rangekv_testing::skip;
 use std::process::{Command, Output};
 
@@ -55,6 +58,52 @@ fn actionlint_accepts_the_workflows() {
         Ok(output) => assert_success(&output),
         Err(error) => skip!("needs actionlint from conda-forge: {error}"),
     }
+}
+
+#[test]
+fn the_data_of_each_release_is_read() {
+    run_upgrade_script("fixtures.py", &[]);
+}
+
+/// The next release needs this, and no other test opens a fixture with an archive until then.
+#[test]
+#[ignore = "long tier"]
+fn a_fixture_is_made_of_this_program_as_of_the_last_release() {
+    let folder = tempfile::tempdir().unwrap();
+    let fixture = folder.path().join("next.tar.xz");
+    for script in ["make_fixture.py", "fixtures.py"] {
+        run_upgrade_script(script, &[fixture.to_str().unwrap()]);
+    }
+}
+
+#[test]
+#[ignore = "long tier"]
+fn the_last_release_is_upgraded_under_load() {
+    let built = Command::new(format!("{ROOT}/tests/upgrade/build.sh"))
+        .env_remove("LD_LIBRARY_PATH")
+        .output()
+        .expect("build.sh runs");
+    assert_success(&built);
+    let release = String::from_utf8(built.stdout).unwrap();
+    run_upgrade_script("last_release.py", &[release.trim()]);
+}
+
+/// Runs a script of tests/upgrade in an empty directory. Its first argument is the binary of the tests.
+fn run_upgrade_script(script: &str, arguments: &[&str]) {
+    let scratch = Cluster::new(0);
+    let mut command = Command::new(python());
+    command
+        .args(["-Bu", &format!("{ROOT}/tests/upgrade/{script}")])
+        .arg(env!("CARGO_BIN_EXE_rangekv"))
+        .args(arguments)
+        .current_dir(scratch.root());
+    let mut process = Process::spawn(script, &mut command, &scratch.root().join("output"));
+    let status = process.wait(TIME_BUDGET * 7);
+    println!("{}", process.output());
+    assert!(
+        status.is_some_and(|status| status.success()),
+        "{script}: {status:?}"
+    );
 }
 
 /// Runs a script of the repository. It must succeed, or print `SKIPPED: why`.

@@ -80,7 +80,7 @@ class Node:
 
     def __init__(self, name):
         NODES.append(self)
-        self.name, self.process = name, None
+        self.name, self.process, self.binary = name, None, BINARY
         # Runs in the new process, before the binary.
         self.prepare = None
         self.host = f"127.{200 + (os.getpid() >> 8) % 50}.{os.getpid() % 256}.{len(NODES)}"
@@ -96,7 +96,7 @@ class Node:
 
     def run(self, words, **environment):
         with open(f"{self.name}.log", "w") as log:
-            self.process = subprocess.Popen([BINARY, *words.split()], stdout=log, stderr=log, env=environment,
+            self.process = subprocess.Popen([self.binary, *words.split()], stdout=log, stderr=log, env=environment,
                                             preexec_fn=self.prepare)
 
     def stop(self):

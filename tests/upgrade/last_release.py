@@ -1,0 +1,290 @@
+"""Upgrades a cluster of the last release to today's program, as docs/OPERATIONS.md says: last_release.py BINARY RELEASE
+
+Four stores are replaced one after the other under a checked load, and one of them goes back once. While the cluster has both
+programs, each of them leads all ranges in turn, and serves the clients of the other.
+"""
+
+import itertools
+import json
+import random
+import shutil
+import sys
+import time
+import urllib.request
+import uuid
+from pathlib import Path
+
+import botocore.exceptions
+import redis
+
+import contents
+from clusters import BINARY, PATIENCE, Clients, Cluster, index, items, put, refused, run, until, wait_for_table
+from contents import SCRATCH, SCRATCH_DB
+
+RELEASE = sys.argv[2]
+ACCOUNTS, BALANCE = 6, 100
+# A stopping node hands its ranges over. But a busy machine causes elections of its own.
+RETRYABLE_REDIS = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError)
+RETRYABLE_DYNAMO = ("InternalServerError", "ServiceUnavailable", "ThrottlingException", "TransactionInProgressException")
+NUMBERS = itertools.count()
+
+
+class Upgraded(Cluster):
+    """A cluster that begins with the release."""
+
+    def start(self, node, flags=""):
+        if not node.process:
+            node.binary = RELEASE
+        super().start(node, flags)
+
+    def replace(self, node, binary):
+        node.ctl(f"store can-stop {node.name} --wait={PATIENCE}s")
+        node.stop()
+        # A start overwrites the log.
+        shutil.copy(f"{node.name}.log", f"{node.name}-{next(NUMBERS)}.log")
+        node.binary = binary
+        self.start(node)
+        until(f"{node.name} is ready", lambda: node.http("status", "GET /ready")[0] == 200)
+        print(f"{node.name} runs {'the release' if binary == RELEASE else 'this program'}")
+
+    def ranges(self):
+        return until("the ranges are listed", lambda: self.ask("ctl range list"))
+
+    def order(self, words):
+        """Every command of `ctl` may be repeated."""
+        until(words, lambda: self.ask(f"ctl {words}") or True)
+
+    def lead_all(self, node):
+        """Makes one store the leader of all ranges. If it lacks a replica, it gets a snapshot from the previous leader."""
+        names = {store["id"]: store["name"] for store in until("the stores are listed", lambda: self.ask("ctl store list"))}
+        for it in self.ranges():
+            holders = [names[replica["store"]] for replica in it["replicas"]]
+            if node.name not in holders:
+                follower = next(name for name in holders if name != names.get(it["leader"]))
+                if it["id"] == 1:
+                    self.order(f"placement members add {node.name} --wait={PATIENCE}s")
+                    self.order(f"placement members remove {follower} --wait={PATIENCE}s")
+                else:
+                    self.order(f"range move {it['id']} {follower} {node.name} --wait={PATIENCE}s")
+            self.order(f"range transfer-leader {it['id']} {node.name}")
+
+
+class Load:
+    """Clients that check each reply. Each request goes to a node chosen at random, and each function has a thread of its own."""
+
+    def __init__(self, nodes):
+        self.random = random.Random(1)
+        self.redis = [contents.commands(node, SCRATCH_DB, redis.Redis).__self__ for node in nodes]
+        self.dynamo = [node.dynamo(tls=False) for node in nodes]
+        self.accounts = [f"account:{n}" for n in range(ACCOUNTS)]
+        self.counted, self.counts_sent = 0, 0
+        self.pushes_sent, self.pushed, self.popped, self.pops_lost = 0, set(), [], 0
+        self.transfer, self.balances = None, dict.fromkeys(range(ACCOUNTS), BALANCE)
+        self.transfers = 0
+        self.redis[0].mset(dict.fromkeys(self.accounts, BALANCE))
+        client = contents.tables(nodes[0])
+        client.create_table(TableName=SCRATCH, KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}], BillingMode="PAY_PER_REQUEST",
+                            AttributeDefinitions=[{"AttributeName": it, "AttributeType": "N"} for it in ("id", "a")],
+                            GlobalSecondaryIndexes=[index("by-a", "a")], StreamSpecification=contents.STREAM)
+        self.stream = wait_for_table(client, SCRATCH)["LatestStreamArn"]
+        for account in self.balances:
+            put(client, SCRATCH, account, BALANCE)
+        self.functions = self.count, self.pay_by_multi, self.pay_by_script, self.audit, self.push, self.pop, self.pay_by_items
+
+    def any(self, clients):
+        time.sleep(0.1)
+        return self.random.choice(clients)
+
+    def count(self):
+        """An increment counts once, and a pipelined read sees it."""
+        self.counts_sent += 1
+        value, seen = self.any(self.redis).pipeline(transaction=False).incr("counter").get("counter").execute()
+        assert self.counted < value <= int(seen) <= self.counts_sent, (self.counted, value, seen, self.counts_sent)
+        self.counted = value
+
+    def pay_by_multi(self):
+        payer, payee = self.random.sample(self.accounts, 2)
+        self.any(self.redis).pipeline().decrby(payer, 3).incrby(payee, 3).execute()
+
+    def pay_by_script(self):
+        script = "redis.call('DECRBY', KEYS[1], 2) return redis.call('INCRBY', KEYS[2], 2)"
+        self.any(self.redis).eval(script, 2, *self.random.sample(self.accounts, 2))
+
+    def audit(self):
+        balances = self.any(self.redis).mget(self.accounts)
+        assert sum(map(int, balances)) == ACCOUNTS * BALANCE, balances
+
+    def push(self):
+        self.pushes_sent += 1
+        self.any(self.redis).rpush(f"queue:{self.pushes_sent % 3}", self.pushes_sent)
+        self.pushed.add(self.pushes_sent)
+
+    def pop(self):
+        self.pops_lost += 1
+        popped = self.any(self.redis).blpop([f"queue:{n}" for n in range(3)], 1)
+        self.pops_lost -= 1
+        self.popped += [int(popped[1])] if popped else []
+
+    def pay_by_items(self):
+        """A transaction is repeated with its token until it is answered, so all balances are known."""
+        self.transfer = self.transfer or (str(uuid.uuid4()), self.random.sample(range(ACCOUNTS), 2))
+        token, (payer, payee) = self.transfer
+        updates = [{"Update": {"TableName": SCRATCH, "Key": {"id": {"N": str(account)}}, "UpdateExpression": "ADD a :n",
+                               "ExpressionAttributeValues": {":n": {"N": amount}}}} for account, amount in ((payer, "-1"), (payee, "1"))]
+        self.any(self.dynamo).transact_write_items(TransactItems=updates, ClientRequestToken=token)
+        self.transfer, self.transfers = None, self.transfers + 1
+        self.balances[payer] -= 1
+        self.balances[payee] += 1
+        item = self.any(self.dynamo).get_item(TableName=SCRATCH, Key={"id": {"N": str(payer)}}, ConsistentRead=True)["Item"]
+        assert int(item["a"]["N"]) == self.balances[payer], (item, self.balances)
+
+    def check_end(self, node):
+        call, client = contents.commands(node, SCRATCH_DB), contents.tables(node)
+        assert self.counted <= int(call("GET", "counter")) <= self.counts_sent
+        assert sum(map(int, call("MGET", *self.accounts))) == ACCOUNTS * BALANCE
+        jobs = self.popped + [int(job) for n in range(3) for job in call("LRANGE", f"queue:{n}", 0, -1)]
+        assert len(jobs) == len(set(jobs)), "a job was delivered twice"
+        assert len(self.pushed - set(jobs)) <= self.pops_lost, f"the jobs {self.pushed - set(jobs)} are lost"
+        while self.transfer:
+            self.pay_by_items()
+        assert items(client, SCRATCH) == items(client, SCRATCH, IndexName="by-a") == self.balances
+
+        def all_changes():
+            changes = contents.changes(node, self.stream).values()
+            assert sum(map(len, changes)) == ACCOUNTS + 2 * self.transfers, (sum(map(len, changes)), self.transfers)
+            return changes
+
+        for changes in until("the stream has each change once", all_changes):
+            assert [old for _, old, _ in changes] == [None] + [new for _, _, new in changes[:-1]], changes
+
+
+def is_retryable(error):
+    if isinstance(error, botocore.exceptions.ClientError):
+        return error.response["Error"]["Code"] in RETRYABLE_DYNAMO or "TransactionConflict" in str(error)
+    is_cut_off = isinstance(error, (botocore.exceptions.ConnectionError, botocore.exceptions.HTTPClientError, *RETRYABLE_REDIS))
+    return is_cut_off and not isinstance(error, redis.AuthenticationError) or "UNKNOWN " in str(error)
+
+
+def check_between(one, other):
+    """What a client does through one node, a client of the other node sees. These requests are too rare for the load."""
+    name = f"{SCRATCH}-{next(NUMBERS)}"
+    here, there = (contents.commands(node, SCRATCH_DB) for node in (one, other))
+    large = name.encode() * 200_000
+    assert here("SET", name, large) and here("RENAME", name, f"{name}-renamed") and there("GETDEL", f"{name}-renamed") == large
+    assert here("SADD", f"{name}-a", 1, 2) == 2 and here("SADD", f"{name}-b", 2, 3) == 2
+    assert there("SUNIONSTORE", name, f"{name}-a", f"{name}-b") == 3 and here("SORT", name, "DESC") == [b"3", b"2", b"1"]
+    assert here("ACL", "SETUSER", name, "on", ">secret", "+ping")
+    until("the user is known", lambda: contents.commands(other, username=name, password="secret")("PING"))
+    sha = here("SCRIPT", "LOAD", f"return '{name}'")
+    assert there("EVALSHA", sha, 0) == name.encode()
+    with there.__self__.pubsub() as subscriber:
+        subscriber.subscribe(name)
+        assert subscriber.get_message(timeout=PATIENCE)["type"] == "subscribe"
+        here("PUBLISH", name, "hello")
+        assert subscriber.get_message(timeout=PATIENCE)["data"] == b"hello"
+    # A cursor is valid on every node.
+    cursor, keys = 0, set()
+    for node in itertools.cycle([one, other]):
+        cursor, page = contents.commands(node)("SCAN", cursor, "COUNT", 5)
+        keys.update(page)
+        if cursor == b"0":
+            break
+    assert keys == set(contents.commands(one)("KEYS", "*"))
+    assert contents.commands(one, 5)("MSET", "a", 1, "b", 2) and contents.commands(other, 5)("FLUSHDB")
+    assert contents.commands(one, 5)("DBSIZE") == 0
+
+    # An index is filled by the node that leads range 1.
+    here, there = contents.tables(one), contents.tables(other)
+    here.create_table(TableName=name, KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}], BillingMode="PAY_PER_REQUEST",
+                      AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "N"}])
+    wait_for_table(there, name)
+    put(there, name, 1, 2)
+    here.update_table(TableName=name, AttributeDefinitions=[{"AttributeName": "a", "AttributeType": "N"}],
+                      GlobalSecondaryIndexUpdates=[{"Create": index("by-a", "a")}])
+    until("the index is filled", lambda: items(there, name, IndexName="by-a") == {1: 2})
+    there.delete_table(TableName=name)
+    for path in "/cluster", "/metrics", "/partitions/stats":
+        until(path, lambda: one.http("status", f"GET {path}")[0] == 200)
+
+
+def check_mixed(cluster, clients, expected, new, old):
+    """Both programs serve, whichever of them leads."""
+    for leader in new, old:
+        cluster.lead_all(leader)
+        slot = 1000 + next(NUMBERS)
+        cluster.order(f"range split --slot {slot}")
+        clients.wait()
+        for one, other in (new, old), (old, new):
+            contents.compare(contents.read(one), expected)
+            check_between(one, other)
+        first = cluster.ranges()
+        left = next(it for it, right in itertools.pairwise(first) if right["id"] == max(it["id"] for it in first))
+        cluster.order(f"range merge {left['id']}")
+        print(f"{leader.name} has led all ranges")
+
+
+def check():
+    cluster = Upgraded("n", 4)
+    n1, n2, n3, n4 = cluster.nodes
+    # The test places leaders and replicas itself.
+    for switch in "leader-balance", "replica-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-merge":
+        cluster.order(f"config set {switch} off")
+    contents.fill(n1)
+    before, newest = contents.cluster_version(n1), max(contents.FILLS)
+    expected = contents.read_filled(n2)
+    load = Load(cluster.nodes)
+
+    with Clients(*load.functions) as clients:
+        clients.wait()
+        cluster.replace(n1, BINARY)
+        check_mixed(cluster, clients, expected, n1, n4)
+        for node in n2, n3:
+            cluster.replace(node, BINARY)
+            clients.wait()
+        cluster.lead_all(n2)
+        clients.wait()
+        if before < 9:
+            refused("upgrade all nodes first", contents.commands(n2), "JSON.SET", "document", "$", 1)
+
+        # The release reads what today's program has written, as a follower and as the leader.
+        cluster.replace(n2, RELEASE)
+        check_mixed(cluster, clients, expected, n3, n2)
+        cluster.replace(n2, BINARY)
+        assert contents.cluster_version(n2) == before
+        cluster.replace(n4, BINARY)
+        for node in cluster.nodes:
+            until("the cluster version rises", lambda: version_at(node) == newest)
+        clients.wait(20)
+    strange = [repr(error) for error in clients.failed if not is_retryable(error)]
+    assert not strange, strange
+    load.check_end(n4)
+    print(f"cluster version {before}, then {newest}; {sum(clients.done)} checked operations, {len(clients.failed)} retryable errors")
+
+    for node in cluster.nodes:
+        contents.compare(contents.read(node), expected)
+    contents.fill(n4, after=before)
+    contents.change(n1)
+    archive = Path("archive").resolve()
+    cluster.ask(f"backup create --to {archive}")
+    cluster.ask(f"backup verify --deep --from {archive}")
+    if newest > before:
+        check_release_is_refused(cluster, n3)
+
+
+def version_at(node):
+    """The cluster version as one node knows it."""
+    with urllib.request.urlopen(f"http://{node.address('status')}/metrics", timeout=PATIENCE) as answer:
+        return json.load(answer)["rangekv_cluster_version"]["samples"][0]["value"]
+
+
+def check_release_is_refused(cluster, node):
+    node.stop()
+    node.binary = RELEASE
+    cluster.start(node)
+    assert node.process.wait(PATIENCE) != 0 and "is closed to programs that don't support cluster version" in node.log()
+    node.binary = BINARY
+    cluster.start(node)
+    until("the node is back", lambda: contents.commands(node)("GET", "number") == b"42")
+
+
+run(check)

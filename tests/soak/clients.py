@@ -78,7 +78,8 @@ class Client:
 
 
 class Redis(Client):
-    OUTCOMES = {"TRYAGAIN": Refused, "CLUSTERDOWN": Refused, "UNKNOWN": Ambiguous}
+    # By the start of the error. OOM means that eviction is behind. SAVE is unavailable while the backup gets no restore point.
+    OUTCOMES = {"TRYAGAIN": Refused, "CLUSTERDOWN": Refused, "UNKNOWN": Ambiguous, "OOM": Refused, "ERR unavailable: no restore point": Refused}
 
     def connect(self, store):
         return resp.Connection(store.redis)
@@ -90,8 +91,7 @@ class Redis(Client):
         try:
             return self.connection.ask(*words)
         except resp.Error as error:
-            kind = str(error).split()[0]
-            if kind not in self.OUTCOMES:
+            if not (kind := next(filter(str(error).startswith, self.OUTCOMES), None)):
                 raise Failure(f"{words[0]}: {error}") from error
             raise self.counted(self.OUTCOMES[kind], kind, error) from error
 

@@ -81,7 +81,7 @@ class Soak:
             for log in self.lab.work.glob("*.log"):
                 shutil.copy(log, self.options.out)
                 self.problems += [f"{log.name}: {line}" for line in diagnostics.read(log).splitlines() if "panicked" in line]
-        errors = sum((workload.client.errors for workload in self.workloads), collections.Counter())
+        errors = sum((workload.client.errors for workload in self.workloads), self.admin.errors)
         self.say(f"{self.faults} faults; operations: {dict(self.operations)}; failed requests: {dict(errors)}")
 
     def disturb(self):
@@ -106,7 +106,7 @@ class Soak:
         self.cluster.wait("the data is checked", lambda: not self.to_check or self.is_over.is_set(), 5 * TIME_BUDGET)
         if self.is_over.is_set():
             raise Failure("the run is given up")
-        self.admin.ask("SAVE")
+        self.attempt(lambda: self.admin.ask("SAVE"))
 
     def verify(self):
         self.rangekv("backup", "verify", "--deep", "--scratch", self.lab.work, "--from", self.archive)
@@ -165,6 +165,8 @@ class Soak:
             function()
         except Failure as failure:
             self.note(f"{prefix}{failure}")
+            # A problem that lasts a moment must not use up PROBLEMS_MAX.
+            self.is_over.wait(1)
 
     def note(self, problem):
         """Records a problem. The first one keeps the state of all stores."""

@@ -77,6 +77,7 @@ missing_for_processes() {
     local PATH=$PATH:/usr/sbin:/sbin
     have ip || echo iproute2
     have iptables || echo iptables
+    have nft || echo nftables
     have mkfs.ext4 || echo e2fsprogs
     have haproxy || echo haproxy
     have sidekiq || echo ruby-sidekiq
@@ -337,19 +338,21 @@ run_tests() {
 }
 
 # The slices of the long tier: a name, a part, and what the names of its tests hold. The row of a part without such words has the
-# other tests of that part, so no test can be left out. The last three rows are no tests of cargo's.
+# other tests of that part, so no test can be left out. `models` has the tests of all other parts.
 SLICES='
-seeds-plain          sim      seeds::plain seeds::slow_stores
+seeds-plain          sim      seeds::plain
 seeds-items          sim      seeds::items
 seeds-cross-range    sim      seeds::cross_range
 seeds-queues         sim      seeds::queues
 seeds-tables         sim      seeds::tables
 seeds-search         sim      seeds::search
 seeds-backups        sim      seeds::backups
+scenarios            sim      seeds::scenarios
 planted-plain        sim      planted::plain
 planted-cross-range  sim      planted::cross_range
 planted-others       sim
-hosts                process  acceptance::
+guides               process  acceptance::backups acceptance::docker acceptance::six
+hosts                process  acceptance::faults acceptance::placement acceptance::room acceptance::random
 faults               process  faults::
 upgrade              process  last_release
 release              process  the_release_is_built
@@ -418,7 +421,8 @@ finish() {
 
 deny() {
     if have cargo-deny; then
-        cargo deny --offline check bans licenses sources
+        # It reads the manifests of all platforms' dependencies.
+        cargo fetch --locked --quiet && cargo deny --offline check bans licenses sources
     else
         say "cargo-deny is not installed: licences and sources of dependencies were not checked"
     fi
@@ -435,6 +439,7 @@ check() {
     step clippy cargo clippy --workspace --locked --all-targets --quiet -- -D warnings
     run_tests "$@"
     step docs docs
+    conda_program cargo-deny cargo-deny
     step dependencies deny
 }
 

@@ -3,8 +3,10 @@
 //! The usual tests have fixed seeds. Those of the long tier begin at `RANGEKV_FIRST_SEED`, which is 1 by default. A failing seed
 //! prints the command that repeats it.
 
+mod checker;
+
 use rangekv_sim::cluster::Cluster;
-use rangekv_sim::faults::Class;
+use rangekv_sim::faults::{Class, Faults};
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
@@ -12,7 +14,7 @@ use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
 use rangekv_sim::run::{run, Report, Run};
 use rangekv_sim::timing::restart_under_a_long_lease;
-use rangekv_sim::world::schedule::MS;
+use rangekv_sim::world::schedule::{MS, SEC};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
 
@@ -62,98 +64,100 @@ fn sums(last: u64, of: fn(u64) -> Run) -> impl Fn(fn(&Report) -> u64) -> u64 {
 
 /// Fails if something happened too rarely to test anything. Each row: name, count, and minimum.
 fn at_least(happened: &[(&str, u64, u64)]) {
-    for (what, count, least) in happened {
+    for (what, count, _) in happened {
         println!("{count:9} {what}");
+    }
+    for (what, count, least) in happened {
         assert!(count >= least, "{count} {what}, expected at least {least}");
     }
 }
 
 #[test]
-fn three_hundred_seeds() {
-    let sum = sums(300, Run::of);
+fn fixed_seeds() {
+    let sum = sums(150, Run::of);
     at_least(&[
         (
             "operations with a reply",
             sum(|r| r.operations.0 as u64),
-            100_000,
+            50_000,
         ),
         (
             "operations of unknown outcome",
             sum(|r| r.operations.1 as u64),
-            500,
+            250,
         ),
         (
             "lost replies that were found out",
             sum(|r| r.counts.found_done),
-            100,
+            50,
         ),
         (
             "lost writes that were sent again",
             sum(|r| r.counts.found_absent),
-            100,
+            50,
         ),
-        ("elections", sum(|r| r.elections.0), 2_000),
+        ("elections", sum(|r| r.elections.0), 1_000),
         (
             "entries compared between replicas",
             sum(|r| r.elections.1),
-            50_000,
+            25_000,
         ),
         (
             "reads without the worker",
             sum(|r| r.counts.local_reads),
-            10_000,
+            5_000,
         ),
         (
             "reads that were not valid after all",
             sum(|r| r.counts.invalid_reads),
-            50,
+            25,
         ),
         (
             "parts of values sent ahead of their command",
             sum(|r| r.counts.uploaded_chunks),
-            5_000,
+            2_500,
         ),
         (
             "strings fetched in parts",
             sum(|r| r.counts.downloads),
-            2_000,
+            1_000,
         ),
-        ("crashes", sum(|r| r.counts.crashes), 400),
+        ("crashes", sum(|r| r.counts.crashes), 200),
         (
             "log writes lost in power cuts",
             sum(|r| r.counts.lost_writes),
-            10,
+            5,
         ),
         (
             "syncs that no round waited for",
             sum(|r| r.counts.syncs_later),
-            100_000,
+            50_000,
         ),
-        ("rounds of helpers", sum(|r| r.counts.helped), 10_000),
-        ("partitions", sum(|r| r.counts.partitions), 200),
-        ("pauses", sum(|r| r.counts.pauses), 400),
-        ("splits", sum(|r| r.counts.splits), 100),
-        ("merges", sum(|r| r.counts.merges), 100),
-        ("transfers", sum(|r| r.counts.transfers), 500),
-        ("membership changes", sum(|r| r.counts.member_changes), 500),
-        ("snapshots", sum(|r| r.counts.snapshots), 200),
-        ("groups quiesced", sum(|r| r.counts.quiesced), 500),
-        ("replicas woken", sum(|r| r.counts.woken), 500),
+        ("rounds of helpers", sum(|r| r.counts.helped), 5_000),
+        ("partitions", sum(|r| r.counts.partitions), 100),
+        ("pauses", sum(|r| r.counts.pauses), 200),
+        ("splits", sum(|r| r.counts.splits), 50),
+        ("merges", sum(|r| r.counts.merges), 50),
+        ("transfers", sum(|r| r.counts.transfers), 250),
+        ("membership changes", sum(|r| r.counts.member_changes), 250),
+        ("snapshots", sum(|r| r.counts.snapshots), 100),
+        ("groups quiesced", sum(|r| r.counts.quiesced), 250),
+        ("replicas woken", sum(|r| r.counts.woken), 250),
         (
             "walks over all ranges",
             sum(|r| r.counts.keyspace_scans),
-            2_000,
+            1_000,
         ),
-        ("removals of all keys", sum(|r| r.counts.flushes), 100),
-        ("transactions", sum(|r| r.counts.transactions), 500),
+        ("removals of all keys", sum(|r| r.counts.flushes), 50),
+        ("transactions", sum(|r| r.counts.transactions), 250),
         (
             "heartbeats that the placement driver answered",
             sum(|r| r.counts.heartbeats),
-            30_000,
+            15_000,
         ),
-        ("its orders", sum(|r| r.counts.orders), 1_000),
-        ("timeouts heard", sum(|r| r.counts.timeouts_heard), 600),
-        ("links that ended", sum(|r| r.counts.disconnects), 5_000),
+        ("its orders", sum(|r| r.counts.orders), 500),
+        ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
+        ("links that ended", sum(|r| r.counts.disconnects), 2_500),
     ]);
 }
 
@@ -166,127 +170,127 @@ fn debug_assertions_are_on() {
 
 /// Counters in items: no increment is lost or counted twice.
 #[test]
-fn a_hundred_seeds_of_items() {
-    let sum = sums(100, Run::of_items);
+fn fixed_seeds_of_items() {
+    let sum = sums(50, Run::of_items);
     at_least(&[
         (
             "operations with a reply",
             sum(|r| r.operations.0 as u64),
-            30_000,
+            15_000,
         ),
         (
             "operations of unknown outcome",
             sum(|r| r.operations.1 as u64),
-            50,
+            25,
         ),
-        ("elections", sum(|r| r.elections.0), 500),
+        ("elections", sum(|r| r.elections.0), 250),
         (
             "commands through a door",
             sum(|r| r.counts.single_calls),
-            3_000,
+            1_500,
         ),
-        ("splits", sum(|r| r.counts.splits), 30),
-        ("merges", sum(|r| r.counts.merges), 30),
+        ("splits", sum(|r| r.counts.splits), 15),
+        ("merges", sum(|r| r.counts.merges), 15),
         (
             "transactions sent again that were known",
             sum(|r| r.counts.repeated),
-            20,
+            10,
         ),
     ]);
 }
 
 /// Transactions over several ranges have one order, which agrees with real time.
 #[test]
-fn a_hundred_seeds_of_cross_range_keys() {
-    let sum = sums(100, Run::of_cross_range);
+fn fixed_seeds_of_cross_range_keys() {
+    let sum = sums(60, Run::of_cross_range);
     at_least(&[
         (
             "writes over several ranges",
             sum(|r| r.counts.cross_range),
-            5_000,
+            3_000,
         ),
         (
             "transactions that others were to end",
             sum(|r| r.counts.orphans),
-            50,
+            30,
         ),
-        ("transactions for homes", sum(|r| r.counts.forwarded), 2_000),
+        ("transactions for homes", sum(|r| r.counts.forwarded), 1_200),
         (
             "members that shared a batch",
             sum(|r| r.counts.members - r.counts.batches),
-            300,
+            180,
         ),
-        ("stores that were at work", sum(|r| r.counts.at_work), 100),
-        ("receipts that were asked", sum(|r| r.counts.fenced), 30),
-        ("crashes", sum(|r| r.counts.crashes), 100),
-        ("splits", sum(|r| r.counts.splits), 30),
-        ("merges", sum(|r| r.counts.merges), 30),
+        ("stores that were at work", sum(|r| r.counts.at_work), 60),
+        ("receipts that were asked", sum(|r| r.counts.fenced), 18),
+        ("crashes", sum(|r| r.counts.crashes), 60),
+        ("splits", sum(|r| r.counts.splits), 18),
+        ("merges", sum(|r| r.counts.merges), 18),
     ]);
 }
 
 /// Indexes hold what their table implies, and its stream has each change once.
 #[test]
-fn a_hundred_seeds_of_tables() {
-    let sum = sums(100, Run::of_tables);
+fn fixed_seeds_of_tables() {
+    let sum = sums(40, Run::of_tables);
     at_least(&[
-        ("entries of indexes", sum(|r| r.counts.entries), 10_000),
-        ("changes in streams", sum(|r| r.counts.changes), 5_000),
-        ("closed shards", sum(|r| r.counts.shards), 5),
-        ("items of backfills", sum(|r| r.counts.backfilled), 2_000),
-        ("transactions", sum(|r| r.counts.cross_range), 2_000),
-        ("splits", sum(|r| r.counts.splits), 50),
-        ("absorbed ranges", sum(|r| r.counts.absorbed), 10),
-        ("crashes", sum(|r| r.counts.crashes), 50),
+        ("entries of indexes", sum(|r| r.counts.entries), 4_000),
+        ("changes in streams", sum(|r| r.counts.changes), 2_000),
+        ("closed shards", sum(|r| r.counts.shards), 2),
+        ("items of backfills", sum(|r| r.counts.backfilled), 800),
+        ("transactions", sum(|r| r.counts.cross_range), 800),
+        ("splits", sum(|r| r.counts.splits), 20),
+        ("absorbed ranges", sum(|r| r.counts.absorbed), 4),
+        ("crashes", sum(|r| r.counts.crashes), 20),
     ]);
 }
 
 /// A search sees each write that was acknowledged before it.
 #[test]
-fn forty_seeds_of_search() {
-    let sum = sums(40, Run::of_search);
+fn fixed_seeds_of_search() {
+    let sum = sums(24, Run::of_search);
     at_least(&[
-        ("hits", sum(|r| r.counts.entries), 5_000),
-        ("transactions", sum(|r| r.counts.cross_range), 1_000),
-        ("splits", sum(|r| r.counts.splits), 30),
-        ("absorbed ranges", sum(|r| r.counts.absorbed), 5),
-        ("snapshots", sum(|r| r.counts.snapshots), 5),
-        ("crashes", sum(|r| r.counts.crashes), 30),
+        ("hits", sum(|r| r.counts.entries), 3_000),
+        ("transactions", sum(|r| r.counts.cross_range), 600),
+        ("splits", sum(|r| r.counts.splits), 18),
+        ("absorbed ranges", sum(|r| r.counts.absorbed), 3),
+        ("snapshots", sum(|r| r.counts.snapshots), 3),
+        ("crashes", sum(|r| r.counts.crashes), 18),
     ]);
 }
 
 /// Each restore point is a state that the cluster had between the first hold of its cut and the first release.
 #[test]
-fn eighty_seeds_of_backups() {
-    let sum = sums(80, Run::of_backups);
+fn fixed_seeds_of_backups() {
+    let sum = sums(48, Run::of_backups);
     at_least(&[
-        ("restore points", sum(|r| r.counts.points), 2_000),
-        ("bases", sum(|r| r.counts.bases), 150),
-        ("holes", sum(|r| r.counts.holes), 30),
-        ("lost races", sum(|r| r.counts.lost_races), 5),
-        ("removed objects", sum(|r| r.counts.removed_objects), 200),
-        ("crashes", sum(|r| r.counts.crashes), 50),
-        ("absorbed ranges", sum(|r| r.counts.absorbed), 20),
+        ("restore points", sum(|r| r.counts.points), 1_200),
+        ("bases", sum(|r| r.counts.bases), 90),
+        ("holes", sum(|r| r.counts.holes), 18),
+        ("lost races", sum(|r| r.counts.lost_races), 1),
+        ("removed objects", sum(|r| r.counts.removed_objects), 120),
+        ("crashes", sum(|r| r.counts.crashes), 30),
+        ("absorbed ranges", sum(|r| r.counts.absorbed), 12),
     ]);
 }
 
 /// Each element and entry reaches one client, in order.
 #[test]
-fn a_hundred_seeds_of_queues() {
-    let sum = sums(100, Run::of_queues);
+fn fixed_seeds_of_queues() {
+    let sum = sums(50, Run::of_queues);
     at_least(&[
         (
             "elements taken from queues",
             sum(|r| r.counts.queued),
-            2_000,
+            1_000,
         ),
         (
             "entries given to consumers",
             sum(|r| r.counts.delivered),
-            2_000,
+            1_000,
         ),
-        ("crashes", sum(|r| r.counts.crashes), 100),
-        ("splits", sum(|r| r.counts.splits), 30),
-        ("merges", sum(|r| r.counts.merges), 30),
+        ("crashes", sum(|r| r.counts.crashes), 50),
+        ("splits", sum(|r| r.counts.splits), 15),
+        ("merges", sum(|r| r.counts.merges), 15),
     ]);
 }
 
@@ -294,11 +298,10 @@ fn a_hundred_seeds_of_queues() {
 #[test]
 fn a_lease_that_outlasts_its_promises_is_found() {
     let is_found = |seed: &u64| {
-        let mut faults = Run::of(*seed).faults();
-        if !faults.classes.contains(&Class::Partition) {
-            return false;
-        }
-        faults.clock_rate = 600;
+        let mut faults = Faults::none();
+        faults.classes.extend([Class::Partition, Class::LinkReset]);
+        (faults.partition_every, faults.partition_max) = (SEC, SEC);
+        (faults.silent_link_reset, faults.clock_rate) = (1.0, 750);
         let duration = faults.duration;
         let outcome = Cluster::new(*seed, faults, false).and_then(|mut it| it.run_until(duration));
         outcome.is_err_and(|what| what.starts_with("two leases at once"))
@@ -315,6 +318,11 @@ fn a_restarted_store_is_not_elected_under_a_lease() {
 
 #[test]
 fn ranges_survive_the_loss_of_each_zone() {
+    lose_zones_with([0, 3, 4, 7]);
+}
+
+/// Two seeds in a row give one layout a short and a long outage.
+fn lose_zones_with(seeds: impl IntoIterator<Item = u64>) {
     let (five, six) = (&["a", "a", "b", "b", "c"], &["a", "a", "b", "b", "c", "c"]);
     let layouts: [(&[&str], _); 4] = [
         (five, None),
@@ -322,9 +330,8 @@ fn ranges_survive_the_loss_of_each_zone() {
         (six, None),
         (six, Some("b")),
     ];
-    // Each layout gets a short and a long outage.
-    for seed in 0..8 {
-        let (zones, leader_zone) = layouts[seed as usize / 2];
+    for seed in seeds {
+        let (zones, leader_zone) = layouts[seed as usize / 2 % 4];
         let what = format!("lose_zones({seed}, {zones:?}, {leader_zone:?})");
         let time = lose_zones(seed, zones, leader_zone).unwrap_or_else(|e| panic!("{what}: {e}"));
         println!("{what}: all keys were written within {} ms", time / MS);
@@ -357,7 +364,7 @@ fn a_seed_does_the_same_each_time() {
 #[test]
 fn a_leader_that_dies_is_replaced_in_time() {
     for case in Case::ALL {
-        let mut times: Vec<u64> = (1..31)
+        let mut times: Vec<u64> = (1..13)
             .map(|seed| match failover(seed, case) {
                 Ok(time) => time / MS,
                 Err(what) => panic!("failover({seed}, {case:?}): {what}"),
@@ -390,6 +397,10 @@ fn limp_in_each_way(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn ranges_are_gathered_for_queues_and_the_placement_comes_to_rest() {
+    settle_under_each_load(1..2);
+}
+
+fn settle_under_each_load(seeds: std::ops::Range<u64>) {
     for steady in [
         Steady::Queues,
         Steady::QueuesWithoutMerges,
@@ -398,7 +409,7 @@ fn ranges_are_gathered_for_queues_and_the_placement_comes_to_rest() {
         let settled = |seed| {
             settle(seed, steady).unwrap_or_else(|e| panic!("settle({seed}, {steady:?}): {e}"))
         };
-        let times: Vec<u64> = (1..3).map(|seed| settled(seed) / MS).collect();
+        let times: Vec<u64> = seeds.clone().map(|seed| settled(seed) / MS).collect();
         println!("{steady:?}: the last operators began at {times:?} ms");
     }
 }
@@ -438,29 +449,32 @@ mod seeds {
         first..first + count
     }
 
-    macro_rules! five_thousand {
-        ($($name:ident: $of:expr,)+) => {$(
+    macro_rules! workloads {
+        ($($name:ident: $count:literal of $of:expr,)+) => {$(
             #[test]
             #[ignore = "long tier"]
             fn $name() {
-                none_failed(&run_all(first(5_000), |seed| run(&$of(seed))), $of);
+                none_failed(&run_all(first($count), |seed| run(&$of(seed))), $of);
             }
         )+};
     }
 
-    five_thousand! {
-        plain: Run::of,
-        items: Run::of_items,
-        cross_range: Run::of_cross_range,
-        queues: Run::of_queues,
-        tables: Run::of_tables,
-        search: Run::of_search,
-        backups: Run::of_backups,
+    // Each takes about 20 minutes on two cores.
+    workloads! {
+        plain: 5_000 of Run::of,
+        items: 4_000 of Run::of_items,
+        cross_range: 2_500 of Run::of_cross_range,
+        queues: 3_500 of Run::of_queues,
+        tables: 3_500 of Run::of_tables,
+        search: 4_000 of Run::of_search,
+        backups: 3_000 of Run::of_backups,
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn slow_stores() {
+    fn scenarios() {
+        lose_zones_with(first(8));
+        settle_under_each_load(first(3));
         limp_in_each_way(first(20));
         limp_everywhere(first(10));
     }

@@ -156,6 +156,3 @@ fn line(record: &Record) -> String {
         record.call, record.client, record.op
     )
 }
-
-#[cfg(test)]
-mod tests;

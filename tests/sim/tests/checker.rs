@@ -1,10 +1,12 @@
 //! Tests the checker: against a brute-force oracle that shares no code with it, with planted anomalies, and on
-//! histories as long as those of a run.
+//! histories as long as those of a run. These are no unit tests, because those would run a checker that is not optimised.
 
-use super::*;
-use crate::history::{Op, Reply};
+use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use rangekv_sim::checker::*;
+use rangekv_sim::history::{History, Op, Outcome, Record, Reply};
+use rangekv_sim::world::clock::WallBounds;
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()))

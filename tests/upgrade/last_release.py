@@ -7,6 +7,7 @@ programs, each of them leads all ranges in turn, and serves the clients of the o
 import itertools
 import json
 import random
+import shlex
 import shutil
 import sys
 import time
@@ -25,7 +26,7 @@ RELEASE = sys.argv[2]
 ACCOUNTS, BALANCE = 6, 100
 # A stopping node hands its ranges over. But a busy machine causes elections of its own.
 RETRYABLE_REDIS = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError)
-RETRYABLE_DYNAMO = ("InternalServerError", "ServiceUnavailable", "ThrottlingException", "TransactionInProgressException")
+RETRYABLE_DYNAMO = ("InternalServerError", "ServiceUnavailableException", "ThrottlingException", "TransactionInProgressException")
 NUMBERS = itertools.count()
 
 
@@ -165,6 +166,34 @@ def is_retryable(error):
     return is_cut_off and not isinstance(error, redis.AuthenticationError) or "UNKNOWN " in str(error)
 
 
+def old_replies(node):
+    """The replies to old_commands.txt, in a database that is empty before and afterwards."""
+    call = contents.commands(node, 5)
+    lines = Path(__file__).with_name("old_commands.txt").read_text().splitlines()[1:]
+    return {f"{number}: {line}": call(*shlex.split(line)) for number, line in enumerate([*lines, "FLUSHDB"], 2)}
+
+
+def check_notifications(one, other, key):
+    """A client of the other node hears of a write: by a keyspace event, and by an invalidation of its cache."""
+    for node in one, other:
+        contents.commands(node)("CONFIG", "SET", "notify-keyspace-events", "K$")
+    here, there = (contents.commands(node, SCRATCH_DB) for node in (one, other))
+    with there.__self__.pubsub() as subscriber:
+        subscriber.execute_command("CLIENT", "ID")
+        listener = subscriber.parse_response()
+        subscriber.subscribe(f"__keyspace@{SCRATCH_DB}__:{key}", "__redis__:invalidate")
+        assert [subscriber.get_message(timeout=PATIENCE)["type"] for _ in range(2)] == ["subscribe"] * 2
+        assert there("CLIENT", "TRACKING", "ON", "REDIRECT", listener) and there("GET", key) is None
+        here("SET", key, 1)
+        missing = [b"set", [key.encode()]]
+        while missing:
+            message = subscriber.get_message(timeout=PATIENCE)
+            assert message, f"{other.name} has not heard of {missing}"
+            missing = [data for data in missing if data != message["data"]]
+    for node in one, other:
+        contents.commands(node)("CONFIG", "SET", "notify-keyspace-events", "")
+
+
 def check_between(one, other):
     """What a client does through one node, a client of the other node sees. These requests are too rare for the load."""
     name = f"{SCRATCH}-{next(NUMBERS)}"
@@ -182,6 +211,7 @@ def check_between(one, other):
         assert subscriber.get_message(timeout=PATIENCE)["type"] == "subscribe"
         here("PUBLISH", name, "hello")
         assert subscriber.get_message(timeout=PATIENCE)["data"] == b"hello"
+    check_notifications(one, other, f"{name}-watched")
     # A cursor is valid on every node.
     cursor, keys = 0, set()
     for node in itertools.cycle([one, other]):
@@ -190,8 +220,6 @@ def check_between(one, other):
         if cursor == b"0":
             break
     assert keys == set(contents.commands(one)("KEYS", "*"))
-    assert contents.commands(one, 5)("MSET", "a", 1, "b", 2) and contents.commands(other, 5)("FLUSHDB")
-    assert contents.commands(one, 5)("DBSIZE") == 0
 
     # An index is filled by the node that leads range 1.
     here, there = contents.tables(one), contents.tables(other)
@@ -207,7 +235,7 @@ def check_between(one, other):
         until(path, lambda: one.http("status", f"GET {path}")[0] == 200)
 
 
-def check_mixed(cluster, clients, expected, new, old):
+def check_mixed(cluster, clients, expected, replies, new, old):
     """Both programs serve, whichever of them leads."""
     for leader in new, old:
         cluster.lead_all(leader)
@@ -216,9 +244,10 @@ def check_mixed(cluster, clients, expected, new, old):
         clients.wait()
         for one, other in (new, old), (old, new):
             contents.compare(contents.read(one), expected)
+            contents.compare(old_replies(one), replies)
             check_between(one, other)
-        first = cluster.ranges()
-        left = next(it for it, right in itertools.pairwise(first) if right["id"] == max(it["id"] for it in first))
+        ranges = cluster.ranges()
+        left = next(it for it, right in itertools.pairwise(ranges) if right["id"] == max(it["id"] for it in ranges))
         cluster.order(f"range merge {left['id']}")
         print(f"{leader.name} has led all ranges")
 
@@ -231,13 +260,13 @@ def check():
         cluster.order(f"config set {switch} off")
     contents.fill(n1)
     before, newest = contents.cluster_version(n1), max(contents.FILLS)
-    expected = contents.read_filled(n2)
+    expected, replies = contents.read_filled(n2), old_replies(n2)
     load = Load(cluster.nodes)
 
     with Clients(*load.functions) as clients:
         clients.wait()
         cluster.replace(n1, BINARY)
-        check_mixed(cluster, clients, expected, n1, n4)
+        check_mixed(cluster, clients, expected, replies, n1, n4)
         for node in n2, n3:
             cluster.replace(node, BINARY)
             clients.wait()
@@ -248,7 +277,7 @@ def check():
 
         # The release reads what today's program has written, as a follower and as the leader.
         cluster.replace(n2, RELEASE)
-        check_mixed(cluster, clients, expected, n3, n2)
+        check_mixed(cluster, clients, expected, replies, n3, n2)
         cluster.replace(n2, BINARY)
         assert contents.cluster_version(n2) == before
         cluster.replace(n4, BINARY)

@@ -26,6 +26,8 @@ impl ClusterVersion {
 
     /// Leaders know the internal Redis command `\0PIECE`.
     pub const PIECES: ClusterVersion = ClusterVersion(9);
+    /// Leaders count the hashes with fields that expire, for `INFO`.
+    pub const SUBEXPIRY: ClusterVersion = ClusterVersion(9);
     /// Leaders keep the order of requests with a [`LaneTag`](crate::LaneTag).
     pub const LANES: ClusterVersion = ClusterVersion(9);
     /// Leaders know trials and receipts, and each node is a home for transactions.

@@ -220,6 +220,7 @@ def check_between(one, other):
         if cursor == b"0":
             break
     assert keys == set(contents.commands(one)("KEYS", "*"))
+    assert f"db0:keys={len(keys)},".encode() in contents.commands(one)("INFO", "keyspace")
 
     # An index is filled by the node that leads range 1.
     here, there = contents.tables(one), contents.tables(other)

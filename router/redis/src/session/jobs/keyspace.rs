@@ -27,6 +27,8 @@ pub(crate) struct KeyspaceFigures {
     /// The section was requested by name. Then the client waits for it, and gets an error if it
     /// fails.
     insists: bool,
+    /// Whether pages count the hashes with fields that expire. Leaders of release 0.1 refuse to.
+    pub has_subexpiry: bool,
     /// For each database: keys, keys with an expiry, the sum of their remaining times, and hashes with fields that
     /// expire.
     databases: BTreeMap<u8, [u64; 4]>,
@@ -40,6 +42,7 @@ impl KeyspaceFigures {
         KeyspaceFigures {
             before,
             insists,
+            has_subexpiry: true,
             databases: BTreeMap::new(),
             records: 0,
             pages: 0,
@@ -61,11 +64,12 @@ impl KeyspaceFigures {
         let (visited, databases) = numbers.split_first()?;
         self.pages += 1;
         self.records += u64::try_from(*visited).ok()?;
-        for of_one in databases.chunks(5) {
-            let [db, counts @ ..] = <[i64; 5]>::try_from(of_one).ok()?;
-            let sums = self.databases.entry(u8::try_from(db).ok()?).or_default();
+        let each = 4 + usize::from(self.has_subexpiry);
+        for of_one in databases.chunks(each) {
+            let (db, counts) = of_one.get(..each)?.split_first()?;
+            let sums = self.databases.entry(u8::try_from(*db).ok()?).or_default();
             for (sum, count) in sums.iter_mut().zip(counts) {
-                *sum = sum.saturating_add(u64::try_from(count).ok()?);
+                *sum = sum.saturating_add(u64::try_from(*count).ok()?);
             }
         }
         Some(())
@@ -88,12 +92,15 @@ impl KeyspaceFigures {
         let mut lines = self.before.clone();
         for (db, [keys, expiring, left_ms, hashes]) in &self.databases {
             lines.push_str(&format!(
-                "db{db}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
+                "db{db}:keys={},expires={},avg_ttl={}",
                 scaled(*keys),
                 scaled(*expiring),
                 left_ms.checked_div(*expiring).unwrap_or(0),
-                scaled(*hashes),
             ));
+            if self.has_subexpiry {
+                lines.push_str(&format!(",subexpiry={}", scaled(*hashes)));
+            }
+            lines.push_str("\r\n");
         }
         if next_slot.is_some() {
             lines.push_str(&format!("keyspace_sampled_slots:{slots}\r\n"));
@@ -145,6 +152,16 @@ mod tests {
         assert!(!figures.is_enough());
         let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
                         db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
+        assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
+    }
+
+    #[test]
+    fn older_leaders_count_no_hashes() {
+        let mut figures = KeyspaceFigures::new(false, String::new());
+        figures.has_subexpiry = false;
+        assert_eq!(figures.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
+        let expected =
+            "db0:keys=3,expires=1,avg_ttl=1000\r\ndb7:keys=2,expires=0,avg_ttl=0\r\n\r\n";
         assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
     }
 

@@ -30,7 +30,7 @@ use rangekv_model_redis::number;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_model_redis::table::action::{Action, KeyspaceCommand};
 use rangekv_model_redis::table::spec::{Scope, Spec};
-use rangekv_proto::EvaluatorId;
+use rangekv_proto::{ClusterVersion, EvaluatorId};
 use rangekv_router::dispatch::{Call, CallId, Outcome};
 use rangekv_router::stores::Stores;
 
@@ -168,14 +168,14 @@ impl KeyspaceScan {
         Self::new(spec, args, db, protocol, seed, KEYS_BYTES_MAX)
     }
 
-    /// An `INFO` command whose other sections are `before`; see [`KeyspaceFigures::new`].
-    pub fn info(insists: bool, before: String, protocol: Protocol) -> Self {
+    /// An `INFO` command with the section `keyspace`.
+    pub fn info(figures: KeyspaceFigures, protocol: Protocol) -> Self {
         KeyspaceScan {
             db: 0,
             protocol,
             at: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
-            kind: Kind::Info(KeyspaceFigures::new(insists, before)),
+            kind: Kind::Info(figures),
         }
     }
 
@@ -244,12 +244,11 @@ impl KeyspaceScan {
         let start = self.at.clone();
         let args = match &self.kind {
             Kind::Count { .. } => vec![Internal::Count.arg(), start, number(PAGE_RECORDS)],
-            Kind::Info(_) => vec![
-                Internal::Figures.arg(),
-                start,
-                number(PAGE_RECORDS),
-                word(b"HASHES"),
-            ],
+            Kind::Info(figures) => {
+                let mut args = vec![Internal::Figures.arg(), start, number(PAGE_RECORDS)];
+                args.extend(figures.has_subexpiry.then(|| word(b"HASHES")));
+                args
+            }
             Kind::Keys { pattern, .. } => vec![
                 Internal::Keys.arg(),
                 start,
@@ -471,11 +470,10 @@ impl Scanning {
             )
         } else {
             let insists = info::names(args, info::KEYSPACE);
-            Ok(KeyspaceScan::info(
-                insists,
-                session.info_text(args),
-                protocol,
-            ))
+            let mut figures = KeyspaceFigures::new(insists, session.info_text(args));
+            figures.has_subexpiry =
+                session.door.node.cluster_version() >= ClusterVersion::SUBEXPIRY;
+            Ok(KeyspaceScan::info(figures, protocol))
         };
         match scan {
             Ok(scan) => Scanning::start_with(session, command, scan, stores),

@@ -182,28 +182,32 @@ fn check_surveys(surveys: &[Survey]) -> anyhow::Result<BTreeMap<u64, String>> {
     Ok(stores)
 }
 
+/// A name stands for all stores that have had it: a machine that was replaced has a new id under its old name.
 fn find_lost(
     lost: &[String],
     stores: &BTreeMap<u64, String>,
     alive: &BTreeSet<StoreId>,
 ) -> anyhow::Result<BTreeMap<u64, String>> {
-    let find = |word: &String| {
-        let by_name = stores.iter().find(|(_, name)| *name == word);
-        let found = by_name.or_else(|| stores.iter().find(|(id, _)| id.to_string() == *word));
-        let Some((id, name)) = found else {
+    let mut found = BTreeMap::new();
+    for word in lost {
+        let is_name = stores.values().any(|name| name == word);
+        let is_meant = |id: u64, name: &String| name == word || !is_name && id.to_string() == *word;
+        let mut meant = stores.clone();
+        meant.retain(|id, name| is_meant(*id, name));
+        if meant.is_empty() {
             let known: Vec<&str> = stores.values().map(String::as_str).collect();
             anyhow::bail!(
                 "--lost {word:?}: no store is called so; there are {}",
                 known.join(", ")
             );
-        };
+        }
         anyhow::ensure!(
-            !alive.contains(&StoreId(*id)),
+            !meant.keys().any(|id| alive.contains(&StoreId(*id))),
             "--lost {word:?}: its survey is given, so it is not lost"
         );
-        Ok((*id, name.clone()))
-    };
-    lost.iter().map(find).collect()
+        found.extend(meant);
+    }
+    Ok(found)
 }
 
 fn decide(

@@ -171,3 +171,16 @@ fn keys_that_nobody_holds_are_named() {
     let surveys = [survey(1, vec![replica(&r2, 1, 5, 9)])];
     assert_eq!(gaps(&surveys), ["[, 62)", "[6d, the end)"]);
 }
+
+#[test]
+fn a_lost_name_includes_the_store_that_has_replaced_it() {
+    let stores =
+        BTreeMap::from([(1, "n1"), (2, "n2"), (9, "n2")].map(|(id, name)| (id, name.to_owned())));
+    let alive = BTreeSet::from([StoreId(1)]);
+    let ids = |word: &str| {
+        let lost = find_lost(&[word.to_owned()], &stores, &alive).unwrap();
+        lost.into_keys().collect::<Vec<u64>>()
+    };
+    assert_eq!(ids("n2"), [2, 9]);
+    assert_eq!(ids("9"), [9]);
+}

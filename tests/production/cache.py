@@ -146,6 +146,24 @@ def lfu(cluster):
     assert left(client, "often", 50) == 50 and client.object("freq", "often0") > 7
 
 
+def queue_beside_cache(cluster):
+    """A store that has nothing to evict takes writes, since another one makes room. That holds after a quiet time, too."""
+    client = begin(cluster, "volatile-lru")
+    # These tags lie in the first range and in the last.
+    ranges = cluster.ask("ctl range list")[1:]
+    for store, it in enumerate([ranges[0], ranges[-1]], 1):
+        until("the transfer", lambda: cluster.ask(f"ctl range transfer-leader {it['id']} {store}"))
+    fill(client, "{b}job", 100)
+    fill(client, "{a}cached", 2200, ex=1_000)
+    settled(cluster)
+    # Longer than the store remembers that others have evicted keys.
+    time.sleep(4)
+    client.set("{b}large", "x" * (LIMIT - settled(cluster) + 10_000))
+    assert not is_full(client, "{b}next")
+    settled(cluster)
+    assert left(client, "{b}job", 100) == 100
+
+
 def volatile(cluster):
     client = begin(cluster, "volatile-ttl")
     fill(client, "kept", 1000)
@@ -166,7 +184,7 @@ def main():
     for scheduler in "leader-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-gather", "range-merge":
         cluster.ask(f"ctl config set {scheduler} off")
     cluster.ask("ctl config set election-timeout 5s")
-    for part in settings, counting, noeviction, lru, lfu, volatile:
+    for part in settings, counting, noeviction, lru, lfu, queue_beside_cache, volatile:
         print(part.__name__)
         part(cluster)
 

@@ -32,6 +32,12 @@ impl Balance {
         self.own_now.abs_diff(self.own_then) > self.limit / NEWS_DIVISOR
     }
 
+    /// Whether the data is within the limit, and other stores hold some of it. They have had no reason to evict then, and may
+    /// well do so when the limit is exceeded.
+    pub fn others_may_evict(&self) -> bool {
+        self.estimate() <= self.limit && self.total > self.own_then
+    }
+
     /// How many bytes to evict now.
     pub fn excess(&self) -> u64 {
         let share = u128::from(self.own_then) * u128::from(self.limit)

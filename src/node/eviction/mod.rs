@@ -34,7 +34,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A store that refuses writes asks so often whether others have made room, ms.
 const FULL_REPORT_EVERY_MS: u64 = 200;
 
-/// For so long after other stores have evicted keys, a store that can evict none lets the data grow a fifth beyond the limit, ms.
+/// For so long after other stores have evicted keys, or have had no reason to, a store that can evict none lets the data grow a fifth
+/// beyond the limit, ms.
 const RELIEF_MS: u64 = 3_000;
 
 /// Each write looks at the balance when less than this is left below the limit, bytes.
@@ -375,6 +376,9 @@ impl Evictor {
             may_refuse && balance.is_some_and(|it| it.estimate() + NEAR_BYTES > it.limit),
         );
         let Some(balance) = balance else { return false };
+        if balance.others_may_evict() {
+            eviction.state.lock().relieved_until_ms = now_ms + RELIEF_MS;
+        }
         let is_full = may_refuse && balance.estimate() > balance.limit;
         if balance.is_news() || is_full && now_ms >= self.reported_ms + FULL_REPORT_EVERY_MS {
             self.reported_ms = now_ms;

@@ -3,6 +3,8 @@
 use super::common::{Faults, World};
 use super::text;
 use rangekv_model_redis::layout::keys::slot_start;
+use rangekv_proto::RequestError;
+use rangekv_router::txn::run::TOKENS;
 
 /// Increments its declared key.
 const INCR: &str = "return redis.call('incr', KEYS[1])";
@@ -108,6 +110,26 @@ fn a_pipeline_fails_within_one_deadline_if_no_range_answers() {
     assert!(world.settle() < 2 * world.door.config.deadline_ms);
     let replies = replies(&mut world);
     assert!(replies.len() == 500 && replies.iter().all(|it| it.starts_with("-CLUSTERDOWN")));
+}
+
+#[test]
+fn a_leader_that_is_at_work_does_not_extend_the_timeout_of_a_wait() {
+    for command in ["BLPOP a 0.2", "XREAD BLOCK 200 STREAMS a 0-0"] {
+        let mut world = world(1);
+        world.send(command);
+        let late_ms = world.now + 300;
+        world.step();
+        while !world.session.is_idle() {
+            // One of these tokens is that of the wait's request.
+            for token in TOKENS..TOKENS + 300 {
+                let at_work = Err(RequestError::AtWork);
+                (world.session).on_response(token, at_work, world.now, &*world.fake);
+            }
+            world.step();
+            assert!(world.now < late_ms, "{command} waits on");
+        }
+        assert_eq!(replies(&mut world), ["*-1\r\n"]);
+    }
 }
 
 #[test]

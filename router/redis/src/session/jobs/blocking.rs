@@ -71,7 +71,7 @@ pub(crate) struct Blocked {
     has_tried: bool,
     /// `None` until the leaders are asked.
     run: Option<Run>,
-    /// When there is something to do without a run.
+    /// When there is something to do. It ends a run, even if leaders that are at work have given that more time.
     timer_ms: u64,
 }
 
@@ -216,8 +216,8 @@ impl Blocked {
             self.has_tried.then_some(cx.now_ms.saturating_sub(since_ms)),
         );
         let wait = follow::for_entries(wait, spec, args);
-        let until_ms = self.until_ms.min(follow::next_try_ms(args, cx.now_ms));
-        let run = Run::new(transactions, Box::new(wait), until_ms);
+        self.timer_ms = self.until_ms.min(follow::next_try_ms(args, cx.now_ms));
+        let run = Run::new(transactions, Box::new(wait), self.timer_ms);
         self.run.insert(run).begin(cx.io())
     }
 
@@ -290,7 +290,8 @@ impl Job for Blocked {
     }
 
     fn next_timer(&self, _is_first: bool) -> Option<u64> {
-        Some(self.run.as_ref().map_or(self.timer_ms, Run::next_timer))
+        let of_run = self.run.as_ref().map_or(u64::MAX, Run::next_timer);
+        Some(self.timer_ms.min(of_run))
     }
 
     fn on_timer(&mut self, cx: &mut JobContext<'_>) -> Step {
@@ -310,7 +311,13 @@ impl Job for Blocked {
             return self.stand_by(cx);
         }
         let ended = match &mut self.run {
-            Some(run) => run.on_timer(cx.io()),
+            Some(run) => match run.on_timer(cx.io()) {
+                None if cx.now_ms >= self.timer_ms => {
+                    run.abandon(cx.io());
+                    Some(Ok(WOKEN))
+                }
+                ended => ended,
+            },
             None if cx.now_ms < self.timer_ms => None,
             None if cx.now_ms >= self.until_ms => Some(Ok(WOKEN)),
             None => self.ask_leaders(cx),

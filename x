@@ -228,6 +228,8 @@ runner() {
         NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} cargo nextest run --locked "${flags[@]}" "$@"
     else
         [ "$which" = usual ] || flags=(--ignored)
+        # Cargo has no groups of tests, and three clusters at once are enough for any machine.
+        [[ " $* " != *" process "* || $threads -le 3 ]] || threads=3
         [[ " $* " == *" -- "* ]] || flags=(-- "${flags[@]}")
         RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo test --locked --no-fail-fast "$@" "${flags[@]}" \
             | tee "$RANGEKV_TEST_RESULTS/output.txt" || return
@@ -280,6 +282,7 @@ prepare_tests() {
     setup
     # The reference for replies. With Debian's Redis 7.0, some comparisons are skipped.
     conda_program redis redis-server=8.8
+    have cargo-nextest || conda_program nextest cargo-nextest
     [ "${1:-}" != processes ] || setup_for_processes
     export RANGEKV_TEST_RESULTS=$CARGO_TARGET_DIR/test-results
     rm -rf "$RANGEKV_TEST_RESULTS"
@@ -501,6 +504,7 @@ soak() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || install python3-venv
     [[ -n ${RANGEKV:-} && -n ${RANGEKV_RELAY:-} || " $* " =~ \ (--help|-h)\  ]] || build_for_benchmarks
     python_packages "$CARGO_TARGET_DIR/charts" deploy/bench/figures/requirements.txt
+    export RANGEKV_TEST_RESULTS=${RANGEKV_TEST_RESULTS:-$CARGO_TARGET_DIR/test-results}
     exec "$CARGO_TARGET_DIR/charts/bin/python3" -B tests/soak/soak.py "$@"
 }
 

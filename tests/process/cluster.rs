@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -421,9 +421,9 @@ pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T
 /// Free ports, chosen by the kernel, at a loopback address that no other node uses, neither in this
 /// suite nor in another that runs at the same time.
 pub fn draw_ports<const N: usize>() -> [SocketAddr; N] {
-    static DRAWN: AtomicU8 = AtomicU8::new(0);
+    static DRAWN: AtomicUsize = AtomicUsize::new(0);
     let suite = std::process::id();
-    let node = 1 + DRAWN.fetch_add(1, Ordering::Relaxed) % 250;
+    let node = 1 + (DRAWN.fetch_add(1, Ordering::Relaxed) % 250) as u8;
     let host = Ipv4Addr::new(127, 64 + (suite >> 8) as u8 % 128, suite as u8, node);
     // All listeners are closed together, so that the ports differ.
     let listeners = [(); N].map(|()| TcpListener::bind((host, 0)).unwrap());

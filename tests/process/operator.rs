@@ -64,6 +64,14 @@ pub fn keep_leaders(cluster: &Cluster) {
     });
 }
 
+/// Like [`keep_leaders`], and no leader is replaced because a busy machine stalls its node.
+pub fn keep_leaders_through_stalls(cluster: &Cluster) {
+    until("a long election timeout", || {
+        ask(cluster, &["config", "set", "election-timeout", "10s"])
+    });
+    keep_leaders(cluster);
+}
+
 /// The command `rangekv ctl --json …`, not yet started.
 pub fn command(cluster: &Cluster, words: &[&str]) -> Command {
     let endpoints: Vec<String> = cluster.nodes.iter().map(|n| n.grpc.to_string()).collect();

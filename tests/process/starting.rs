@@ -295,9 +295,8 @@ fn a_terminated_node_hands_over_and_exits() {
 /// `rangekv demo` serves through each of its stores, and leaves no process behind.
 #[test]
 fn a_demo_serves_until_interrupted() {
-    // An empty cluster, to take the turn: a demo uses as much of the machine as a cluster.
-    let turn = Cluster::new(0);
-    let log = turn.root().join("demo.log");
+    let scratch = Cluster::new(0);
+    let log = scratch.root().join("demo.log");
     let mut command = rangekv();
     command
         .args([
@@ -316,7 +315,7 @@ fn a_demo_serves_until_interrupted() {
             "0",
         ])
         .arg("--data-dir")
-        .arg(turn.root().join("demo"));
+        .arg(scratch.root().join("demo"));
     let mut demo = Process::spawn("demo", &mut command, &log);
     let doors = until("the demo prints three Redis ports", || {
         let output = demo.output();

@@ -43,6 +43,7 @@ runs:
           ~/.cargo/registry
           target/*
           !target/test-results
+          !target/soak
           !target/tmp
         key: ubuntu-24.04-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'x', '.ci/run', '.github/actions/run/action.yml') }}
 
@@ -70,6 +71,7 @@ runs:
         name: test-results-${{ inputs.name }}
         path: |
           target/test-results
+          target/soak
           tests/fuzz/artifacts
         if-no-files-found: ignore
         retention-days: 14

@@ -1,7 +1,7 @@
 //! Keyspace notifications and client-side caches in a cluster whose leaders fail.
 
 use crate::cluster::{until, Cluster, Node};
-use crate::operator::ask;
+use crate::operator::{ask, keep_leaders_through_stalls};
 use crate::resp::{Door, Reply};
 use std::collections::BTreeSet;
 
@@ -40,6 +40,7 @@ fn next(door: &mut Door) -> Reply {
 #[test]
 fn every_node_hears_of_changes_through_all_nodes() {
     let cluster = Cluster::serving(3);
+    keep_leaders_through_stalls(&cluster);
     let mut subscribers: Vec<Door> = cluster.nodes.iter().map(Node::door).collect();
     for door in &mut subscribers {
         call(door, "SUBSCRIBE __keyevent@0__:set");

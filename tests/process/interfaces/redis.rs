@@ -4,7 +4,7 @@
 
 use super::grpc::python;
 use crate::cluster::{rangekv, until, Cluster};
-use crate::operator::keep_leaders;
+use crate::operator::keep_leaders_through_stalls;
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -53,8 +53,7 @@ fn migrate_keeps_the_last_copy_of_a_value() {
 /// moved a key, so the command then leaves a copy on both servers.
 fn with_steady_leaders() -> Cluster {
     let cluster = Cluster::serving(3);
-    ctl(&cluster, &["config", "set", "election-timeout", "10s"]);
-    keep_leaders(&cluster);
+    keep_leaders_through_stalls(&cluster);
     cluster
 }
 

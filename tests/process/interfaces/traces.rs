@@ -3,7 +3,7 @@
 
 use crate::cluster::{rangekv, until, Cluster, Node};
 use crate::collector::{Collector, Received};
-use crate::operator::{ask, keep_leaders, leader_of};
+use crate::operator::{ask, keep_leaders_through_stalls, leader_of};
 use crate::resp::{describe, Reply};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -149,7 +149,7 @@ fn a_request_is_one_trace_over_all_stores_that_serve_it() {
     trace_all(&mut cluster, &format!("http://{}", collector.address));
     cluster.start_all();
     cluster.wait_until_serving();
-    keep_leaders(&cluster);
+    keep_leaders_through_stalls(&cluster);
 
     // A SET through a node that does not lead the key's range. Repeated, because leaders may still
     // move.

@@ -182,7 +182,7 @@ fn check_surveys(surveys: &[Survey]) -> anyhow::Result<BTreeMap<u64, String>> {
     Ok(stores)
 }
 
-/// A name stands for all stores that have had it: a machine that was replaced has a new id under its old name.
+/// A name stands for all stores that have had it and gave no survey: a machine that was replaced has a new id under its old name.
 fn find_lost(
     lost: &[String],
     stores: &BTreeMap<u64, String>,
@@ -201,8 +201,9 @@ fn find_lost(
                 known.join(", ")
             );
         }
+        meant.retain(|id, _| !alive.contains(&StoreId(*id)));
         anyhow::ensure!(
-            !meant.keys().any(|id| alive.contains(&StoreId(*id))),
+            !meant.is_empty(),
             "--lost {word:?}: its survey is given, so it is not lost"
         );
         found.extend(meant);

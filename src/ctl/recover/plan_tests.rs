@@ -183,4 +183,7 @@ fn a_lost_name_includes_the_store_that_has_replaced_it() {
     };
     assert_eq!(ids("n2"), [2, 9]);
     assert_eq!(ids("9"), [9]);
+    let replacement = BTreeSet::from([StoreId(9)]);
+    let lost = find_lost(&["n2".to_owned()], &stores, &replacement).unwrap();
+    assert_eq!(lost.into_keys().collect::<Vec<u64>>(), [2]);
 }

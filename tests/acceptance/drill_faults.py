@@ -183,6 +183,7 @@ class Drill(Base):
                 faults[kind] += 1
                 self.recover(kind)
         print(f"    faults {dict(faults)}; changes {dict(changes.result())}; {load.verdict()}")
+        assert len(+changes.result()) >= (3 if self.options.long >= 120 else 1), f"too few kinds of changes: {changes.result()}"
 
     def ctl(self, words):
         """The answer of `rangekv ctl`; None if it fails."""

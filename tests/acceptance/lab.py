@@ -247,9 +247,9 @@ class Containers(Lab):
                     break
                 if "overlap" not in made.stderr.lower():
                     raise Unavailable(f"no network can be made: {made.stderr.strip()}")
-        except AssertionError as error:
+        except (AssertionError, Unavailable):
             self.close()
-            raise Unavailable(f"the image can't be built: {error}") from None
+            raise
 
     def remove_leftovers(self):
         """Removes containers and networks of killed runs. Their names contain the process id of their run."""

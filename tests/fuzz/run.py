@@ -31,7 +31,7 @@ def processor_seconds():
     return used.ru_utime + used.ru_stime
 
 
-def fuzz(target, seconds, flags, folder):
+def fuzz(target, asked, flags, folder):
     corpus, kept, found = HERE / "corpus" / f"{target}.txt", folder / "kept", folder / "found"
     kept.mkdir()
     found.mkdir()
@@ -40,13 +40,15 @@ def fuzz(target, seconds, flags, folder):
         (kept / f"line-{number}").write_bytes(unquote_to_bytes(line))
     subprocess.run(["cargo", "fuzz", "build", *flags, target], check=True)
     run = ["cargo", "fuzz", "run", *flags, target]
-    limits = [f"-max_total_time={seconds}", "-max_len=2048", "-malloc_limit_mb=128", "-timeout=120"]
+    limits = [f"-max_total_time={asked.seconds}", "-max_len=2048", "-malloc_limit_mb=128", "-timeout=120"]
     began, used = time.monotonic(), processor_seconds()
     ended = subprocess.run([*run, found, kept, "--", *limits])
     print(f"{target}: {time.monotonic() - began:.0f} s, {processor_seconds() - used:.0f} s of a processor", flush=True)
     if ended.returncode:
         print(f"{target} has failed:", *map(line_of, (HERE / "artifacts" / target).iterdir()), sep="\n")
         return False
+    if asked.keep_corpus:
+        return True
     subprocess.run([*run, kept, found, "--", "-merge=1", "-use_counters=0"], check=True)
     for file in sorted(kept.iterdir()):
         if not file.name.startswith("line-") and len(text) < CORPUS_BYTES_MAX:
@@ -58,7 +60,8 @@ def fuzz(target, seconds, flags, folder):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("targets", nargs="*", default=sorted(file.stem for file in (HERE / "targets").iterdir()))
-    parser.add_argument("--seconds", type=int, default=720, help="for each target (default: 720, an hour in all)")
+    parser.add_argument("--seconds", type=int, default=400, help="for each target (default: 400, an hour in all)")
+    parser.add_argument("--keep-corpus", action="store_true", help="add nothing to corpus/")
     parser.add_argument("--dev", action="store_true", help="build quickly, without optimisation")
     parser.add_argument("--sanitizer", default="none", help="`address` needs RUSTUP_TOOLCHAIN=nightly")
     asked = parser.parse_args()
@@ -73,7 +76,7 @@ def main():
     failed = False
     for target in asked.targets:
         with tempfile.TemporaryDirectory() as folder:
-            failed |= not fuzz(target, asked.seconds, flags, Path(folder))
+            failed |= not fuzz(target, asked, flags, Path(folder))
     sys.exit(failed)
 
 

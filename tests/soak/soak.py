@@ -42,6 +42,8 @@ SAMPLE_SECONDS = 10
 FAULTS_PER_VERIFY = 10
 # A run goes on after a wrong answer, since it may have more to show. It ends after this many.
 PROBLEMS_MAX = 20
+# A run of this length fails if it has no verdict on growth.
+VERDICT_DUE_SECONDS = 40 * 60
 
 
 class Soak:
@@ -202,7 +204,8 @@ def report(directory):
         verdicts = growth.judge(taken)
     except growth.TooShort as reason:
         print(f"GROWTH IS NOT JUDGED: {reason}")
-        return []
+        is_long = taken and taken[-1]["seconds"] >= VERDICT_DUE_SECONDS
+        return ["the load was too low for a verdict on growth"] if is_long else []
     rows = [[growth.RESOURCES[it.resource].title, it.owner, *(f"{level:.1f}" for level in it.levels), "GROWS" if it.grows else "level"]
             for it in verdicts]
     print(table(["resource", "of", "first third", "second", "last", "verdict"], rows))

@@ -8,8 +8,8 @@
 //! - A try begins after the one before it has ended: a range has refused it for good, or it has not been prepared
 //!   anywhere. So it takes effect at most once.
 //! - Each run ends in exactly one answer. If it is dropped before, the [`finisher`](super::finisher) takes over what it has begun.
-//! - Progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it. So a range
-//!   without a leader ends the run at its deadline, however often the other ranges answer.
+//! - Progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it, or if it
+//!   is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the other ranges answer.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
 //! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
@@ -425,7 +425,7 @@ impl Run {
                 self.repeats += 1;
                 self.why = Failure::Conflict(Bytes::new());
                 count(&self.shared.metrics.reads_repeated);
-                return Flow::Again(self.pause_after(self.repeats));
+                return self.retry_after_conflict(self.repeats);
             }
             Next::Offload => return self.offload_work(Vec::new(), io),
             Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),

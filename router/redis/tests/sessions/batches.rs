@@ -5,6 +5,7 @@ use super::text;
 use rangekv_model_redis::layout::keys::slot_start;
 use rangekv_proto::RequestError;
 use rangekv_router::txn::run::TOKENS;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Increments its declared key.
 const INCR: &str = "return redis.call('incr', KEYS[1])";
@@ -120,15 +121,44 @@ fn a_leader_that_is_at_work_does_not_extend_the_timeout_of_a_wait() {
         let late_ms = world.now + 300;
         world.step();
         while !world.session.is_idle() {
-            // One of these tokens is that of the wait's request.
-            for token in TOKENS..TOKENS + 300 {
-                let at_work = Err(RequestError::AtWork);
-                (world.session).on_response(token, at_work, world.now, &*world.fake);
-            }
+            say_at_work(&mut world);
             world.step();
             assert!(world.now < late_ms, "{command} waits on");
         }
         assert_eq!(replies(&mut world), ["*-1\r\n"]);
+    }
+}
+
+/// Each try takes longer than the deadline, and the first two find that a key has changed meanwhile.
+#[test]
+fn a_slow_read_of_keys_that_keep_changing_gets_as_far_as_locking_them() {
+    let mut world = world(16);
+    assert_eq!(world.ask("MSET a 1 b 2"), "+OK\r\n");
+    (0..1_000).for_each(|_| world.step());
+    let repeated = |world: &World| world.door.transactions.metrics.reads_repeated.load(Relaxed);
+    world.send("MGET a b");
+    world.session.pump(world.now, &*world.fake);
+    for (spoiled, seconds) in [(0, 20), (1, 10)] {
+        for _ in 0..seconds {
+            world.now += 1_000;
+            say_at_work(&mut world);
+        }
+        while repeated(&world) == spoiled {
+            assert!(!world.session.is_idle(), "the write was not noticed");
+            world.fake.write(&["SET", "a", "1"].map(Into::into));
+            world.fake.write(&["SET", "b", "2"].map(Into::into));
+            world.step();
+        }
+    }
+    world.settle();
+    assert_eq!(replies(&mut world), ["*2\r\n$1\r\n1\r\n$1\r\n2\r\n"]);
+}
+
+/// Tells the session that the leaders are at work on all requests of its transactions. They have some of these tokens.
+fn say_at_work(world: &mut World) {
+    for token in TOKENS..TOKENS + 300 {
+        let at_work = Err(RequestError::AtWork);
+        (world.session).on_response(token, at_work, world.now, &*world.fake);
     }
 }
 

@@ -11,6 +11,9 @@ use bytes::Bytes;
 use rangekv_proto::{Body, RequestError, Route};
 use std::sync::Arc;
 
+/// So many tries that end in a conflict pass their time on to the next one.
+const CONFLICTS_WITH_TIME_MAX: u32 = 10;
+
 impl Run {
     /// Asks who leads ranges, and for ranges that are not known at all.
     pub(super) fn seek(&mut self, unknown: Vec<Unknown>, io: Io<'_>) -> Flow {
@@ -60,12 +63,16 @@ impl Run {
         self.shared.policy.backoff_ms(self.disturbed)
     }
 
-    /// The pause after so many failed tries, none after the first two.
-    pub(super) fn pause_after(&self, failed: u32) -> u64 {
-        match failed {
+    /// Tries again after another client's write has spoiled `failed` tries, without a pause after the first two. The ranges have
+    /// answered, so the time that the try has earned is passed on: a slow read must reach the try in which it locks its keys.
+    pub(super) fn retry_after_conflict(&mut self, failed: u32) -> Flow {
+        if self.conflicts + self.repeats <= CONFLICTS_WITH_TIME_MAX {
+            self.tries_until_ms = self.deadline_ms;
+        }
+        Flow::Again(match failed {
             0..=2 => 0,
             more => self.shared.policy.backoff_ms(more - 2),
-        }
+        })
     }
 
     /// A leader has not carried out a step or prepared a participant, and never will.
@@ -88,7 +95,7 @@ impl Run {
                 }
                 self.conflicts += 1;
                 self.why = Failure::Conflict(unit.clone());
-                Flow::Again(self.pause_after(self.conflicts))
+                self.retry_after_conflict(self.conflicts)
             }
             Ok(Answer::Gone(why)) => {
                 let range = asked.range;

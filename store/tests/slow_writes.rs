@@ -728,3 +728,36 @@ fn commands_behind_a_script_that_needs_other_ranges_are_refused_until_the_lane_b
     store.pipeline(&["GET flag", "SET flag new"]);
     assert_eq!(store.peek("GET flag").unwrap(), "$3\r\nnew\r\n");
 }
+
+#[test]
+fn a_command_that_has_waited_is_refused_if_memory_has_run_out_meanwhile() {
+    rangekv_testing::in_own_process(|| {
+        rangekv_model::memory::set_safety(|_| false);
+        let assert_refused = |store: &mut Store, token, behind| {
+            store.settle();
+            let reply = store.take_reply(token).expect("an answer");
+            let error = reply.expect_err(behind).to_string();
+            assert!(error.contains("too little memory"), "{behind}: {error}");
+        };
+        for line in ["MGET k", "GETSET k new"] {
+            let mut store = Store::new(|config| config.evaluation_steps_max = 15);
+            let commit = prepared(&mut store, "SET k old");
+            let token = store.send(RangeId(2), line);
+            store.tell(commit);
+            assert_refused(&mut store, token, "behind a lock");
+
+            let tokens = store.pipeline(&[&mset(0..60, "v"), line]);
+            assert_refused(&mut store, tokens[1], "behind a slow command");
+
+            let split = admin::Split {
+                key: slot_start(16_000),
+                new_range: 3,
+                new_replicas: vec![30],
+            };
+            store.change(RangeId(2), admin::Kind::Split(split));
+            let token = store.send(RangeId(2), line);
+            assert_refused(&mut store, token, "behind a split");
+            assert_eq!(store.ask("GET k").unwrap(), "$3\r\nold\r\n");
+        }
+    });
+}

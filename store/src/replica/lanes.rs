@@ -174,7 +174,10 @@ impl Replica {
                 if waiter.request.version != descriptor.epoch.version {
                     let error = self.epoch_error(descriptor);
                     self.refuse(waiter, Refusal::Epoch, error);
-                } else if let Some(waiter) = self.unless_broken(waiter) {
+                } else if let Some(waiter) = self
+                    .unless_broken(waiter)
+                    .and_then(|it| self.unless_out_of_memory(it))
+                {
                     self.dispatch(ctx, waiter, false);
                 }
             }

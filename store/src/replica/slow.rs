@@ -28,7 +28,7 @@
 //!   that have begun, and no further one begins meanwhile (`Replica::yields`). A request to change its members or leader
 //!   has its turn between two writes that travel in chunks.
 
-use super::evaluate::{is_read_only, Evaluation};
+use super::evaluate::Evaluation;
 use super::large::{LargeWrite, Written};
 use super::lock_table::{Access, Hold, Holder, Touched, Turn, Who, NEW};
 use super::touching::{name, Touching};
@@ -48,7 +48,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
-use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
+use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RangeId, RequestError, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -551,6 +551,19 @@ impl Replica {
         }
     }
 
+    /// Refuses a client's command that has waited, if the process is near its limit of memory by now. Otherwise returns it.
+    ///
+    /// Each queue of a replica must ask here. Admission control has seen its requests only when they came, and thousands of them
+    /// may each get a copy of a large value in one round.
+    pub(crate) fn unless_out_of_memory(&mut self, waiter: Waiter) -> Option<Waiter> {
+        let evaluator = waiter.request.body.command().map(|(it, ..)| it);
+        if evaluator.is_none_or(|it| it == EvaluatorId::PLACEMENT) || is_safe(0) {
+            return Some(waiter);
+        }
+        self.refuse_for_memory(waiter, None);
+        None
+    }
+
     fn refuse_for_memory(&mut self, waiter: Waiter, of: Option<Attempt>) {
         if let Some(of) = of {
             self.drop_steps(of);
@@ -725,10 +738,7 @@ impl Replica {
                 break;
             };
             let is_participant = matches!(request.request.body, Body::Txn(_));
-            // Hundreds of reads may have waited for one large value, and each gets a copy.
-            if is_read_only(&request) && !is_safe(0) {
-                self.refuse_for_memory(request, None);
-            } else {
+            if let Some(request) = self.unless_out_of_memory(request) {
                 self.admit(ctx, Waiter { place, ..request }, false);
             }
             if let Some((since_ns, unit)) = self.lead.as_mut().and_then(|l| l.table.end_turn(place))

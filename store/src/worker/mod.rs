@@ -452,7 +452,9 @@ impl Worker {
             r.take_in_ended(&mut ctx);
             r.take_turns(&mut ctx);
             for waiter in r.take_unblocked() {
-                r.request(&mut ctx, waiter);
+                if let Some(waiter) = r.unless_out_of_memory(waiter) {
+                    r.request(&mut ctx, waiter);
+                }
             }
             if !r.merges.asked.is_empty() {
                 round.noted.push(range);

@@ -1,11 +1,14 @@
 //! Prepares a process that starts in a container or as a service. It goes on as another user than root, and notes its
 //! address in a file, where a health check and `rangekv ctl` find it.
 
+use rustix::fs::{chownat, openat, AtFlags, Dir, Gid, Mode, OFlags, Uid};
+use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fmt;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{lchown, MetadataExt};
+use std::net::TcpStream;
+use std::os::unix::fs::{fchown, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -94,9 +97,8 @@ pub fn give_back(data_dir: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() || !data_dir.join("IDENTITY").exists() {
         return Ok(());
     }
-    // Under systemd, the usual name is a link.
-    let data_dir = fs::canonicalize(data_dir)?;
-    let owner = fs::metadata(&data_dir)?;
+    let data_dir = File::open(data_dir)?;
+    let owner = data_dir.metadata()?;
     let (uid, gid) = (owner.uid(), owner.gid());
     if uid == 0 {
         return Ok(());
@@ -104,10 +106,12 @@ pub fn give_back(data_dir: &Path) -> io::Result<()> {
     give_all(&data_dir, User { uid, gid })
 }
 
-/// Whether `dir` or a parent other than `/` exists. Otherwise its volume was forgotten, and a backup would vanish with the container.
+/// Whether `dir` exists, or would be made on another file system than that of `/`. Otherwise its volume was forgotten, and a backup
+/// would vanish with the container.
 fn is_provided(dir: &Path) -> bool {
-    dir.ancestors()
-        .any(|path| path.parent().is_some() && path.exists())
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let nearest = dir.ancestors().find_map(device);
+    dir.exists() || nearest.is_some() && nearest != device(Path::new("/"))
 }
 
 /// Makes the directory if need be, and `user` the owner of it and of all that it holds. It must be empty, or hold one of `own_files`.
@@ -134,20 +138,29 @@ fn give(dir: &Path, user: User, own_files: &[&str]) -> io::Result<()> {
             "it holds {foreign:?}, so it may belong to another program"
         )));
     }
-    give_all(dir, user)
+    give_all(&File::open(dir)?, user)
 }
 
-/// The directory itself last: if this is interrupted, the next start begins again.
-fn give_all(path: &Path, user: User) -> io::Result<()> {
-    if fs::symlink_metadata(path)?.is_dir() {
-        for entry in fs::read_dir(path)? {
-            let path = entry?.path();
-            if path.file_name() != Some(OsStr::new("lost+found")) {
-                give_all(&path, user)?;
+/// Follows no link below `dir`, even if the user makes one meanwhile: each name is looked up in a directory that is already open.
+/// The directory itself comes last: if this is interrupted, the next start begins again.
+fn give_all(dir: &File, user: User) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+    for entry in Dir::read_from(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if [c".", c"..", c"lost+found"].contains(&name) {
+            continue;
+        }
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        match openat(dir, name, flags, Mode::empty()) {
+            Ok(inner) => give_all(&inner.into(), user)?,
+            Err(Errno::NOTDIR | Errno::LOOP) => {
+                chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
             }
+            Err(error) => return Err(error.into()),
         }
     }
-    lchown(path, Some(user.uid), Some(user.gid))
+    fchown(dir, Some(user.uid), Some(user.gid))
 }
 
 /// Notes where this node's gRPC port is, and on a second line the directory of `--secure`, if the image asks for it.
@@ -188,9 +201,22 @@ pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
 }
 
 /// What [`note_address`] noted on this machine. Without a readable note, the address of a store without flags.
+///
+/// A store without flags also goes before the systemd unit's: commands that are typed for a demo must not reach a real cluster.
 pub fn local_node() -> (String, Option<PathBuf>) {
-    let file = address_file().unwrap_or_else(|| USUAL_ADDRESS_FILE.into());
-    read_note(&file).unwrap_or_else(|_| (DEFAULT_ADDRESS.into(), None))
+    let noted = match address_file() {
+        Some(file) => read_note(&file).ok(),
+        None => read_note(Path::new(USUAL_ADDRESS_FILE))
+            .ok()
+            .filter(|(noted, _)| !is_another_store(DEFAULT_ADDRESS, noted)),
+    };
+    noted.unwrap_or_else(|| (DEFAULT_ADDRESS.into(), None))
+}
+
+/// Whether something listens at `loopback` that is not the node at `noted`.
+fn is_another_store(loopback: &str, noted: &str) -> bool {
+    let same = ["127.0.0.1", "[::1]", "localhost"].map(|host| loopback.replace("127.0.0.1", host));
+    same.iter().all(|it| it != noted) && TcpStream::connect(loopback).is_ok()
 }
 
 fn read_note(file: &Path) -> io::Result<(String, Option<PathBuf>)> {
@@ -239,10 +265,41 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_for_backups_is_not_made_in_the_root() {
-        let dir = tempfile::tempdir().unwrap();
-        assert!(is_provided(dir.path()));
-        assert!(is_provided(&dir.path().join("backups/kv")));
+    fn a_directory_for_backups_is_made_only_on_a_volume() {
+        assert!(is_provided(Path::new("/etc")));
+        assert!(is_provided(Path::new("/dev/backups/kv")));
+        assert!(!is_provided(Path::new("/etc/no-such-volume/kv")));
         assert!(!is_provided(Path::new("/no-such-volume/kv")));
+    }
+
+    #[test]
+    fn only_the_link_that_names_a_directory_is_followed() {
+        if !rustix::process::geteuid().is_root() {
+            rangekv_testing::skip!("needs root, to give files away");
+        }
+        let top = tempfile::tempdir().unwrap();
+        let at = |name: &str| top.path().join(name);
+        for dir in ["data/log", "other"] {
+            fs::create_dir_all(at(dir)).unwrap();
+        }
+        for file in ["data/LOCK", "data/log/1", "other/secret"] {
+            fs::write(at(file), "").unwrap();
+        }
+        for (link, to) in [("name", "data"), ("data/out", "other")] {
+            std::os::unix::fs::symlink(at(to), at(link)).unwrap();
+        }
+        give(&at("name"), User { uid: 7, gid: 7 }, &["LOCK"]).unwrap();
+        let names = ["data", "data/log", "data/log/1", "other", "other/secret"];
+        let owners = names.map(|name| fs::metadata(at(name)).unwrap().uid());
+        assert_eq!(owners, [7, 7, 7, 0, 0]);
+    }
+
+    #[test]
+    fn a_demo_is_told_from_the_store_of_the_unit() {
+        let demo = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = demo.local_addr().unwrap().to_string();
+        assert!(is_another_store(&address, "10.0.0.11:50051"));
+        assert!(!is_another_store(&address, &address));
+        assert!(!is_another_store("127.0.0.1:0", "10.0.0.11:50051"));
     }
 }

@@ -19,7 +19,6 @@ mod survey;
 
 use crate::container;
 use crate::terminal::output;
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -85,13 +84,15 @@ pub fn run(command: &RecoverCommand) -> ExitCode {
 
 /// Passes on the result of a step that has opened `data_dir`. That makes new files, even if the step fails.
 fn give_back(data_dir: &Path, done: anyhow::Result<String>) -> anyhow::Result<String> {
-    let given = container::give_back(data_dir).with_context(|| {
-        format!(
-            "new files in {} can't be given to its owner",
-            data_dir.display()
-        )
-    });
-    done.and_then(|text| given.map(|()| text))
+    // The exit status must still say whether the step was carried out.
+    if let Err(error) = container::give_back(data_dir) {
+        let path = data_dir.display();
+        eprintln!(
+            "rangekv: new files in {path} can't be given to its owner ({error}): run \
+             `chown -R --reference={path} {path}/` before the store starts"
+        );
+    }
+    done
 }
 
 /// Reads a JSON file that an earlier step has written.

@@ -134,3 +134,20 @@ pub async fn run(node: &Running, work: Box<dyn Work>, within: Duration) -> Ended
 fn since(started: Instant) -> u64 {
     started.elapsed().as_millis() as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a DynamoDB transaction takes a working store for lost.
+    #[test]
+    fn a_run_hears_that_a_store_is_at_work() {
+        let (mailbox, mut mail) = unbounded_channel();
+        Mailbox(mailbox).at_work(7);
+        let heard = mail.try_recv();
+        assert!(matches!(
+            heard,
+            Ok(Mail::Answer(7, Err(RequestError::AtWork)))
+        ));
+    }
+}

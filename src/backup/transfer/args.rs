@@ -43,6 +43,7 @@ const DYNAMO: &str = "From DynamoDB";
 pub struct ImportArgs {
     /// An RDB file, or - for standard input; redis://[USER@]HOST[:PORT], also for any node of a Redis Cluster; rediss://… with TLS;
     /// redis+sentinel://HOST[:PORT],…/NAME; or dynamodb://TABLE
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the text of --help")]
     #[arg(required = true)]
     pub source: Option<String>,
 

@@ -358,8 +358,8 @@ guides               process  acceptance::backups acceptance::docker acceptance:
 hosts                process  acceptance::faults acceptance::placement acceptance::room acceptance::random
 faults               process  faults::
 upgrade              process  last_release
-release              process  the_release_is_built
 applications         process
+release              release
 models               models
 fuzz                 fuzz
 soak                 soak'
@@ -398,12 +398,14 @@ run_slice() {
             runner ignored $(part_flags process) -- $(slice_filter "$1" process)
             ;;
         models)
-            runner ignored $WITHOUT_PROCESSES -- --skip seeds:: \
-                && PROPTEST_RNG_SEED=$((RANGEKV_FIRST_SEED + 1)) runner usual $WITHOUT_PROCESSES
+            step "larger models" runner ignored $WITHOUT_PROCESSES -- --skip seeds::
+            PROPTEST_RNG_SEED=$((RANGEKV_FIRST_SEED + 1)) runner usual $WITHOUT_PROCESSES
             ;;
-        fuzz) fuzz --seconds 120 ;;
+        release) ./x dist ;;
+        fuzz) fuzz --seconds 60 --keep-corpus ;;
         soak)
-            cargo build --locked --package rangekv --package rangekv-bench --bins \
+            # Beside a test, the programs are made of the dependencies that the tests have compiled.
+            cargo build --locked --package rangekv --package rangekv-bench --bins --test fuzz \
                 && RANGEKV=$CARGO_TARGET_DIR/debug/rangekv RANGEKV_RELAY=$CARGO_TARGET_DIR/debug/rangekv-relay \
                     ./x soak --minutes 10 --fault-seconds 20 --seed "$RANGEKV_FIRST_SEED"
             ;;
@@ -458,8 +460,19 @@ dist() {
     install_missing missing_for_processes
     cargo build --release --locked
     deploy/dist.sh "$CARGO_TARGET_DIR/release/rangekv" "$CARGO_TARGET_DIR/dist"
+    check_size "$CARGO_TARGET_DIR/release/rangekv"
     # Status 77: this machine can't install the package, and the script has said why.
-    python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [ $? -eq 77 ]
+    python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [[ $? -eq 77 && ${CI:-false} = false ]]
+}
+
+# Bounds the stripped binary of a release, with RocksDB linked in.
+check_size() {
+    local bytes bytes_max=$((64 << 20))
+    strip -o "$1.stripped" "$1"
+    bytes=$(stat --format %s "$1.stripped")
+    rm "$1.stripped"
+    say "the release's binary has $bytes bytes"
+    [ "$bytes" -le $bytes_max ] || die "the release's binary may have $bytes_max bytes"
 }
 
 # Missing Debian packages for ./x compare --rtt and ./x figures.

@@ -8,8 +8,6 @@ use rangekv_testing::skip;
 use std::process::{Command, Output};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// The size of the stripped binary that users install, with RocksDB linked in.
-const RELEASE_BYTES_MAX: u64 = 64 << 20;
 
 /// Packs the binary of the tests, which needs no RocksDB from source.
 #[test]
@@ -20,26 +18,6 @@ fn the_package_is_installed_and_runs_a_store() {
     let binary = env!("CARGO_BIN_EXE_rangekv");
     run("deploy/dist.sh", &["--allow-rpath", binary, packed]);
     run("tests/package/install.py", &[packed]);
-}
-
-#[test]
-#[ignore = "long tier"]
-fn the_release_is_built_installed_and_runs_a_store() {
-    let _turn = take_turn();
-    run("x", &["dist"]);
-    let build = std::env::var("CARGO_TARGET_DIR").expect("./x sets it");
-    let stripped = tempfile::NamedTempFile::new().unwrap();
-    let mut strip = Command::new("strip");
-    strip.arg("-o").arg(stripped.path());
-    assert_success(
-        &strip
-            .arg(format!("{build}/release/rangekv"))
-            .output()
-            .unwrap(),
-    );
-    let bytes = std::fs::metadata(stripped.path()).unwrap().len();
-    println!("the release's binary has {bytes} bytes");
-    assert!(bytes <= RELEASE_BYTES_MAX, "over {RELEASE_BYTES_MAX}");
 }
 
 /// The rule by which `./x soak` decides that something keeps growing.

@@ -9,6 +9,7 @@
 
 use std::fmt::Display;
 use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
@@ -62,6 +63,25 @@ pub fn in_own_process(test: impl FnOnce()) {
         output.status,
         String::from_utf8_lossy(&output.stderr)
     );
+}
+
+/// The seeds of a test with random sequences: `count` of them from 1, so that what lands does not depend on luck.
+///
+/// `RANGEKV_SEED` chooses a single one. `RANGEKV_FIRST_SEED` and `RANGEKV_SEQUENCES` give another start and another count.
+///
+/// # Panics
+/// If one of these variables is no number.
+pub fn seeds(count: u64) -> Range<u64> {
+    let number = |name: &str| {
+        let text = std::env::var(name).ok()?;
+        let number = text.parse::<u64>();
+        Some(number.unwrap_or_else(|_| panic!("{name} is {text:?}, not a number")))
+    };
+    if let Some(seed) = number("RANGEKV_SEED") {
+        return seed..seed + 1;
+    }
+    let first = number("RANGEKV_FIRST_SEED").unwrap_or(1);
+    first..first + number("RANGEKV_SEQUENCES").unwrap_or(count)
 }
 
 fn test_name() -> String {

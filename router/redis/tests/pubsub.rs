@@ -345,11 +345,7 @@ async fn says_what_redis_says() {
     let redis = Redis::start()
         .await
         .expect("there is a redis-server to compare with");
-    let seeds = match std::env::var("RANGEKV_SEED") {
-        Ok(seed) => vec![seed.parse().expect("a number")],
-        Err(_) => (0..30).collect::<Vec<u64>>(),
-    };
-    for seed in seeds {
+    for seed in rangekv_testing::seeds(30) {
         let ours = start(Config::default(), false).await;
         let mut rng = Rng::new(seed);
         let mut clients = Vec::new();

@@ -438,23 +438,14 @@ fn limp_everywhere(seeds: std::ops::Range<u64>) {
 /// Many more seeds, which differ from night to night.
 mod seeds {
     use super::*;
-
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "chooses the runs, not what happens in them"
-    )]
-    fn first(count: u64) -> std::ops::Range<u64> {
-        let parse = |text: String| text.parse().expect("RANGEKV_FIRST_SEED is a number");
-        let first = std::env::var("RANGEKV_FIRST_SEED").map_or(1, parse);
-        first..first + count
-    }
+    use rangekv_testing::seeds;
 
     macro_rules! workloads {
         ($($name:ident: $count:literal of $of:expr,)+) => {$(
             #[test]
             #[ignore = "long tier"]
             fn $name() {
-                none_failed(&run_all(first($count), |seed| run(&$of(seed))), $of);
+                none_failed(&run_all(seeds($count), |seed| run(&$of(seed))), $of);
             }
         )+};
     }
@@ -473,10 +464,10 @@ mod seeds {
     #[test]
     #[ignore = "long tier"]
     fn scenarios() {
-        lose_zones_with(first(8));
-        settle_under_each_load(first(3));
-        limp_in_each_way(first(20));
-        limp_everywhere(first(10));
+        lose_zones_with(seeds(8));
+        settle_under_each_load(seeds(3));
+        limp_in_each_way(seeds(20));
+        limp_everywhere(seeds(10));
     }
 }
 
@@ -501,6 +492,8 @@ mod planted {
             let report = run(&of(seed));
             plant(None).unwrap();
             if report.failure.is_some() {
+                // The control: a seed that fails by itself would find every bug.
+                none_failed(&[(seed, run(&of(seed)))], of);
                 found.fetch_min(seed, Ordering::Relaxed);
             }
             report

@@ -406,12 +406,8 @@ fn run_all(sequences: u64, run: fn(&mut Server, u64) -> Option<String>) {
         Ok(server) => server,
         Err(why) => skip!("cannot start redis-server: {why}"),
     };
-    let seeds = match number_from_environment("RANGEKV_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number_from_environment("RANGEKV_SEQUENCES").unwrap_or(sequences),
-    };
     let failures_max = number_from_environment("RANGEKV_FAILURES").unwrap_or(1) as usize;
-    let failures: Vec<String> = seeds
+    let failures: Vec<String> = rangekv_testing::seeds(sequences)
         .filter_map(|seed| run(&mut server, seed))
         .take(failures_max)
         .collect();

@@ -129,12 +129,7 @@ fn a_document_of_several_mib_is_written_and_read() {
 
 #[test]
 fn many_ranges_answer_as_one() {
-    let number = |name: &str| -> Option<u64> { std::env::var(name).ok()?.parse().ok() };
-    let seeds = match number("RANGEKV_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("RANGEKV_SEQUENCES").unwrap_or(SEQUENCES),
-    };
-    for seed in seeds {
+    for seed in rangekv_testing::seeds(SEQUENCES) {
         let mut steps = steps(seed);
         if compare(seed, &steps).is_none() {
             continue;

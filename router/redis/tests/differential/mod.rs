@@ -604,15 +604,7 @@ fn transactions_are_answered_as_redis_does() {
         Err(why) => skip!("cannot start redis-server: {why}"),
     };
     compare_server_commands(&mut server);
-    let number = |name: &str| -> Option<u64> {
-        let text = std::env::var(name).ok()?;
-        Some(text.parse().expect("a number"))
-    };
-    let one = number("RANGEKV_SEED");
-    let seeds = match one {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("RANGEKV_SEQUENCES").unwrap_or(SEQUENCES),
-    };
+    let seeds = rangekv_testing::seeds(SEQUENCES);
     let mut counted = Counted::default();
     for seed in seeds.clone() {
         let all = steps(seed);
@@ -637,9 +629,10 @@ fn transactions_are_answered_as_redis_does() {
         spurious,
     } = counted;
     eprintln!("{executed} executed, {conflicts} conflicts, {spurious} that were none");
+    let sequences = seeds.end - seeds.start;
     assert!(
-        one.is_some() || (executed > seeds.end / 2 && conflicts > seeds.end / 20),
+        sequences == 1 || (executed > sequences / 2 && conflicts > sequences / 20),
         "{executed} executed, {conflicts} conflicts"
     );
-    assert!(spurious <= seeds.end / 50, "{spurious} conflicts were none");
+    assert!(spurious <= sequences / 50, "{spurious} conflicts were none");
 }

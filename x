@@ -435,7 +435,7 @@ deny() {
 
 docs() {
     # Private items are documented, so links to them work.
-    RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --locked --no-deps --document-private-items --quiet
+    RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --locked --no-deps --document-private-items --keep-going --quiet
 }
 
 check() {

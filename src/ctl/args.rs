@@ -39,7 +39,7 @@ pub struct CtlArgs {
 pub struct ClusterArgs {
     /// gRPC addresses of any of the cluster's stores. If one does not answer, the next is asked.
     /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s
-    /// [default: this container's node; else 127.0.0.1:50051 if it answers; else the systemd unit's node. A node's own --secure is used].
+    /// [default: the node of this container or of the systemd unit, with its --secure; else 127.0.0.1:50051].
     #[arg(
         long,
         env = "RANGEKV_ENDPOINTS",
@@ -361,8 +361,8 @@ pub enum ConfigCommand {
 /// Prints a store's identity.
 #[derive(Args, Debug)]
 pub struct ProbeArgs {
-    /// gRPC address of the store [default: this container's node; else 127.0.0.1:50051 if it answers; else the
-    /// systemd unit's node].
+    /// gRPC address of the store [default: the node of this container or of the systemd unit, else
+    /// 127.0.0.1:50051].
     #[arg(value_name = "HOST:PORT")]
     pub address: Option<String>,
 

@@ -366,7 +366,7 @@ pub struct Written {
     pub version: u16,
 }
 
-/// What [`write`] is to write.
+/// What [`write()`] is to write.
 pub struct Selection<'a> {
     /// The records. It must allow reads while it is scanned.
     pub view: &'a dyn View,

@@ -17,13 +17,10 @@ pub mod request;
 use super::options::CACHE_BYTES_MIN;
 use crate::clock;
 use crate::procfs;
-use prost::Message;
 use rangekv_model::memory::{Guard, Usage};
 use rangekv_model_redis::reply;
-use rangekv_proto::internal::txn_request::Kind;
-use rangekv_proto::internal::TxnRequest;
 use rangekv_proto::reservation::{copies, Pool, Reservation};
-use rangekv_proto::{Body, EvaluatorId, ReplySink, Request, RequestError};
+use rangekv_proto::{ReplySink, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -129,22 +126,6 @@ const SAFE_PERCENT: u64 = 88;
 /// Reservations end at this part. So one greedy command leaves memory for the buffers of other connections.
 const RESERVATIONS_PERCENT: u64 = 80;
 
-/// Whether a request is refused while memory is short. Clients' commands are, alone and in transactions across ranges; the
-/// cluster needs the others. Messages that end a transaction free memory.
-pub fn is_refusable(request: &Request) -> bool {
-    match &request.body {
-        Body::Command { evaluator, .. } | Body::Write { evaluator, .. } => {
-            *evaluator != EvaluatorId::PLACEMENT
-        }
-        Body::Txn(message) => {
-            let decoded = TxnRequest::decode(message.clone()).ok();
-            let kind = decoded.and_then(|request| request.kind);
-            matches!(kind, Some(Kind::Step(_) | Kind::Prepare(_)))
-        }
-        _ => false,
-    }
-}
-
 /// Compares the memory that the process uses with the memory that it may use.
 ///
 /// Only memory of this process counts. Mapped files don't, since the kernel can take their pages back.
@@ -191,15 +172,24 @@ impl MemoryWatch {
         self.stays_below(SHORT_PERCENT, bytes)
     }
 
-    /// See [`rangekv_model::memory::is_safe`]. Measures only if the process could have grown that far.
+    /// See [`rangekv_model::memory::is_safe`]. Measures only if the process could have grown that far. A worker may ask for
+    /// thousands of requests in one round, so a thread that has given memory back in vain does not try again within [`FRESH_NS`].
     pub fn is_safe(&self, bytes: u64) -> bool {
+        thread_local!(static RETRY_NS: Cell<u64> = const { Cell::new(0) });
         let fits = |used: u64| used.saturating_add(bytes) <= self.part(SAFE_PERCENT);
         let age_ns = clock::mono_ns().saturating_sub(self.measured_ns.load(Ordering::Relaxed));
         let at_most = self.used_bytes.load(Ordering::Relaxed) + GROWTH_MAX * age_ns;
-        fits(at_most) || fits(self.used_now()) || {
-            give_back();
-            fits(self.measure())
+        if fits(at_most) || fits(self.used_now()) {
+            return true;
         }
+        if clock::mono_ns() >= RETRY_NS.get() {
+            give_back();
+            if fits(self.measure()) {
+                return true;
+            }
+            RETRY_NS.set(clock::mono_ns() + FRESH_NS);
+        }
+        false
     }
 
     /// Returns this thread's freed memory to the system beyond [`ENOUGH_PERCENT`], at most once in a [`LOOK`]. Each thread that
@@ -272,7 +262,7 @@ impl MemoryWatch {
         })
     }
 
-    /// Answers a request that is [refused](is_refusable), and counts it.
+    /// Answers a request that is [refused](rangekv_store::event::is_refusable), and counts it.
     pub fn refuse(&self, metrics: &Metrics, sink: &dyn ReplySink, token: u64) {
         metrics.refused.of(Refusal::Memory).increment();
         let error = RequestError::Busy {

@@ -1,7 +1,7 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
 use super::home::HomeMailbox;
-use super::memory::{is_refusable, MemoryWatch};
+use super::memory::MemoryWatch;
 use super::placement::Placement;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
@@ -16,7 +16,7 @@ use rangekv_proto::{
     StoreId,
 };
 use rangekv_router::stores::{SentCall, Stores};
-use rangekv_store::event::Now;
+use rangekv_store::event::{is_refusable, Now};
 use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;

@@ -11,9 +11,14 @@ use crate::trace::{Election, Traced};
 use crate::wire::Envelope;
 use crate::worker::Worker;
 use bytes::Bytes;
+use prost::Message;
 use rangekv_model::eval::Visitor;
 use rangekv_model::memory::Guard;
-use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId};
+use rangekv_proto::internal::txn_request::Kind;
+use rangekv_proto::internal::TxnRequest;
+use rangekv_proto::{
+    Body, EvaluatorId, RangeDescriptor, RangeId, ReplicaId, ReplySink, Request, StoreId,
+};
 use std::sync::Arc;
 
 /// The time, as the driver reads it. The core never reads a clock.
@@ -193,4 +198,20 @@ pub struct Outbox {
     pub elections: Vec<Election>,
     /// If the driver sets this, the receivers of replies are collected here, and it must [nudge](ReplySink::nudge) them.
     pub to_nudge: Option<Vec<Arc<dyn ReplySink>>>,
+}
+
+/// Whether a request is refused while memory is short. Clients' commands are, alone and in transactions across ranges; the
+/// cluster needs the others. Messages that end a transaction free memory.
+pub fn is_refusable(request: &Request) -> bool {
+    match &request.body {
+        Body::Command { evaluator, .. } | Body::Write { evaluator, .. } => {
+            *evaluator != EvaluatorId::PLACEMENT
+        }
+        Body::Txn(message) => {
+            let decoded = TxnRequest::decode(message.clone()).ok();
+            let kind = decoded.and_then(|request| request.kind);
+            matches!(kind, Some(Kind::Step(_) | Kind::Prepare(_)))
+        }
+        _ => false,
+    }
 }

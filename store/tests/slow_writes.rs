@@ -756,7 +756,9 @@ fn a_command_that_has_waited_is_refused_if_memory_has_run_out_meanwhile() {
             };
             store.change(RangeId(2), admin::Kind::Split(split));
             let token = store.send(RangeId(2), line);
+            let step = store.send_txn(step(line));
             assert_refused(&mut store, token, "behind a split");
+            assert_refused(&mut store, step, "a step behind a split");
             assert_eq!(store.ask("GET k").unwrap(), "$3\r\nold\r\n");
         }
     });

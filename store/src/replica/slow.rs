@@ -37,7 +37,7 @@ use super::unwritten::Unwritten;
 use super::{Ctx, Lead, Replica, Waiter};
 use crate::config::Config;
 use crate::engine::Snapshot;
-use crate::event::{Now, Offloaded};
+use crate::event::{is_refusable, Now, Offloaded};
 use crate::locks::Attempt;
 use crate::meta::Merging;
 use crate::metrics::Refusal;
@@ -48,7 +48,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Clearing, Context, Evaluator, Lookups, Txn, SEED_STEP};
 use rangekv_model::footprint::Footprint;
 use rangekv_model::memory::{guarded, is_safe, Counted, Guard};
-use rangekv_proto::{Body, ClusterVersion, EvaluatorId, RangeId, RequestError, WriteId};
+use rangekv_proto::{Body, ClusterVersion, RangeId, RequestError, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -551,13 +551,12 @@ impl Replica {
         }
     }
 
-    /// Refuses a client's command that has waited, if the process is near its limit of memory by now. Otherwise returns it.
+    /// Refuses a client's request that has waited, if the process is near its limit of memory by now. Otherwise returns it.
     ///
     /// Each queue of a replica must ask here. Admission control has seen its requests only when they came, and thousands of them
     /// may each get a copy of a large value in one round.
     pub(crate) fn unless_out_of_memory(&mut self, waiter: Waiter) -> Option<Waiter> {
-        let evaluator = waiter.request.body.command().map(|(it, ..)| it);
-        if evaluator.is_none_or(|it| it == EvaluatorId::PLACEMENT) || is_safe(0) {
+        if is_safe(0) || !is_refusable(&waiter.request) {
             return Some(waiter);
         }
         self.refuse_for_memory(waiter, None);

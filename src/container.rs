@@ -201,16 +201,19 @@ pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
 }
 
 /// What [`note_address`] noted on this machine. Without a readable note, the address of a store without flags.
-///
-/// A store without flags also goes before the systemd unit's: commands that are typed for a demo must not reach a real cluster.
 pub fn local_node() -> (String, Option<PathBuf>) {
-    let noted = match address_file() {
-        Some(file) => read_note(&file).ok(),
-        None => read_note(Path::new(USUAL_ADDRESS_FILE))
-            .ok()
-            .filter(|(noted, _)| !is_another_store(DEFAULT_ADDRESS, noted)),
-    };
-    noted.unwrap_or_else(|| (DEFAULT_ADDRESS.into(), None))
+    let file = address_file().unwrap_or_else(|| USUAL_ADDRESS_FILE.into());
+    read_note(&file).unwrap_or_else(|_| (DEFAULT_ADDRESS.into(), None))
+}
+
+/// Fails if a demo may be running beside the systemd unit's node. Commands for the one must never reach the other.
+pub fn check_only_local_node() -> anyhow::Result<()> {
+    let (noted, _) = local_node();
+    anyhow::ensure!(
+        address_file().is_some() || !is_another_store(DEFAULT_ADDRESS, &noted),
+        "this machine's node is at {noted}, and something else listens at {DEFAULT_ADDRESS}: choose one with --endpoints"
+    );
+    Ok(())
 }
 
 /// Whether something listens at `loopback` that is not the node at `noted`.

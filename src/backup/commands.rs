@@ -136,8 +136,7 @@ pub(super) fn open(
 
 pub(super) fn connect(cluster: &ClusterArgs) -> Result<Remote, Error> {
     let login = cluster
-        .credentials()
-        .read()
+        .log_in()
         .map_err(|error| Error::Refused(with_causes(&error)))?;
     Ok(Remote::new(login, cluster.endpoints(), cluster.timeout))
 }

@@ -1,9 +1,9 @@
 //! The command line of `rangekv ctl` and `rangekv probe`.
 
 use super::keys::KeyCommand;
-use super::login::LoginArgs;
+use super::login::{Login, LoginArgs};
 use super::recover::RecoverCommand;
-use crate::container::local_node;
+use crate::container::{check_only_local_node, local_node};
 use crate::hex::{hex, unhex};
 use crate::operator::wire::CtlCommand;
 use crate::terminal::Invalid;
@@ -76,6 +76,14 @@ impl ClusterArgs {
             login.secure = local_node().1;
         }
         login
+    }
+
+    /// Reads the [credentials](Self::credentials). Fails, too, if it is not clear which cluster is meant.
+    pub fn log_in(&self) -> anyhow::Result<Login> {
+        if self.endpoints.is_empty() {
+            check_only_local_node()?;
+        }
+        self.credentials().read()
     }
 }
 

@@ -56,7 +56,7 @@ pub fn ctl(args: &CtlArgs) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return Problem::Refused(error).exit(),
     };
-    let login = &match args.cluster.credentials().read() {
+    let login = &match args.cluster.log_in() {
         Ok(login) => login,
         Err(error) => return Problem::Refused(with_causes(&error)).exit(),
     };

@@ -402,7 +402,7 @@ run_slice() {
             PROPTEST_RNG_SEED=$((RANGEKV_FIRST_SEED + 1)) runner usual $WITHOUT_PROCESSES
             ;;
         release) ./x dist ;;
-        fuzz) fuzz --seconds 60 --keep-corpus ;;
+        fuzz) fuzz --seconds 120 --keep-corpus ;;
         soak)
             # Beside a test, the programs are made of the dependencies that the tests have compiled.
             cargo build --locked --package rangekv --package rangekv-bench --bins --test fuzz \

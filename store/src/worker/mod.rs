@@ -84,15 +84,15 @@ impl Evaluators {
     }
 }
 
-/// A driver's view of one replica.
+/// A driver's view of one replica. `D` is its descriptor, or a reference to it.
 #[derive(Clone, Debug)]
-pub struct GroupView {
+pub struct GroupView<D = RangeDescriptor> {
     /// The range that the replica belongs to.
     pub range: RangeId,
     /// This store's replica.
     pub replica: ReplicaId,
     /// `None` while uninitialised.
-    pub descriptor: Option<RangeDescriptor>,
+    pub descriptor: Option<D>,
     /// Whether this replica leads.
     pub is_leader: bool,
     /// Raft term.
@@ -109,6 +109,8 @@ pub struct GroupView {
     pub leader: Option<LeaderHint>,
     /// Whether this replica has a valid lease now.
     pub leased: bool,
+    /// The end of the lease as other threads see it, on the monotonic clock; 0 = none.
+    pub lease_until_ns: u64,
     /// The range's role in a merge, if it has one.
     pub merging: Option<Merging>,
     /// Whether bounds and members must stay as they are, for a merge or a large write.
@@ -117,6 +119,30 @@ pub struct GroupView {
     pub quiesced: bool,
     /// Leader only: participants of transactions across ranges, reservations, and requests that wait for units.
     pub transactions: usize,
+}
+
+impl<D> GroupView<D> {
+    #[inline]
+    fn new(r: &Replica, descriptor: Option<D>, now: Now) -> Self {
+        GroupView {
+            range: r.range,
+            replica: r.id,
+            descriptor,
+            is_leader: r.is_leader(),
+            term: r.raw.raft.term,
+            committed: r.raw.raft.raft_log.committed,
+            applied: (r.applied.index, r.applied.term),
+            last_index: r.raw.raft.raft_log.last_index(),
+            truncated: r.raw.store().truncated().0,
+            leader: r.leader_hint(),
+            leased: r.lease_valid(now),
+            lease_until_ns: r.cell().lease_until_ns(),
+            merging: r.merging().cloned(),
+            pinned: r.is_pinned(),
+            quiesced: r.is_quiesced(),
+            transactions: r.transactions(),
+        }
+    }
 }
 
 /// Ticks between two publications of how far the replicas of leaders are.
@@ -744,33 +770,22 @@ impl Worker {
 
     /// All replicas, those assigned to helpers included, by range id.
     pub fn groups(&self, now: Now) -> Vec<GroupView> {
-        let mut all = self.own_groups(now);
-        all.extend(self.assignments.workers().flat_map(|w| w.own_groups(now)));
+        let mut all = Vec::new();
+        self.each_replica(|r| all.push(GroupView::new(r, r.descriptor.clone(), now)));
         all.sort_by_key(|group| group.range);
         all
     }
 
-    fn own_groups(&self, now: Now) -> Vec<GroupView> {
-        self.replicas
-            .values()
-            .map(|r| GroupView {
-                range: r.range,
-                replica: r.id,
-                descriptor: r.descriptor.clone(),
-                is_leader: r.is_leader(),
-                term: r.raw.raft.term,
-                committed: r.raw.raft.raft_log.committed,
-                applied: (r.applied.index, r.applied.term),
-                last_index: r.raw.raft.raft_log.last_index(),
-                truncated: r.raw.store().truncated().0,
-                leader: r.leader_hint(),
-                leased: r.lease_valid(now),
-                merging: r.merging().cloned(),
-                pinned: r.is_pinned(),
-                quiesced: r.is_quiesced(),
-                transactions: r.transactions(),
-            })
-            .collect()
+    /// Visits the same as [`groups`](Self::groups), but unsorted and without copies of the descriptors.
+    pub fn each_group(&self, now: Now, mut visit: impl FnMut(&GroupView<&RangeDescriptor>)) {
+        self.each_replica(|r| visit(&GroupView::new(r, r.descriptor.as_ref(), now)));
+    }
+
+    fn each_replica(&self, mut visit: impl FnMut(&Replica)) {
+        self.replicas.values().for_each(&mut visit);
+        for helper in self.assignments.workers() {
+            helper.replicas.values().for_each(&mut visit);
+        }
     }
 
     /// Number of ranges led.
@@ -804,7 +819,12 @@ impl Worker {
 
     /// Asserts the invariants of the worker and of each replica.
     pub fn check_invariants(&self) {
-        let mut bounds: Vec<&RangeDescriptor> = Vec::new();
+        self.check_replicas();
+        self.check_bounds();
+    }
+
+    /// Asserts the invariants that any event could break.
+    pub fn check_replicas(&self) {
         for (range, r) in &self.replicas {
             assert!(
                 !r.has_unsynced() || self.unsynced.contains(range),
@@ -812,13 +832,6 @@ impl Worker {
             );
             assert_eq!(*range, r.range);
             r.check_invariants();
-            bounds.extend(r.descriptor.as_ref());
-            let start = r.descriptor.as_ref().map_or(&[][..], |d| &d.start);
-            assert_eq!(
-                self.evaluators.unit(start),
-                start,
-                "range {range} begins among records that belong together"
-            );
             // ids-never-reused
             if let Some(t) = self.tombstones.get(range) {
                 let planted = bugs::active(Bug::RemovedReplicaVotes);
@@ -831,11 +844,24 @@ impl Worker {
             }
         }
         self.check_quiescence();
+    }
+
+    /// Asserts the invariants of the ranges' bounds, those of the helpers' replicas included.
+    pub fn check_bounds(&self) {
+        let mut bounds: Vec<RangeDescriptor> = Vec::new();
+        self.each_replica(|r| bounds.extend(r.descriptor.clone()));
+        for RangeDescriptor { id, start, .. } in &bounds {
+            assert_eq!(
+                self.evaluators.unit(start),
+                &start[..],
+                "range {id} begins among records that belong together"
+            );
+        }
         // ranges-never-overlap (I2)
         bounds.sort_by(|a, b| a.start.cmp(&b.start));
         for pair in bounds.windows(2) {
             assert!(
-                !pair[0].overlaps(pair[1]),
+                !pair[0].overlaps(&pair[1]),
                 "ranges overlap on a store: {:?} and {:?}",
                 pair[0],
                 pair[1]

@@ -8,6 +8,7 @@
 //! - A message is sent only when its claims are durable: its term, the vote that it grants, the entries that it
 //!   acknowledges (Raft §5.1, Fig. 2).
 //! - No message has a commit index beyond what its sender has applied (applied-before-advertised, I1).
+//! - The ranges of a store don't overlap, and none begins inside a unit ([`Worker::check_bounds`]).
 //! - A range that is frozen for a merge has no lease.
 //! - At any true time, at most one store may answer reads of a key without asking others.
 
@@ -16,13 +17,14 @@ use crate::world::log::{EntryHash, LogCopy};
 use crate::world::schedule::Time;
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
-use rangekv_proto::{RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};
+use rangekv_proto::{RangeDescriptor, RangeId, ReplicaId, INITIAL_INDEX, PLACEMENT_RANGE};
 use rangekv_store::event::Now;
 use rangekv_store::meta::Merging;
-use rangekv_store::shared::StoreShared;
 use rangekv_store::wire::{Envelope, Payload};
-use rangekv_store::worker::GroupView;
+use rangekv_store::worker::{GroupView, Worker};
 use std::collections::BTreeMap;
+
+type Group<'a> = GroupView<&'a RangeDescriptor>;
 
 /// A replica's state when it was last checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +37,23 @@ struct Seen {
     quiesced: bool,
 }
 
-#[derive(Clone, Debug)]
-struct Lease {
-    until: Time,
-    start: Bytes,
-    end: Bytes,
-    range: RangeId,
+/// What is remembered of a replica, so that only its changes are checked.
+#[derive(Default)]
+struct Known {
+    seen: Option<Seen>,
+    /// Start and end of its range; `None` while it is uninitialised.
+    bounds: Option<(Bytes, Bytes)>,
+    /// The end of its lease on its store's clock,
+    lease_until_ns: u64,
+    /// and in true time. 0 = none.
+    lease_until: Time,
+}
+
+impl Known {
+    /// The bounds of the keys on which the replica has a lease at `now`.
+    fn leased(&self, now: Time) -> Option<&(Bytes, Bytes)> {
+        self.bounds.as_ref().filter(|_| self.lease_until > now)
+    }
 }
 
 /// Applied entries of a range, by index.
@@ -56,8 +69,7 @@ pub struct Checks {
     /// The terms of range 1, and when the first leader of each was seen.
     placement_terms: BTreeMap<u64, Time>,
     applied: BTreeMap<RangeId, AppliedLog>,
-    seen: Vec<BTreeMap<RangeId, Seen>>,
-    leases: Vec<Vec<Lease>>,
+    known: Vec<BTreeMap<RangeId, Known>>,
     /// Elections seen.
     pub elections: u64,
     /// Comparisons of an applied entry with that of another replica.
@@ -81,72 +93,122 @@ pub struct Changed {
 impl Checks {
     /// Adds a store.
     pub fn add_node(&mut self) {
-        self.seen.push(BTreeMap::new());
-        self.leases.push(Vec::new());
+        self.known.push(BTreeMap::new());
     }
 
     /// Forgets the state and the leases of a store whose process has ended.
     pub fn crashed(&mut self, node: usize) {
-        self.seen[node].clear();
-        self.leases[node].clear();
+        self.known[node].clear();
     }
 
     /// Checks a store after an event there.
-    #[allow(clippy::too_many_arguments)]
     pub fn observe(
         &mut self,
         node: usize,
         now: Time,
-        groups: &[GroupView],
+        worker: &Worker,
         log_copy: &LogCopy,
         clock: &Clock,
-        shared: &StoreShared,
         changed: &mut Vec<Changed>,
     ) -> Result<(), String> {
-        for group in groups {
-            let is = Seen {
-                replica: group.replica,
-                term: group.term,
-                committed: group.committed,
-                applied: group.applied.0,
-                is_leader: group.is_leader,
-                quiesced: group.quiesced,
-            };
-            let was = self.seen[node].insert(group.range, is);
-            if was == Some(is) {
-                continue;
+        // While they are taken out, `self.known` has the replicas of the other stores.
+        let mut own = std::mem::take(&mut self.known[node]);
+        let (mut count, mut has_new_bounds, mut outcome) = (0, false, Ok(()));
+        let mut check = |group: &Group<'_>| {
+            count += 1;
+            let known = own.entry(group.range).or_default();
+            changed.extend(self.check_progress(node, now, group, known, log_copy)?);
+            let bounds = group.descriptor.map(|d| (&d.start, &d.end));
+            let are_new = known.bounds.as_ref().map(|(start, end)| (start, end)) != bounds;
+            if are_new {
+                known.bounds = bounds.map(|(start, end)| (start.clone(), end.clone()));
+                has_new_bounds = true;
             }
-            changed.push(Changed {
-                range: group.range,
-                position: (is.term, is.committed, is.applied),
-                is_leader: is.is_leader,
-            });
-            let was = was.filter(|was| was.replica == is.replica);
-            let was_quiesced = was.is_some_and(|was| was.quiesced);
-            self.quiesced += u64::from(is.is_leader && is.quiesced && !was_quiesced);
-            self.woken += u64::from(was_quiesced && !is.quiesced);
-            if let Some(was) = was {
-                if is.term < was.term || is.committed < was.committed || is.applied < was.applied {
-                    return Err(format!(
-                        "node {node} {} went back in range {}: {was:?} → {is:?}",
-                        is.replica, group.range
-                    ));
-                }
+            if are_new || known.lease_until_ns != group.lease_until_ns {
+                known.lease_until_ns = group.lease_until_ns;
+                known.lease_until = match group.lease_until_ns {
+                    0 => 0,
+                    until_ns => clock.when(until_ns),
+                };
+                self.check_lease(node, now, group.range, known)?;
             }
-            if is.is_leader {
-                self.check_leader(group)?;
-                if group.range == PLACEMENT_RANGE {
-                    self.placement_terms.entry(group.term).or_insert(now);
-                }
+            match group.merging {
+                Some(Merging::Frozen { .. }) if known.lease_until > now => Err(format!(
+                    "node {node} has a lease on range {}, which is frozen",
+                    group.range
+                )),
+                _ => Ok(()),
             }
-            // Entries applied before this process started have been compared already.
-            let before = was.map_or(is.applied, |was| was.applied);
-            self.compare_applied(node, group, log_copy, before)?;
+        };
+        worker.each_group(clock.read(now), |group| {
+            if outcome.is_ok() {
+                outcome = check(group);
+            }
+        });
+        if own.len() > count {
+            let groups = worker.groups(clock.read(now));
+            own.retain(|range, _| groups.iter().any(|g| g.range == *range));
         }
-        if self.seen[node].len() > groups.len() {
-            self.seen[node].retain(|range, _| groups.iter().any(|g| g.range == *range));
+        self.known[node] = own;
+        if has_new_bounds {
+            worker.check_bounds();
         }
-        self.check_leases(node, now, groups, clock, shared)
+        outcome
+    }
+
+    /// The applied index of a replica when its store was last observed.
+    pub fn applied(&self, node: usize, range: RangeId) -> Option<u64> {
+        Some(self.known[node].get(&range)?.seen?.applied)
+    }
+
+    /// Checks a replica's role, term and indexes. Returns them if they have changed.
+    #[inline]
+    fn check_progress(
+        &mut self,
+        node: usize,
+        now: Time,
+        group: &Group<'_>,
+        known: &mut Known,
+        log_copy: &LogCopy,
+    ) -> Result<Option<Changed>, String> {
+        let is = Seen {
+            replica: group.replica,
+            term: group.term,
+            committed: group.committed,
+            applied: group.applied.0,
+            is_leader: group.is_leader,
+            quiesced: group.quiesced,
+        };
+        if known.seen == Some(is) {
+            return Ok(None);
+        }
+        let was = known.seen.replace(is);
+        let was = was.filter(|was| was.replica == is.replica);
+        let was_quiesced = was.is_some_and(|was| was.quiesced);
+        self.quiesced += u64::from(is.is_leader && is.quiesced && !was_quiesced);
+        self.woken += u64::from(was_quiesced && !is.quiesced);
+        if let Some(was) = was {
+            if is.term < was.term || is.committed < was.committed || is.applied < was.applied {
+                return Err(format!(
+                    "node {node} {} went back in range {}: {was:?} → {is:?}",
+                    is.replica, group.range
+                ));
+            }
+        }
+        if is.is_leader {
+            self.check_leader(group)?;
+            if group.range == PLACEMENT_RANGE {
+                self.placement_terms.entry(group.term).or_insert(now);
+            }
+        }
+        // Entries applied before this process started have been compared already.
+        let before = was.map_or(is.applied, |was| was.applied);
+        self.compare_applied(node, group, log_copy, before)?;
+        Ok(Some(Changed {
+            range: group.range,
+            position: (is.term, is.committed, is.applied),
+            is_leader: is.is_leader,
+        }))
     }
 
     /// The first term after `term` in which range 1 had a leader, and when that was.
@@ -156,7 +218,7 @@ impl Checks {
         later.next().map(|(term, at)| (*term, *at))
     }
 
-    fn check_leader(&mut self, group: &GroupView) -> Result<(), String> {
+    fn check_leader(&mut self, group: &Group<'_>) -> Result<(), String> {
         let first = self
             .leaders
             .entry((group.range, group.term))
@@ -176,7 +238,7 @@ impl Checks {
     fn compare_applied(
         &mut self,
         node: usize,
-        group: &GroupView,
+        group: &Group<'_>,
         log_copy: &LogCopy,
         before: u64,
     ) -> Result<(), String> {
@@ -205,57 +267,31 @@ impl Checks {
         Ok(())
     }
 
-    /// A lease must not overlap the lease of another store in both true time and keys.
-    fn check_leases(
-        &mut self,
+    /// A lease must not overlap the lease of another store in both true time and keys. Two can come to overlap only when one of
+    /// them changes.
+    fn check_lease(
+        &self,
         node: usize,
         now: Time,
-        groups: &[GroupView],
-        clock: &Clock,
-        shared: &StoreShared,
+        range: RangeId,
+        own: &Known,
     ) -> Result<(), String> {
-        self.leases[node].clear();
-        for group in groups.iter().filter(|g| g.descriptor.is_some()) {
-            let Some(cell) = shared.cell(group.range) else {
-                continue;
-            };
-            let until = cell.lease_until_ns();
-            if until == 0 || clock.when(until) <= now {
-                continue;
-            }
-            if let Some(Merging::Frozen { .. }) = group.merging {
-                return Err(format!(
-                    "node {node} has a lease on range {}, which is frozen",
-                    group.range
-                ));
-            }
-            let descriptor = group.descriptor.as_ref().expect("filtered");
-            let lease = Lease {
-                until: clock.when(until),
-                start: descriptor.start.clone(),
-                end: descriptor.end.clone(),
-                range: group.range,
-            };
-            for (other, leases) in self
-                .leases
-                .iter()
-                .enumerate()
-                .filter(|(other, _)| *other != node)
-            {
-                let overlap = leases.iter().find(|l| {
-                    l.until > now
-                        && (l.end.is_empty() || lease.start < l.end)
-                        && (lease.end.is_empty() || l.start < lease.end)
-                });
-                if let Some(l) = overlap {
+        let Some((start, end)) = own.leased(now) else {
+            return Ok(());
+        };
+        let overlaps = |(other_start, other_end): &(Bytes, Bytes)| {
+            (other_end.is_empty() || start < other_end) && (end.is_empty() || other_start < end)
+        };
+        for (other_node, replicas) in self.known.iter().enumerate() {
+            for (other_range, other) in replicas {
+                if other.leased(now).is_some_and(overlaps) {
                     return Err(format!(
-                        "two leases at once: node {node} on range {} until {} ns, node {other} on range {} \
-                         until {} ns",
-                        lease.range, lease.until, l.range, l.until
+                        "two leases at once: node {node} on range {range} until {} ns, node {other_node} on range \
+                         {other_range} until {} ns",
+                        own.lease_until, other.lease_until
                     ));
                 }
             }
-            self.leases[node].push(lease);
         }
         Ok(())
     }

@@ -492,7 +492,7 @@ impl Process {
             let now = self.worker.sort(now, &mut inbox);
             for event in inbox {
                 self.worker.handle(now, event);
-                self.worker.check_invariants();
+                self.worker.check_replicas();
             }
             let must_sync = self.worker.begin_round(now, out);
             self.syncing = true;
@@ -552,7 +552,7 @@ impl Process {
                 }
             }
             worker.finish_round(now, out);
-            worker.check_invariants();
+            worker.check_replicas();
             let sequence = job.as_ref().map(|job| job.sequence);
             self.jobs.extend(job.map(|job| (job.sequence, (job, time))));
             Some(sequence)
@@ -599,7 +599,7 @@ impl Process {
         guarded(|| {
             self.worker.finish_round(now, out);
             self.worker.assign();
-            self.worker.check_invariants();
+            self.worker.check_replicas();
         })
     }
 

@@ -241,24 +241,13 @@ impl Cluster {
         let now = self.schedule.now();
         let n = &self.nodes[node];
         let process = n.process.as_ref().expect("it has just run");
-        let groups = process.groups(n.now(now));
         {
             let log_copy = n.log_copy.lock().expect("one thread");
-            let changed = &mut self.changed;
-            self.checks.observe(
-                node,
-                now,
-                &groups,
-                &log_copy,
-                &n.clock,
-                process.shared(),
-                changed,
-            )?;
+            let (worker, changed) = (process.worker(), &mut self.changed);
+            self.checks
+                .observe(node, now, worker, &log_copy, &n.clock, changed)?;
             for (_, envelope) in &out.envelopes {
-                let applied = groups
-                    .iter()
-                    .find(|g| g.range == envelope.range)
-                    .map(|g| g.applied.0);
+                let applied = self.checks.applied(node, envelope.range);
                 check_departure(envelope, &log_copy, applied)?;
             }
             for snapshot in &out.snapshots {

@@ -14,7 +14,8 @@ pub const SEC: Time = 1_000 * MS;
 struct Item<E> {
     time: Time,
     sequence: u64,
-    event: E,
+    /// Boxed, because the heap moves its items, and events are large.
+    event: Box<E>,
 }
 
 impl<E> PartialEq for Item<E> {
@@ -63,7 +64,7 @@ impl<E> Schedule<E> {
         self.heap.push(Reverse(Item {
             time: time.max(self.now),
             sequence: self.sequence,
-            event,
+            event: Box::new(event),
         }));
     }
 
@@ -85,7 +86,7 @@ impl<E> Schedule<E> {
         }
         let Reverse(item) = self.heap.pop().expect("peeked");
         self.now = item.time;
-        Some(item.event)
+        Some(*item.event)
     }
 }
 

@@ -166,12 +166,9 @@ fn give_all(dir: &File, user: User) -> io::Result<()> {
 /// Notes where this node's gRPC port is, and on a second line the directory of `--secure`, if the image asks for it.
 pub fn note_address(bind: &str, secure: Option<&Path>) {
     let Some(file) = address_file() else { return };
-    let address = bind
-        .replace("0.0.0.0:", "127.0.0.1:")
-        .replace("[::]:", "[::1]:");
-    let note = secure.map_or(address.clone(), |dir| {
+    let note = secure.map_or(bind.to_owned(), |dir| {
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        format!("{address}\n{}", dir.display())
+        format!("{bind}\n{}", dir.display())
     });
     // As another user, this process comes here for the second time.
     if fs::read(&file).is_ok_and(|noted| noted == note.as_bytes()) {
@@ -181,8 +178,9 @@ pub fn note_address(bind: &str, secure: Option<&Path>) {
     if let Err(error) = fs::write(&file, &note) {
         eprintln!(
             "rangekv: {} can't be written ({error}): a health check has to name the address, as \
-             in `probe {address}`",
-            file.display()
+             in `probe {}`",
+            file.display(),
+            address_of(bind)
         );
     }
 }
@@ -192,23 +190,38 @@ pub fn noted_address() -> Result<(String, Option<PathBuf>), String> {
     let Some(file) = address_file() else {
         return Ok(local_node());
     };
-    read_note(&file).map_err(|error| {
+    let (bind, secure) = read_note(&file).map_err(|error| {
         format!(
             "no address is given, and none in {}: {error}",
             file.display()
         )
-    })
+    })?;
+    Ok((address_of(&bind), secure))
 }
 
 /// What [`note_address`] noted on this machine. Without a readable note, the address of a store without flags.
 pub fn local_node() -> (String, Option<PathBuf>) {
+    let (bind, secure) = local_note();
+    (address_of(&bind), secure)
+}
+
+/// Where this machine reaches a port that is bound to `bind`.
+fn address_of(bind: &str) -> String {
+    match bind.rsplit_once(':') {
+        Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+        Some(("[::]", port)) => format!("[::1]:{port}"),
+        _ => bind.to_owned(),
+    }
+}
+
+fn local_note() -> (String, Option<PathBuf>) {
     let file = address_file().unwrap_or_else(|| USUAL_ADDRESS_FILE.into());
     read_note(&file).unwrap_or_else(|_| (DEFAULT_ADDRESS.into(), None))
 }
 
 /// Fails if a demo may be running beside the systemd unit's node. Commands for the one must never reach the other.
 pub fn check_only_local_node() -> anyhow::Result<()> {
-    let (noted, _) = local_node();
+    let (noted, _) = local_note();
     anyhow::ensure!(
         address_file().is_some() || !is_another_store(DEFAULT_ADDRESS, &noted),
         "this machine's node is at {noted}, and something else listens at {DEFAULT_ADDRESS}: choose one with --endpoints"
@@ -216,9 +229,10 @@ pub fn check_only_local_node() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether something listens at `loopback` that is not the node at `noted`.
+/// Whether something listens at `loopback` that is not the node that is bound to `noted`.
 fn is_another_store(loopback: &str, noted: &str) -> bool {
-    let same = ["127.0.0.1", "[::1]", "localhost"].map(|host| loopback.replace("127.0.0.1", host));
+    let same = ["127.0.0.1", "0.0.0.0", "[::]", "localhost"]
+        .map(|host| loopback.replace("127.0.0.1", host));
     same.iter().all(|it| it != noted) && TcpStream::connect(loopback).is_ok()
 }
 
@@ -298,11 +312,25 @@ mod tests {
     }
 
     #[test]
+    fn only_a_wildcard_is_reached_by_loopback() {
+        let reached = ["0.0.0.0:1", "[::]:1", "10.0.0.0:1"].map(address_of);
+        assert_eq!(reached, ["127.0.0.1:1", "[::1]:1", "10.0.0.0:1"]);
+    }
+
+    #[test]
     fn a_demo_is_told_from_the_store_of_the_unit() {
         let demo = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = demo.local_addr().unwrap().to_string();
         assert!(is_another_store(&address, "10.0.0.11:50051"));
-        assert!(!is_another_store(&address, &address));
+        for (host, is_another) in [
+            ("127.0.0.1", false),
+            ("0.0.0.0", false),
+            ("[::]", false),
+            ("[::1]", true),
+        ] {
+            let noted = address.replace("127.0.0.1", host);
+            assert_eq!(is_another_store(&address, &noted), is_another, "{noted}");
+        }
         assert!(!is_another_store("127.0.0.1:0", "10.0.0.11:50051"));
     }
 }

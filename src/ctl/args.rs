@@ -38,7 +38,8 @@ pub struct CtlArgs {
 #[derive(Args, Debug)]
 pub struct ClusterArgs {
     /// gRPC addresses of any of the cluster's stores. If one does not answer, the next is asked.
-    /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s
+    /// If none answers, all are asked again at intervals that grow from 100 ms to 2 s.
+    /// Required if a demo runs beside the systemd unit's node
     /// [default: the node of this container or of the systemd unit, with its --secure; else 127.0.0.1:50051].
     #[arg(
         long,

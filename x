@@ -459,8 +459,8 @@ dist() {
     RANGEKV_ROCKSDB=source setup
     install_missing missing_for_processes
     cargo build --release --locked
-    deploy/dist.sh "$CARGO_TARGET_DIR/release/rangekv" "$CARGO_TARGET_DIR/dist"
     check_size "$CARGO_TARGET_DIR/release/rangekv"
+    deploy/dist.sh "$CARGO_TARGET_DIR/release/rangekv" "$CARGO_TARGET_DIR/dist"
     # Status 77: this machine can't install the package, and the script has said why.
     python3 -B tests/package/install.py "$CARGO_TARGET_DIR/dist" || [[ $? -eq 77 && ${CI:-false} = false ]]
 }

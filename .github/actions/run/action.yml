@@ -45,7 +45,8 @@ runs:
           !target/test-results
           !target/soak
           !target/tmp
-        key: ubuntu-24.04-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'x', '.ci/run', '.github/actions/run/action.yml') }}
+        # The first job that ends fills a key for good, and only the slice `release` compiles RocksDB.
+        key: ubuntu-24.04-${{ inputs.name == 'release' && 'release' || 'tests' }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'x', '.ci/run', '.github/actions/run/action.yml') }}
 
     # The tests need root for namespaces, loop devices and control groups. Some of them run the binary as another
     # user, who must be able to reach it. The time limit is less than the job's, so that a run that hangs has results.

@@ -125,6 +125,13 @@ impl Checks {
                 has_new_bounds = true;
             }
             if are_new || known.lease_until_ns != group.lease_until_ns {
+                let cell = worker.shared().cell(group.range);
+                assert_eq!(
+                    cell.map(|cell| cell.lease_until_ns()),
+                    Some(group.lease_until_ns),
+                    "range {}: readers see another lease than the replica",
+                    group.range
+                );
                 known.lease_until_ns = group.lease_until_ns;
                 known.lease_until = match group.lease_until_ns {
                     0 => 0,
@@ -150,7 +157,7 @@ impl Checks {
             own.retain(|range, _| groups.iter().any(|g| g.range == *range));
         }
         self.known[node] = own;
-        if has_new_bounds {
+        if has_new_bounds && outcome.is_ok() {
             worker.check_bounds();
         }
         outcome

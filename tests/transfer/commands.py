@@ -48,6 +48,8 @@ class Writer:
         self.clients[0]("SET", f"{tag}dumped", "restored")
         self.dump = self.clients[0]("DUMP", f"{tag}dumped")
         self.accepted = set()
+        # How long it waits for the follower after each pipeline.
+        self.wait_ms = 50
 
     def words(self, word):
         pick, between = self.random.choice, self.random.randint
@@ -95,4 +97,4 @@ class Writer:
                 self.ids = self.ids[-30:] + [reply] * (words[0] == "XADD" and reply is not None)
         # A command such as COPY is far more work for a follower than for Redis.
         self.clients[0]("SET", f"{self.tag}dumped", "paced")
-        self.clients[0]("WAIT", 1, 50)
+        self.clients[0]("WAIT", 1, self.wait_ms)

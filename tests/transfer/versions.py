@@ -41,7 +41,8 @@ def follow(cluster, version, n):
     writers, own = [Writer(source, SEED * 100 + n * 10 + it) for it in range(2)], source.connect(db=7)
 
     def count():
-        own("INCR", "count")
+        if own("INCR", "count") % 10 == 0:
+            own("WAIT", 1, writers[0].wait_ms)
         time.sleep(0.002)
 
     with Clients(*writers, count) as clients:
@@ -65,6 +66,9 @@ def follow(cluster, version, n):
             clients.wait(100)
             cluster.start(cluster.nodes[1])
         clients.wait(20)
+        # An import that is slower than its source never cuts over. So from here on the clients keep to its pace, however slow the machine is.
+        for writer in writers:
+            writer.wait_ms = 10_000
         # Whatever is acknowledged from now on was before the pause. The clients hang in their last commands.
         result = importer.cut_over("")
         assert cluster.redis(db=7).get("count") == source.connect(db=7)("GET", "count")

@@ -4,6 +4,7 @@
 //! of its own, and the reader reserves memory for it first. Without memory it skips the reply, and the link goes on.
 
 use super::frame::{Frame, FRAME_BYTES, FRAME_BYTES_MAX, HEADER_BYTES};
+use super::replies::COPIED_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
 use rangekv_proto::frame::{get_reply_head, REPLY_HEAD_BYTES_MAX};
 use rangekv_proto::reservation::Reservation;
@@ -67,13 +68,14 @@ impl Reader {
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         if self.buffer.len() < all {
-            let is_large = raft + requests == 0 && responses > FRAME_BYTES;
+            let is_large = raft + requests == 0 && responses > COPIED_BYTES_MAX;
             return Ok(is_large.then(|| self.reserve_or_skip(all)).flatten());
         }
         let mut bytes = self.buffer.split_to(all).freeze();
+        self.reservation = None;
         if all > GROW_BYTES {
             // Later frames must not keep the large block alive.
-            (self.buffer, self.reservation) = (BytesMut::from(&self.buffer[..]), None);
+            self.buffer = BytesMut::from(&self.buffer[..]);
         }
         bytes.advance(HEADER_BYTES);
         Ok(Some(Frame {
@@ -106,8 +108,10 @@ impl Reader {
         let missing = all - self.buffer.len();
         self.reservation = reserve(reply_bytes);
         if self.reservation.is_some() {
-            // The last read may bring the next frames, too.
-            self.buffer.reserve(missing + GROW_BYTES);
+            if all > FRAME_BYTES {
+                // The last read may bring the next frames, too.
+                self.buffer.reserve(missing + GROW_BYTES);
+            }
             return None;
         }
         self.buffer.clear();
@@ -140,7 +144,11 @@ mod tests {
 
     #[test]
     fn a_reply_without_memory_is_skipped_and_its_neighbours_arrive() {
-        let (fits, too_long) = (FRAME_BYTES + 1, 2 * FRAME_BYTES);
+        check_skipping(COPIED_BYTES_MAX + 1, 2 * COPIED_BYTES_MAX);
+        check_skipping(FRAME_BYTES + 1, 2 * FRAME_BYTES);
+    }
+
+    fn check_skipping(fits: usize, too_long: usize) {
         let reply = |bytes| Bytes::from(vec![7; bytes]);
         // A frame may hold other responses beside a large one.
         let mut two = BytesMut::new();

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A longer reply is not copied. It gets a frame of its own.
-const COPIED_BYTES_MAX: usize = 128 << 10;
+pub(crate) const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// Collects responses, and sends all that are there as one frame.
 ///

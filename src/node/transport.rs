@@ -16,7 +16,7 @@ use crate::identity::Identity;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
-use rangekv_net::frame::Frame;
+use rangekv_net::frame::{Frame, FRAME_BYTES};
 use rangekv_net::lane::Lane;
 use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
@@ -274,8 +274,13 @@ impl Transport {
             session,
         };
         let memory = self.memory.clone();
-        // The door needs memory for a second copy, in case the client's buffer grows.
         let reader = Reader::new(Box::new(move |bytes| {
+            if bytes <= FRAME_BYTES {
+                // One such reply does no harm, but thousands may be under way. Only the last line of defence refuses them.
+                let is_safe = memory.is_safe(bytes as u64);
+                return is_safe.then(|| Reservation::new(memory.clone()));
+            }
+            // The door needs memory for a second copy, in case the client's buffer grows.
             Reservation::of(memory.clone(), copies::MESSAGE * bytes)
         }));
         let take = move |frame: Frame| match frame.skipped {

@@ -319,6 +319,10 @@ impl Connection {
             // The error would wait behind replies that the client does not take.
             return Next::Close;
         }
+        if is_told && !is_safe(0) {
+            // The error waits for the commands under way, whose replies pile up behind the slowest one.
+            return Next::Close;
+        }
         self.buffer = BytesMut::new();
         self.parser = Parser::new(self.door.config.limits);
         if !is_told {

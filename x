@@ -127,7 +127,7 @@ provide_rocksdb() {
 compile_rocksdb() {
     local version=$1 build=$CARGO_TARGET_DIR/rocksdb/build kept=$CARGO_TARGET_DIR/rocksdb/source-$1 out
     [ ! -e "$kept/librocksdb.a" ] || return 0
-    say "compiling RocksDB $version, once: 15 to 30 minutes on two cores"
+    say "compiling RocksDB $version, once: about 30 minutes on two cores"
     out=$(cargo build --release --locked --package librocksdb-sys --target-dir "$build" --message-format json-render-diagnostics \
         | jq --raw-output 'select(.reason == "build-script-executed" and (.package_id | contains("librocksdb-sys"))).out_dir')
     mkdir -p "$kept"

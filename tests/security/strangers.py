@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import resource
+import ssl
 import struct
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -44,10 +45,13 @@ def peak_mib():
 def crowd(door):
     held, tls = [], context()
     for n in range(PER_PORT):
-        # Redis has limits of its own for clients that have shaken hands.
-        held.append(node.connect(door, tls if n % 97 == 0 and door != "Redis" else None))
-        with contextlib.suppress(ConnectionError):
+        # A crowded node may evict a connection after 250 ms, which on a slow machine is within its handshake.
+        with contextlib.suppress(ConnectionResetError, BrokenPipeError, ssl.SSLEOFError):
+            # Redis has limits of its own for clients that have shaken hands.
+            held.append(node.connect(door, tls if n % 97 == 0 and door != "Redis" else None))
             held[-1].sendall(HALVES[n % len(HALVES)])
+    assert door == "Redis" or any(isinstance(it, ssl.SSLSocket) for it in held), door
+    assert len(held) > 0.98 * PER_PORT, (door, len(held))
     return held
 
 

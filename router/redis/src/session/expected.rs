@@ -21,7 +21,13 @@ impl Expected {
     }
 
     /// Takes in the size of a reply. Some small ones among large ones change little.
-    pub fn note(&mut self, command: usize, bytes: usize) {
+    ///
+    /// An error never lowers the estimate. Otherwise each refusal for lack of memory would let more commands start.
+    pub fn note(&mut self, command: usize, reply: &[u8]) {
+        let bytes = reply.len();
+        if reply.first() == Some(&b'-') && bytes < self.bytes(command) {
+            return;
+        }
         match self.sizes.iter_mut().find(|(known, _)| *known == command) {
             Some((_, expected)) => *expected = bytes.max(*expected / 4 * 3),
             None => self.sizes.push((command, bytes)),
@@ -37,13 +43,25 @@ mod tests {
     fn large_replies_are_expected_at_once_and_forgotten_slowly() {
         let mut expected = Expected::default();
         assert_eq!(expected.bytes(1), UNKNOWN);
-        expected.note(1, 5);
+        expected.note(1, b"+OK\r\n");
         assert_eq!(expected.bytes(1), 5);
-        expected.note(1, 1 << 20);
-        expected.note(1, 5);
+        expected.note(1, &vec![b'$'; 1 << 20]);
+        expected.note(1, b"+OK\r\n");
         assert_eq!(expected.bytes(1), 3 << 18);
-        (0..100).for_each(|_| expected.note(1, 5));
+        (0..100).for_each(|_| expected.note(1, b"+OK\r\n"));
         assert_eq!(expected.bytes(1), 5);
         assert_eq!(expected.bytes(2), UNKNOWN);
+    }
+
+    #[test]
+    fn errors_only_raise_the_estimate() {
+        let mut expected = Expected::default();
+        expected.note(1, b"-TRYAGAIN\r\n");
+        assert_eq!(expected.bytes(1), UNKNOWN);
+        expected.note(1, &[b'$'; 1_000]);
+        expected.note(1, b"-TRYAGAIN\r\n");
+        assert_eq!(expected.bytes(1), 1_000);
+        expected.note(1, &[b'-'; 2_000]);
+        assert_eq!(expected.bytes(1), 2_000);
     }
 }

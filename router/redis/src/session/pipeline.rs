@@ -485,7 +485,7 @@ impl Pipeline {
     #[inline]
     pub fn set_reply(&mut self, number: u64, reply: Bytes, now_ms: u64) {
         let entry = &mut self.entries[(number - self.first) as usize];
-        self.expected.note(entry.context.command, reply.len());
+        self.expected.note(entry.context.command, &reply);
         self.awaited_bytes -= std::mem::take(&mut entry.awaited_bytes);
         self.held_bytes += reply.len();
         entry.bytes += reply.len();

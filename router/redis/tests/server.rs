@@ -13,6 +13,7 @@ use rangekv_router::stores::Stores;
 use rangekv_router_redis::server::Workplace;
 use rangekv_router_redis::session::{Config, Door, Node};
 use rangekv_router_redis::users::{PasswordHash, Records, Users};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{channel, Sender};
@@ -112,12 +113,15 @@ async fn start(config: Config) -> Server {
 }
 
 async fn start_on(node: Arc<dyn Node>, config: Config) -> Server {
+    start_over(OneRange::start(), node, config).await
+}
+
+async fn start_over(stores: Arc<dyn Stores>, node: Arc<dyn Node>, config: Config) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let cache = Arc::new(SharedCache::new());
     let door = Arc::new(crate::common::door(config, cache, node));
     let (stop, stopped) = oneshot::channel();
-    let stores: Arc<dyn Stores> = OneRange::start();
     let served = door.clone();
     let task = tokio::spawn(async move {
         let stopped = async {
@@ -301,6 +305,77 @@ async fn short_memory_closes_the_connections_that_hold_much() {
     let said = rest(&mut sending).await;
     assert!(said.starts_with("-OOM "), "{said}");
     exchange(&mut small, b"PING\r\n", b"+PONG\r\n").await;
+}
+
+thread_local! {
+    /// The flag of the [`NearItsLimit`] that has refused this thread. So other tests of the process stay safe.
+    static IS_UNSAFE: RefCell<Arc<AtomicBool>> = RefCell::default();
+}
+
+/// A node that is beyond its safe memory while the flag is set. It reports each refusal.
+struct NearItsLimit(Arc<AtomicBool>, Sender<()>);
+
+impl Node for NearItsLimit {
+    fn unix_micros(&self) -> u64 {
+        0
+    }
+    fn info(&self, _: &str, _: &mut Vec<(String, String)>) {}
+    fn has_memory_for(&self, bytes: usize) -> bool {
+        if bytes == 0 || !self.0.load(Ordering::Relaxed) {
+            return true;
+        }
+        IS_UNSAFE.set(self.0.clone());
+        self.1.send(()).unwrap();
+        false
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_is_closed_for_memory_gets_its_replies_unless_they_pile_up() {
+    rangekv_model::memory::set_safety(|_| IS_UNSAFE.with_borrow(|it| !it.load(Ordering::Relaxed)));
+    let patience = Duration::from_secs(60);
+    let (small, large) = (
+        "$1\r\nv\r\n",
+        format!("$200000\r\n{}\r\n", "v".repeat(200_000)),
+    );
+    for piles_up in [false, true] {
+        let ((worker, work), (refuser, refusals)) = (channel(), channel());
+        let stores = Arc::new(OneRange {
+            data: Arc::default(),
+            worker: Mutex::new(worker),
+        });
+        let node = Arc::new(NearItsLimit(Arc::new(true.into()), refuser));
+        let server = start_over(stores, node.clone(), Config::default()).await;
+        let mut stream = TcpStream::connect(server.address).await.unwrap();
+        let pops = b"PING\r\nLPOP a\r\nLPOP b\r\nLPOP c\r\n";
+        exchange(&mut stream, pops, b"+PONG\r\n").await;
+        let [a, b, c] = [(); 3].map(|()| work.recv_timeout(patience).expect("a pop"));
+        let answer =
+            |(_, token, sink): Work, reply: &str| sink.complete(token, Ok(reply.to_owned().into()));
+        let refusal = || {
+            refusals
+                .recv_timeout(patience)
+                .expect("the connection grows")
+        };
+
+        // It grows by this reply, then by its error, then by the next reply.
+        answer(c, &large);
+        refusal();
+        refusal();
+        answer(b, if piles_up { &large } else { small });
+        refusal();
+        if piles_up {
+            assert_eq!(rest(&mut stream).await, "");
+        } else {
+            node.0.store(false, Ordering::Relaxed);
+            answer(a, small);
+            let said = rest(&mut stream).await;
+            assert!(
+                said.starts_with(&format!("{small}{small}{large}-OOM ")),
+                "{said:.99}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

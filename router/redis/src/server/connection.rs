@@ -50,6 +50,8 @@ pub(super) struct Connection {
     backlog: Backlog,
     /// Bytes that the connection held after its last turn.
     held_bytes: usize,
+    /// The session's bytes when it was closed for lack of memory, its error included.
+    closing_bytes: usize,
     /// Received, and of replies. See [`UNASKED_BYTES_MAX`].
     unasked_bytes: (usize, usize),
     /// The most bytes that the buffer of replies has had. It keeps their memory, however few are left.
@@ -132,6 +134,7 @@ impl Connection {
             is_broken: false,
             backlog: Backlog::default(),
             held_bytes: 0,
+            closing_bytes: 0,
             unasked_bytes: (0, 0),
             replies_bytes: 0,
             tidy_at_ms: None,
@@ -319,7 +322,8 @@ impl Connection {
             // The error would wait behind replies that the client does not take.
             return Next::Close;
         }
-        if is_told && !is_safe(0) {
+        let has_grown = self.session.memory_bytes() > self.closing_bytes + Client::LARGE_BYTES;
+        if is_told && has_grown && !is_safe(0) {
             // The error waits for the commands under way, whose replies pile up behind the slowest one.
             return Next::Close;
         }
@@ -327,6 +331,7 @@ impl Connection {
         self.parser = Parser::new(self.door.config.limits);
         if !is_told {
             self.session.close_for_memory();
+            self.closing_bytes = self.session.memory_bytes();
         }
         Next::Turn
     }

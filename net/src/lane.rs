@@ -202,7 +202,8 @@ impl Lane {
             while !responses.is_empty() {
                 match get_response(&mut responses) {
                     Ok((token, Err(RequestError::AtWork))) => {
-                        at_work.extend(queue.tokens.asker(token))
+                        let waiting = queue.tokens.get(token);
+                        at_work.extend(waiting.map(|it| (it.sink.clone(), it.token)))
                     }
                     Ok((token, response)) => match queue.remove(token) {
                         Some(waiting) => ready.push((waiting, response)),
@@ -225,6 +226,12 @@ impl Lane {
             sinks.push(sink);
         }
         sinks.iter().for_each(|sink| sink.nudge());
+    }
+
+    /// Whether `token` is that of an unanswered request that may have written.
+    pub fn is_write(&self, token: u64) -> bool {
+        let mut queue = self.0.lock();
+        queue.tokens.get(token).is_some_and(|it| !it.harmless)
     }
 
     /// Completes a request whose reply of so many bytes was [skipped](crate::reader).
@@ -433,6 +440,17 @@ mod tests {
         let answers: Vec<u64> = answers.0.lock().iter().map(|a| a.0).collect();
         assert_eq!(answers, [71, 70]);
         assert!(lane.0.lock().take().is_none(), "nothing is left");
+    }
+
+    #[test]
+    fn a_token_says_whether_its_request_may_have_written() {
+        let (lane, _, sink) = lane();
+        let mut far = open(&lane);
+        for read_only in [false, true] {
+            push(&lane, request(read_only), &sink, 1);
+            let token = tokens(&far.next_frame().unwrap())[0];
+            assert_eq!(lane.is_write(token), !read_only);
+        }
     }
 
     #[test]

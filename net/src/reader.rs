@@ -15,8 +15,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 /// A block grows by at least this much for a frame that is larger.
 const GROW_BYTES: usize = 1 << 20;
 
-/// Reserves so many bytes; `None` = the process has too little memory.
-pub type Reserve = Box<dyn Fn(usize) -> Option<Reservation> + Send>;
+/// Reserves memory for a reply, given its token and its bytes; `None` = the process has too little memory.
+pub type Reserve = Box<dyn Fn(u64, usize) -> Option<Reservation> + Send>;
 
 /// See the module's documentation. The default reader takes replies of any length.
 #[derive(Default)]
@@ -106,7 +106,7 @@ impl Reader {
             return None;
         }
         let missing = all - self.buffer.len();
-        self.reservation = reserve(reply_bytes);
+        self.reservation = reserve(token, reply_bytes);
         if self.reservation.is_some() {
             if all > FRAME_BYTES {
                 // The last read may bring the next frames, too.
@@ -166,7 +166,9 @@ mod tests {
         for piece_bytes in [13, 65_536, 100_003] {
             let pool = FixedPool::new(usize::MAX);
             let of = pool.clone();
-            let reserve = move |bytes| Reservation::of(of.clone(), bytes).filter(|_| bytes <= fits);
+            let reserve = move |token, bytes| {
+                Reservation::of(of.clone(), bytes).filter(|_| (token, bytes) == (1, fits))
+            };
             let (mut reader, mut heard) = (Reader::new(Box::new(reserve)), Vec::new());
             for piece in sent.chunks(piece_bytes) {
                 reader.push(piece);

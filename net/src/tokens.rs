@@ -60,10 +60,9 @@ impl Tokens {
         }
     }
 
-    /// Who waits for the request that was given `token`, and their name for it.
-    pub fn asker(&mut self, token: u64) -> Option<(Arc<dyn ReplySink>, u64)> {
-        let waiting = self.slot(token)?.waiting.as_ref()?;
-        Some((waiting.sink.clone(), waiting.token))
+    /// The request that was given `token`, unless it was taken out.
+    pub fn get(&mut self, token: u64) -> Option<&Waiting> {
+        self.slot(token)?.waiting.as_ref()
     }
 
     /// Takes out the request that was given `token`, unless it was taken before.

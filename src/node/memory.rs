@@ -19,6 +19,7 @@ use crate::clock;
 use crate::procfs;
 use rangekv_model::memory::{Guard, Usage};
 use rangekv_model_redis::reply;
+use rangekv_net::frame::FRAME_BYTES;
 use rangekv_proto::reservation::{copies, Pool, Reservation};
 use rangekv_proto::{ReplySink, RequestError};
 use rangekv_store::metrics::{Metrics, Refusal};
@@ -123,6 +124,8 @@ const ENOUGH_PERCENT: u64 = 75;
 const SETTLED_NS: u64 = 2_000_000_000;
 /// Beyond this part, connections that make the process grow are closed.
 const SAFE_PERCENT: u64 = 88;
+/// Replies to writes are taken up to this part. Unlike a read, a pop can't be asked again.
+const WRITE_REPLIES_PERCENT: u64 = 94;
 /// Reservations end at this part. So one greedy command leaves memory for the buffers of other connections.
 const RESERVATIONS_PERCENT: u64 = 80;
 
@@ -190,6 +193,22 @@ impl MemoryWatch {
             RETRY_NS.set(clock::mono_ns() + FRESH_NS);
         }
         false
+    }
+
+    /// Decides whether a reply of `bytes` from another store is taken; `None` = it must be skipped.
+    pub fn reserve_for_reply(
+        self: &Arc<Self>,
+        bytes: usize,
+        is_write: impl FnOnce() -> bool,
+    ) -> Option<Reservation> {
+        if bytes > FRAME_BYTES {
+            // The door needs memory for a second copy, in case the client's buffer grows.
+            return Reservation::of(self.clone(), copies::MESSAGE * bytes);
+        }
+        // One such reply does no harm, but thousands may be under way. Only the last line of defence refuses them.
+        let fits = self.is_safe(bytes as u64)
+            || is_write() && self.used_now() + bytes as u64 <= self.part(WRITE_REPLIES_PERCENT);
+        fits.then(|| Reservation::new(self.clone()))
     }
 
     /// Returns this thread's freed memory to the system beyond [`ENOUGH_PERCENT`], at most once in a [`LOOK`]. Each thread that

@@ -16,13 +16,12 @@ use crate::identity::Identity;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
-use rangekv_net::frame::{Frame, FRAME_BYTES};
+use rangekv_net::frame::Frame;
 use rangekv_net::lane::Lane;
 use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
 use rangekv_net::reader::Reader;
 use rangekv_net::SentCall;
-use rangekv_proto::reservation::{copies, Reservation};
 use rangekv_proto::{PeerCall, RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::shared::{Presence, StoreShared};
@@ -273,15 +272,9 @@ impl Transport {
             sending: lane.clone(),
             session,
         };
-        let memory = self.memory.clone();
-        let reader = Reader::new(Box::new(move |bytes| {
-            if bytes <= FRAME_BYTES {
-                // One such reply does no harm, but thousands may be under way. Only the last line of defence refuses them.
-                let is_safe = memory.is_safe(bytes as u64);
-                return is_safe.then(|| Reservation::new(memory.clone()));
-            }
-            // The door needs memory for a second copy, in case the client's buffer grows.
-            Reservation::of(memory.clone(), copies::MESSAGE * bytes)
+        let (memory, asked) = (self.memory.clone(), lane.clone());
+        let reader = Reader::new(Box::new(move |token, bytes| {
+            memory.reserve_for_reply(bytes, || asked.is_write(token))
         }));
         let take = move |frame: Frame| match frame.skipped {
             Some((token, bytes)) => lane.complete_skipped(token, bytes),

@@ -96,12 +96,16 @@ def a_string_that_is_longer_than_the_memory():
     until("it is removed", lambda: client().delete("huge") is not None)
 
 
-def replies_that_nobody_reads():
+def replies_that_nobody_reads(command="GET"):
     def ask(n):
         socket = door.connect("Redis")
-        socket.sendall(f"GET {KEYS[n % len(KEYS)]}\r\n".encode() * 500)
+        socket.sendall(f"{command} {KEYS[n % len(KEYS)]}\r\n".encode() * 500)
         return socket
     hold(at_once(100, ask))
+
+
+def replies_to_writes_that_nobody_reads():
+    replies_that_nobody_reads("GETEX")
 
 
 def hold(sockets):
@@ -285,7 +289,7 @@ def unfinished_grpc_calls():
 LOADS = [commands_that_read_little_and_make_much, an_update_that_copies_a_list,
          one_reply_of_several_ranges, many_replies_of_several_ranges, many_replies_of_one_range_each,
          a_transaction_that_writes_and_reads, a_script_over_several_ranges,
-         a_string_that_is_longer_than_the_memory, replies_that_nobody_reads,
+         a_string_that_is_longer_than_the_memory, replies_that_nobody_reads, replies_to_writes_that_nobody_reads,
          bodies_on_the_key_value_port, answers_on_the_key_value_port, bodies_for_dynamodb, answers_of_dynamodb,
          what_a_door_keeps, replies_that_a_door_makes, heads_of_http_requests, readers_that_one_write_wakes,
          replies_that_sockets_take, what_connections_name, short_calls_of_long_scripts, unfinished_grpc_calls]

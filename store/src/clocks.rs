@@ -13,9 +13,10 @@
 //!   [`Context::latest_ms`](rangekv_model::eval::Context::latest_ms) numbers versions.
 //!
 //! If no majority agrees (two clocks differ, and the third is unheard), the time stays with the clock that has not
-//! jumped. A process that has just started takes the clock that is nearest to the latest write of its ranges. That
-//! tends to be the earlier one, which is safer: a record that lives too long can still be removed. A store without
-//! neighbours uses its own clock.
+//! jumped. A process that has never seen a majority agree takes a clock that another clock or the latest write of its
+//! ranges supports. Failing that, it takes the one that is nearest to that write. That tends to be the earlier one, which
+//! is safer: a record that lives too long can still be removed. A store without neighbours uses its own clock, but
+//! does not come to trust it: every store that joins a cluster begins that way.
 
 use crate::bugs::{self, Bug};
 use crate::event::Now;
@@ -28,6 +29,9 @@ pub const OFF_MS: u64 = 500;
 
 /// Readings that are kept of each clock. The latest time counts, since messages arrive late, never early.
 const READINGS: usize = 3;
+
+/// A clock this near to the expected time needs no second clock to support it, ms. It allows for a restart since the latest write.
+const EXPECTED_WITHIN_MS: u64 = 60_000;
 
 /// What is known of another store's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,8 +48,10 @@ enum Heard {
 #[derive(Debug, Default)]
 pub struct Clocks {
     others: BTreeMap<StoreId, Heard>,
-    /// The time when a majority was last known, ms ahead of the monotonic clock.
-    reckoned: i64,
+    /// The time when a majority was last known, ms ahead of the monotonic clock. `None` until a majority has agreed.
+    reckoned: Option<i64>,
+    /// The time by the latest write of this store's ranges, ms ahead of the monotonic clock. It is early by that write's age.
+    written: i64,
     /// The current time, ms ahead of the monotonic clock.
     time: i64,
     /// How far this store's clock is ahead of the majority's, ms.
@@ -58,8 +64,17 @@ impl Clocks {
     /// The clocks of a process that starts. `latest_ms` is the time of its ranges' latest write; 0 = none.
     pub fn new(now: Now, latest_ms: u64) -> Self {
         Clocks {
-            reckoned: ahead(now, latest_ms),
+            written: ahead(now, latest_ms),
             ..Clocks::default()
+        }
+    }
+
+    /// Notes the times of the latest writes of this store's ranges, ms since the Unix epoch. They are read only until a
+    /// majority has agreed.
+    pub fn note_writes(&mut self, now: Now, times_ms: impl Iterator<Item = u64>) {
+        if self.reckoned.is_none() {
+            let times = times_ms.map(|ms| ahead(now, ms));
+            self.written = times.fold(self.written, i64::max);
         }
     }
 
@@ -102,8 +117,13 @@ impl Clocks {
         let (majority, known) = (stores / 2 + 1, clocks.len());
         // Whatever the unheard clocks show, the median of all clocks is one of these, or lies between them.
         let median = &clocks[known.saturating_sub(majority)..known.min(majority)];
-        let nearest = median.iter().min_by_key(|c| c.abs_diff(self.reckoned));
-        let agreed = *nearest.expect("a majority is more than half");
+        let agreeing = |with: i64| clocks.iter().filter(|c| c.abs_diff(with) <= OFF_MS).count();
+        let best = median.iter().min_by_key(|clock| {
+            let distance = clock.abs_diff(self.reckoned.unwrap_or(self.written));
+            let is_unsupported = distance > EXPECTED_WITHIN_MS && agreeing(**clock) == 1;
+            (is_unsupported, distance)
+        });
+        let agreed = *best.expect("a majority is more than half");
         self.own_ahead = own - agreed;
         // To be believed again, the clock must be twice as near: this avoids switching back and forth.
         let bound = if self.is_off { OFF_MS / 2 } else { OFF_MS };
@@ -115,8 +135,10 @@ impl Clocks {
             // Otherwise the time is kept steady, since message delays vary.
             self.time = agreed;
         }
-        if known >= majority {
-            self.reckoned = self.time;
+        // One clock alone confirms nothing.
+        let enough = majority.max(2);
+        if known >= enough && (self.reckoned.is_some() || agreeing(agreed) >= enough) {
+            self.reckoned = Some(self.time);
         }
         self.is_off != was_off
     }
@@ -284,6 +306,47 @@ mod tests {
             store.hears(2, other, 0);
             assert_eq!(store.wrong_after(10), wrong, "{own} {other} {latest}");
         }
+    }
+
+    #[test]
+    fn a_store_that_joins_does_not_trust_the_clock_that_it_had_alone() {
+        const DAY: i64 = 24 * HOUR;
+        // Error of this store's clock, errors of the clocks that it hears, age of the latest write; ms. One store is dead.
+        for (own, others, age) in [
+            (HOUR, &[0][..], 0),
+            (-HOUR, &[0], 0),
+            (0, &[-HOUR], 0),
+            (HOUR, &[0], DAY),
+            // Two clocks count for more than an old write, and for less than a new one.
+            (-HOUR, &[0, 0], DAY),
+            (0, &[0, -HOUR], DAY),
+            (HOUR, &[HOUR, 0], 0),
+        ] {
+            let mut store = Store::new(own, 0);
+            assert_eq!(store.wrong_after(10), own);
+            store = store.shares_with(2..3 + others.len() as u64);
+            for (id, wrong) in (2..).zip(others) {
+                store.hears(id, *wrong, 0);
+            }
+            // Clocks arrive before the first snapshot.
+            store.wrong_after(10);
+            let writes = [0, (RIGHT - age) as u64];
+            store.clocks.note_writes(store.now(), writes.into_iter());
+            assert_eq!(store.wrong_after(10), 0, "{own} {others:?} {age}");
+        }
+    }
+
+    #[test]
+    fn a_store_without_ranges_remembers_the_time_of_the_majority() {
+        let mut store = Store::new(0, 0).shares_with([2, 3]);
+        store.hears(2, 0, 0);
+        assert_eq!(store.wrong_after(10), 0);
+        store = store.shares_with([]);
+        store.own = HOUR;
+        assert_eq!(store.wrong_after(10), HOUR);
+        store = store.shares_with([2, 3]);
+        store.hears(2, 0, 0);
+        assert_eq!(store.wrong_after(10), 0);
     }
 
     #[test]

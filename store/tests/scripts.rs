@@ -25,6 +25,7 @@ scripts!(
     "":
     write_and_read,
     clocks_differ,
+    newcomer_has_a_wrong_clock,
     disk_is_almost_full,
     full_disk_gives_up_its_log,
     disks_with_room_are_no_quorum,

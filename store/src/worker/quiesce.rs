@@ -158,6 +158,8 @@ impl Worker {
         }
         self.clocks
             .hear(now, store, clock_ms, known != Some(boot_id));
+        let writes = self.replicas.values().map(|r| r.applied.clock_ms);
+        self.clocks.note_writes(now, writes);
         if disk_full {
             self.full_stores.insert(store)
         } else {

@@ -264,10 +264,11 @@ impl Faults {
             log_uniform(&mut own_rng, 600_000, 36_000_000) as i64,
         );
         let delay_mean = time(MS, 40 * MS);
+        // Of three stores without one, two clocks are left. If those differ, stores may have to take the earlier one.
+        let falls_behind = matches!(wrong_clock.1, Wrong::Behind | Wrong::Jumping);
+        let is_undecidable = falls_behind && on(Class::Wipe) && stores == 3;
         Faults {
-            // Of three stores without one, the other two clocks are no majority if one of them is wrong.
-            wrong_clock: (on(Class::WrongClock) && !(on(Class::Wipe) && stores == 3))
-                .then_some(wrong_clock),
+            wrong_clock: (on(Class::WrongClock) && !is_undecidable).then_some(wrong_clock),
             stores,
             duration,
             loss: share(on(Class::Loss), loss),

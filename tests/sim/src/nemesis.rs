@@ -11,6 +11,10 @@ use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::meta::Merging;
 use rangekv_store::worker::GroupView;
 
+/// No clock is far behind before this time. Until stores have agreed or written, nothing tells which of two clocks is
+/// right, and they take the earlier one.
+const BEHIND_FROM: Time = 2 * SEC;
+
 /// A fault, its end, or another disturbing event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
@@ -101,7 +105,7 @@ impl Cluster {
         }
         match self.faults.wrong_clock {
             Some((_, Wrong::Behind, _)) => {
-                let soon = self.rng.random_range(2 * SEC..5 * SEC);
+                let soon = self.rng.random_range(BEHIND_FROM..5 * SEC);
                 self.schedule
                     .after(soon, Event::Trouble(Trouble::WrongClock));
             }
@@ -288,7 +292,8 @@ impl Cluster {
             Wrong::Ahead => (by, None),
             Wrong::Behind => (-by, None),
             Wrong::Jumping => {
-                let to = [by, 0, -by][self.rng.random_range(0..3)];
+                let may_be_behind = self.schedule.now() >= BEHIND_FROM;
+                let to = [by, 0, if may_be_behind { -by } else { by }][self.rng.random_range(0..3)];
                 (to, Some(self.rng.random_range(100 * MS..3 * SEC)))
             }
             Wrong::Drifting => (offset + by / 100, Some(100 * MS)),

@@ -13,8 +13,8 @@
 //!   [`Context::latest_ms`](rangekv_model::eval::Context::latest_ms) numbers versions.
 //!
 //! If no majority agrees (two clocks differ, and the third is unheard), the time stays with the clock that has not
-//! jumped. A process that has never seen a majority agree takes a clock that another clock or the latest write of its
-//! ranges supports. Failing that, it takes the one that is nearest to that write. That tends to be the earlier one, which
+//! jumped. A process that has never seen a majority agree takes a clock that a second clock supports.
+//! Failing that, it takes the one that is nearest to the latest write of its ranges. That tends to be the earlier one, which
 //! is safer: a record that lives too long can still be removed. A store without neighbours uses its own clock, but
 //! does not come to trust it: every store that joins a cluster begins that way.
 
@@ -30,8 +30,9 @@ pub const OFF_MS: u64 = 500;
 /// Readings that are kept of each clock. The latest time counts, since messages arrive late, never early.
 const READINGS: usize = 3;
 
-/// A clock this near to the expected time needs no second clock to support it, ms. It allows for a restart since the latest write.
-const EXPECTED_WITHIN_MS: u64 = 60_000;
+/// A clock that is further than this from the last known time has jumped, ms. It exceeds [`OFF_MS`], so that two clocks
+/// can overrule one that has slowly dragged the time away from them.
+const JUMP_MS: u64 = 2 * OFF_MS;
 
 /// What is known of another store's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,8 +51,8 @@ pub struct Clocks {
     others: BTreeMap<StoreId, Heard>,
     /// The time when a majority was last known, ms ahead of the monotonic clock. `None` until a majority has agreed.
     reckoned: Option<i64>,
-    /// The time by the latest write of this store's ranges, ms ahead of the monotonic clock. It is early by that write's age.
-    written: i64,
+    /// Until then: the latest time that a write of this store's ranges or a choice between clocks has shown, in the same unit.
+    at_least: i64,
     /// The current time, ms ahead of the monotonic clock.
     time: i64,
     /// How far this store's clock is ahead of the majority's, ms.
@@ -64,7 +65,7 @@ impl Clocks {
     /// The clocks of a process that starts. `latest_ms` is the time of its ranges' latest write; 0 = none.
     pub fn new(now: Now, latest_ms: u64) -> Self {
         Clocks {
-            written: ahead(now, latest_ms),
+            at_least: ahead(now, latest_ms),
             ..Clocks::default()
         }
     }
@@ -74,7 +75,7 @@ impl Clocks {
     pub fn note_writes(&mut self, now: Now, times_ms: impl Iterator<Item = u64>) {
         if self.reckoned.is_none() {
             let times = times_ms.map(|ms| ahead(now, ms));
-            self.written = times.fold(self.written, i64::max);
+            self.at_least = times.fold(self.at_least, i64::max);
         }
     }
 
@@ -119,9 +120,10 @@ impl Clocks {
         let median = &clocks[known.saturating_sub(majority)..known.min(majority)];
         let agreeing = |with: i64| clocks.iter().filter(|c| c.abs_diff(with) <= OFF_MS).count();
         let best = median.iter().min_by_key(|clock| {
-            let distance = clock.abs_diff(self.reckoned.unwrap_or(self.written));
-            let is_unsupported = distance > EXPECTED_WITHIN_MS && agreeing(**clock) == 1;
-            (is_unsupported, distance)
+            let distance = clock.abs_diff(self.reckoned.unwrap_or(self.at_least));
+            let has_jumped = self.reckoned.is_some() && distance > JUMP_MS;
+            let is_alone = agreeing(**clock) == 1;
+            (has_jumped, is_alone, distance)
         });
         let agreed = *best.expect("a majority is more than half");
         self.own_ahead = own - agreed;
@@ -137,8 +139,12 @@ impl Clocks {
         }
         // One clock alone confirms nothing.
         let enough = majority.max(2);
-        if known >= enough && (self.reckoned.is_some() || agreeing(agreed) >= enough) {
-            self.reckoned = Some(self.time);
+        if known >= enough {
+            if self.reckoned.is_some() || agreeing(agreed) >= enough {
+                self.reckoned = Some(self.time);
+            } else {
+                self.at_least = self.at_least.max(self.time);
+            }
         }
         self.is_off != was_off
     }
@@ -317,10 +323,11 @@ mod tests {
             (-HOUR, &[0], 0),
             (0, &[-HOUR], 0),
             (HOUR, &[0], DAY),
-            // Two clocks count for more than an old write, and for less than a new one.
+            // Two clocks count for more than a write.
             (-HOUR, &[0, 0], DAY),
             (0, &[0, -HOUR], DAY),
-            (HOUR, &[HOUR, 0], 0),
+            (0, &[-HOUR, 0], HOUR),
+            (0, &[HOUR, 0], -HOUR),
         ] {
             let mut store = Store::new(own, 0);
             assert_eq!(store.wrong_after(10), own);
@@ -346,6 +353,30 @@ mod tests {
         assert_eq!(store.wrong_after(10), HOUR);
         store = store.shares_with([2, 3]);
         store.hears(2, 0, 0);
+        assert_eq!(store.wrong_after(10), 0);
+    }
+
+    #[test]
+    fn a_clock_that_was_overruled_does_not_win_by_a_jump_towards_an_old_write() {
+        let mut store = Store::new(0, -2 * HOUR).shares_with([2, 3]);
+        store.hears(2, HOUR, 0);
+        assert_eq!(store.wrong_after(10), 0);
+        (0..READINGS).for_each(|_| store.hears(2, -HOUR, 0));
+        assert_eq!(store.wrong_after(10), 0);
+    }
+
+    #[test]
+    fn two_clocks_overrule_one_that_creeps_unless_they_have_jumped() {
+        let mut store = Store::new(0, 0).shares_with([2, 3, 4, 5]);
+        store.hears(2, 0, 0);
+        store.hears(3, 0, 0);
+        for _ in 0..100 {
+            assert!(store.wrong_after(10) <= OFF_MS as i64);
+            store.own += 100;
+        }
+        store.own = 0;
+        store.hears(2, HOUR, 0);
+        store.hears(3, HOUR, 0);
         assert_eq!(store.wrong_after(10), 0);
     }
 

@@ -37,6 +37,7 @@ scripts!(
     split_child_keeps_its_vote,
     newcomer_wakes_its_leader,
     replaced_before_it_has_replayed_a_split,
+    split_off_range_is_gone_already,
     log_is_lost,
     replace_a_replica,
     removed_under_a_long_timeout,

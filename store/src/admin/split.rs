@@ -149,8 +149,12 @@ impl Replica {
                     .put(meta::applied_key(right.id), applied.encode());
                 round.born.push(right);
             }
-            // Replayed after a crash: the right replica was created and destroyed before it.
-            _ => round.batch.delete_ranges.extend(meta::spans(&right).all()),
+            // The right replica has come and gone already: before a crash, or by a snapshot of its own.
+            _ => {
+                for (start, end) in meta::spans(&right).all() {
+                    round.batch.clear(start, end);
+                }
+            }
         }
         self.lower_barrier();
         self.remember_split(divide(&parent, split).1);

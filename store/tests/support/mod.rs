@@ -202,6 +202,11 @@ impl Cluster {
                 node.disk = SimDisk::new();
             }
             ["flush", s] => self.nodes[&store(s)].engine.flush(),
+            // Looks into the state engine, whatever ranges the store has.
+            ["holds", s, k] => {
+                let holds = self.nodes[&store(s)].engine.get(k.as_bytes()).is_some();
+                let _ = writeln!(self.out, "{line} → {holds}");
+            }
             ["local-read", s, k] => self.local_read(store(s), k),
             ["split", s, r, key, new, ..] => {
                 let d = self.descriptor(store(s), number(r));

@@ -38,6 +38,7 @@ scripts!(
     newcomer_wakes_its_leader,
     replaced_before_it_has_replayed_a_split,
     split_off_range_is_gone_already,
+    split_off_replica_has_a_successor,
     log_is_lost,
     replace_a_replica,
     removed_under_a_long_timeout,
@@ -90,6 +91,7 @@ scripts!(
     "snapshot/":
     laggard_gets_a_snapshot,
     laggard_gets_what_it_missed,
+    backlog_is_read_for_a_quiesced_leader,
     snapshot_before_a_split,
     snapshots_on_both_sides_of_a_split,
 );

@@ -133,8 +133,7 @@ impl Worker {
         self.wake_for(now, e.range, &message);
         let replica = self.replicas.get_mut(&e.range).expect("seen above");
         replica.step(now, message);
-        self.wake_if_disturbed(now, e.range, Wake::Message);
-        self.dirty.insert(e.range);
+        self.after_event(now, e.range, Wake::Message);
     }
 
     /// Whether a leader may rely on it that this store does not vote for the sender of `request`.
@@ -260,11 +259,8 @@ impl Worker {
                     uninitialised.descriptor.is_none(),
                     "range {range} is initialised twice"
                 );
-                assert!(
-                    uninitialised.id <= id,
-                    "range {range}: replica {id} follows {}",
-                    uninitialised.id
-                );
+                // It may be the successor of `id`, if the parent's snapshot came late. A successor without state is a learner,
+                // and has promised nothing. The next message for it destroys `id`.
                 uninitialised.abandon();
                 uninitialised.raw.store().to_group_log()
             }

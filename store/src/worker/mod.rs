@@ -346,7 +346,7 @@ impl Worker {
                     r.raw.store().snapshot_done(to);
                     r.raw.report_snapshot(to.0, status);
                     r.after_step(now);
-                    self.dirty.insert(range);
+                    self.after_event(now, range, Wake::Message);
                 }
             }
             Event::Unreachable(store) => self.unreachable(store),
@@ -365,15 +365,14 @@ impl Worker {
                 let mut ctx = ctx!(self, now);
                 if let Some(replica) = self.replicas.get_mut(&range) {
                     replica.evaluated(&mut ctx, evaluated);
-                    self.wake_if_disturbed(now, range, Wake::Request);
-                    self.dirty.insert(range);
+                    self.after_event(now, range, Wake::Request);
                 }
             }
             Event::EntriesRead(read) => {
                 let range = read.range;
                 if let Some(replica) = self.replicas.get_mut(&range) {
                     replica.backlog_read(now, read);
-                    self.dirty.insert(range);
+                    self.after_event(now, range, Wake::Message);
                 }
             }
             Event::Installed(installed) => {
@@ -432,8 +431,7 @@ impl Worker {
         if !replica.merges.asked.is_empty() {
             self.attending.insert(range);
         }
-        self.wake_if_disturbed(now, range, Wake::Request);
-        self.dirty.insert(range);
+        self.after_event(now, range, Wake::Request);
     }
 
     /// The first half of a round, up to the log write. Messages in `out` may leave at once. Returns

@@ -389,15 +389,16 @@ impl Worker {
         }
     }
 
-    /// Wakes a quiesced leader that has work after a request or a message.
-    pub(super) fn wake_if_disturbed(&mut self, now: Now, range: RangeId, why: Wake) {
+    /// Has a replica that has handled an event take part in the next round. Wakes it if it is a quiesced leader with work.
+    pub(super) fn after_event(&mut self, now: Now, range: RangeId, why: Wake) {
+        self.dirty.insert(range);
         let disturbed = |r: &Replica| r.is_disturbed(now);
         if self.replicas.get(&range).is_some_and(disturbed) {
             self.wake(now, range, why);
         }
     }
 
-    /// Does the same for all replicas of the round that begins. The merge of another range may have
+    /// Wakes such leaders among all replicas of the round that begins. The merge of another range may have
     /// proposed an entry, for instance.
     pub(super) fn wake_all_disturbed(&mut self, now: Now) {
         let disturbed = |range: &&RangeId| {

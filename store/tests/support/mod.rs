@@ -74,6 +74,8 @@ pub struct Cluster {
     under_way: Vec<(u64, StoreId, StoreId, Bytes)>,
     /// Snapshots in transfer, with their senders; `None` = a snapshot arrives at once.
     held: Option<Vec<(StoreId, SnapshotToSend)>>,
+    /// Results of other threads that their workers have not got yet; `None` = they get them at once.
+    late_results: Option<Vec<(StoreId, Event)>>,
     out: String,
 }
 
@@ -117,6 +119,7 @@ impl Cluster {
             delay_ns: 0,
             under_way: Vec::new(),
             held: None,
+            late_results: None,
             out: String::new(),
         }
     }
@@ -143,6 +146,16 @@ impl Cluster {
                 let due: Vec<_> = held.extract_if(.., |(_, s)| s.range.id == range).collect();
                 for (from, snapshot) in due {
                     self.deliver(from, snapshot);
+                }
+            }
+            // From now on work beside the worker takes until `finish-threads`.
+            ["slow-threads"] => self.late_results = Some(Vec::new()),
+            ["finish-threads"] => {
+                for (id, result) in self.late_results.take().expect("threads are slow") {
+                    let now = self.now_of(id);
+                    let worker = self.nodes.get_mut(&id).and_then(|n| n.worker.as_mut());
+                    worker.expect("the store runs").handle(now, result);
+                    let _ = writeln!(self.out, "a thread of s{id} has finished");
                 }
             }
             ["tick", n] => (0..number(n)).for_each(|_| self.tick()),
@@ -551,7 +564,10 @@ impl Cluster {
         }
         worker.finish_round(now, &mut outbox);
         for work in outbox.offloaded.drain(..) {
-            worker.handle(now, work.run());
+            match &mut self.late_results {
+                Some(late) => late.push((id, work.run())),
+                None => worker.handle(now, work.run()),
+            }
         }
         self.send(id, outbox);
     }

@@ -61,6 +61,8 @@ scripts!(
     merge_is_finished_by_the_next_leader,
     merge_is_replayed_by_one_alone,
     merge_by_a_snapshot,
+    merge_before_a_late_split,
+    merge_ends_the_log_of_a_successor,
     merge_needs_what_it_says,
 );
 

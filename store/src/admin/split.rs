@@ -134,7 +134,7 @@ impl Replica {
             .get(&right.id)
             .is_some_and(|t| child.is_none_or(|c| t.replica >= c));
         match child {
-            Some(child) if !destroyed => {
+            Some(child) if !destroyed && !round.merged.contains_key(&right.id) => {
                 let applied = Applied {
                     index: INITIAL_INDEX,
                     term: INITIAL_TERM,

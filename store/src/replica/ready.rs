@@ -37,6 +37,7 @@ use crate::bugs::{self, Bug};
 use crate::engine::WriteBatch;
 use crate::event::{Now, Outbox, SnapshotToSend};
 use crate::log::{SharedLog, Tombstone};
+use crate::meta::MergedInto;
 use crate::metrics::MessageDrop;
 use crate::notices::Named;
 use crate::storage::SnapshotData;
@@ -105,6 +106,8 @@ pub struct Round<'a> {
     pub noted: Vec<RangeId>,
     /// Destroyed replicas of this store.
     pub tombstones: &'a BTreeMap<RangeId, Tombstone>,
+    /// Ranges that were absorbed on this store. They get their tombstones only when that is durable.
+    pub merged: &'a BTreeMap<RangeId, MergedInto>,
 }
 
 impl Replica {

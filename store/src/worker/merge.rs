@@ -573,8 +573,11 @@ impl Worker {
     pub(super) fn recover_merged(&mut self, merged: Vec<MergedInto>) {
         for m in merged {
             let range = m.source.id;
+            // A tombstone may be that of an earlier replica.
+            let tombstone = self.tombstones.get(&range);
+            let is_buried = tombstone.is_some_and(|t| t.replica >= m.replica);
             self.merged.insert(range, m);
-            if !self.tombstones.contains_key(&range) {
+            if !is_buried {
                 self.bury_one(range);
             }
         }

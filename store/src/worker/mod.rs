@@ -465,6 +465,7 @@ impl Worker {
             born: Vec::new(),
             noted: Vec::new(),
             tombstones: &self.tombstones,
+            merged: &self.merged,
         };
         let mut taking_part = Vec::with_capacity(dirty.len());
         for range in dirty {
@@ -625,6 +626,7 @@ impl Worker {
             born: std::mem::take(&mut self.born),
             noted: std::mem::take(&mut self.noted),
             tombstones: &self.tombstones,
+            merged: &self.merged,
         };
         let taking_part: Vec<RangeId> = self.dirty.iter().copied().collect();
         let began_ns = lap(&mut self.stopwatch);

@@ -220,6 +220,12 @@ impl Cluster {
                 let holds = self.nodes[&store(s)].engine.get(k.as_bytes()).is_some();
                 let _ = writeln!(self.out, "{line} → {holds}");
             }
+            // Lists the ranges that have a log on the disk of a stopped store.
+            ["logs", s] => {
+                let disk = self.nodes[&store(s)].disk.clone();
+                let (_, found) = SegmentedLog::open(disk, LogConfig::default()).expect("a log");
+                let _ = writeln!(self.out, "{line} → {:?}", found.groups.keys());
+            }
             ["local-read", s, k] => self.local_read(store(s), k),
             ["split", s, r, key, new, ..] => {
                 let d = self.descriptor(store(s), number(r));

@@ -33,12 +33,7 @@ scripts!(
     leader_crashes_after_ok,
     clear_a_span,
     lost_replies_are_found_out,
-    split_at_a_key,
-    split_child_keeps_its_vote,
     newcomer_wakes_its_leader,
-    replaced_before_it_has_replayed_a_split,
-    split_off_range_is_gone_already,
-    split_off_replica_has_a_successor,
     log_is_lost,
     replace_a_replica,
     removed_under_a_long_timeout,
@@ -51,6 +46,15 @@ scripts!(
     all_stop_at_once,
     barrier_and_proof,
     read_over_a_slow_network,
+);
+
+scripts!(
+    "split/":
+    replaced_before_it_has_replayed_a_split,
+    split_at_a_key,
+    split_child_keeps_its_vote,
+    split_off_range_is_gone_already,
+    split_off_replica_has_a_successor,
 );
 
 scripts!(

@@ -156,7 +156,8 @@ impl From<&RequestError> for pb::Error {
                     reason,
                     retry_after_ms,
                 } => Kind::Busy(pb::error::Busy {
-                    reason: reason.clone(),
+                    reason: reason.to_string(),
+                    is_key_locked: Some(*reason == BusyReason::KeyLocked),
                     retry_after_ms: *retry_after_ms,
                 }),
                 RequestError::OutcomeUnknown(why) => Kind::OutcomeUnknown(why.clone()),
@@ -164,6 +165,17 @@ impl From<&RequestError> for pb::Error {
                 RequestError::Invalid(why) => Kind::Invalid(why.clone()),
                 RequestError::AtWork => Kind::AtWork(true),
             }),
+        }
+    }
+}
+
+impl From<pb::error::Busy> for BusyReason {
+    fn from(busy: pb::error::Busy) -> Self {
+        match busy.is_key_locked {
+            Some(true) => BusyReason::KeyLocked,
+            // Release 0.1.0 sends only the text. This arm can go when `ClusterVersion::OLDEST` is 9.
+            None if busy.reason == BusyReason::KeyLocked.to_string() => BusyReason::KeyLocked,
+            _ => BusyReason::Other(busy.reason),
         }
     }
 }
@@ -188,13 +200,35 @@ impl From<pb::Error> for RequestError {
                 store: StoreId(e.store),
             },
             Kind::Busy(e) => RequestError::Busy {
-                reason: e.reason,
                 retry_after_ms: e.retry_after_ms,
+                reason: e.into(),
             },
             Kind::OutcomeUnknown(why) => RequestError::OutcomeUnknown(why),
             Kind::Unavailable(why) => RequestError::Unavailable(why),
             Kind::Invalid(why) => RequestError::Invalid(why),
             Kind::AtWork(_) => RequestError::AtWork,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_locked_key_is_recognised_by_this_release_and_the_last() {
+        let busy = |reason| RequestError::Busy {
+            reason,
+            retry_after_ms: 1,
+        };
+        let text = "a transaction holds a key of the command";
+        for error in [busy(BusyReason::KeyLocked), busy(text.into())] {
+            assert_eq!(RequestError::from(pb::Error::from(&error)), error);
+        }
+        let old = pb::error::Busy {
+            reason: text.into(),
+            ..Default::default()
+        };
+        assert_eq!(BusyReason::from(old), BusyReason::KeyLocked);
     }
 }

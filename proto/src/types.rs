@@ -371,8 +371,36 @@ pub trait ReplySink: Send + Sync {
 /// every model.
 pub const RECEIPTS: &[u8] = b"\x20\xFFreceipt:";
 
-/// The reason in a [`RequestError::Busy`] from a leader where a command has waited too long for a transaction.
-pub const HELD: &str = "a transaction holds a key of the command";
+/// The cause of a [`RequestError::Busy`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BusyReason {
+    /// The command has waited too long for a key that a transaction has locked.
+    KeyLocked,
+    /// Any other cause, such as a limit that was reached. The text is only for people.
+    Other(String),
+}
+
+impl From<String> for BusyReason {
+    fn from(text: String) -> Self {
+        Self::Other(text)
+    }
+}
+
+impl From<&str> for BusyReason {
+    fn from(text: &str) -> Self {
+        Self::Other(text.into())
+    }
+}
+
+impl fmt::Display for BusyReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            // Release 0.1.0 recognises the cause by this text.
+            Self::KeyLocked => "a transaction holds a key of the command",
+            Self::Other(text) => text,
+        })
+    }
+}
 
 /// Why a request has no reply. Each variant says what to do next.
 ///
@@ -400,8 +428,8 @@ pub enum RequestError {
     },
     /// Too many requests are in flight. Nothing was proposed.
     Busy {
-        /// The limit that was reached.
-        reason: String,
+        /// The limit that was reached, or the lock that was met.
+        reason: BusyReason,
         /// The time to wait before a retry.
         retry_after_ms: u32,
     },
@@ -422,7 +450,7 @@ impl RequestError {
         // Doors don't wait so long, so they don't repeat the command.
         let retry_after_ms = 1000;
         RequestError::Busy {
-            reason,
+            reason: reason.into(),
             retry_after_ms,
         }
     }

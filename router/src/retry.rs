@@ -8,7 +8,7 @@
 //! Pure: time is an argument, in milliseconds of any monotonic clock.
 
 use crate::cache::SentTo;
-use rangekv_proto::RequestError;
+use rangekv_proto::{BusyReason, RequestError};
 use std::fmt;
 
 /// Wait times and bounds of retries.
@@ -109,7 +109,7 @@ pub enum DoorError {
     /// The write has taken effect, but its reply can't be had.
     ReplyLost(String),
     /// Nothing was proposed: the range is busy.
-    Busy(String),
+    Busy(BusyReason),
     /// The request is wrong.
     Invalid(String),
 }

@@ -285,7 +285,7 @@ impl MemoryWatch {
     pub fn refuse(&self, metrics: &Metrics, sink: &dyn ReplySink, token: u64) {
         metrics.refused.of(Refusal::Memory).increment();
         let error = RequestError::Busy {
-            reason: self.trouble().unwrap_or_else(|| "memory was short".into()),
+            reason: self.trouble().map_or("memory was short".into(), Into::into),
             retry_after_ms: 100,
         };
         sink.complete(token, Err(error));

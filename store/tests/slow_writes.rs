@@ -678,7 +678,9 @@ fn a_command_without_memory_for_its_result_is_refused_and_changes_nothing() {
         store.handle(evaluation.run_while(&guard));
         store.settle();
         match store.take_reply(token) {
-            Some(Err(RequestError::Busy { reason, .. })) => assert!(reason.contains("memory")),
+            Some(Err(RequestError::Busy { reason, .. })) => {
+                assert!(reason.to_string().contains("memory"))
+            }
             other => panic!("{line}: {:?}", other.map(|reply| reply.map(|r| r.len()))),
         }
     }

@@ -1,6 +1,6 @@
 //! Errors in DynamoDB's dialect.
 
-use rangekv_proto::HELD;
+use rangekv_proto::BusyReason;
 use rangekv_router::retry::DoorError;
 use serde_json::{json, Value as Json};
 
@@ -281,7 +281,7 @@ impl From<DoorError> for DynamoError {
     fn from(error: DoorError) -> Self {
         let kind = match &error {
             DoorError::Unavailable(_) => Exception::Unavailable,
-            DoorError::Busy(why) if why == HELD => {
+            DoorError::Busy(BusyReason::KeyLocked) => {
                 let why = "Transaction is ongoing for the item";
                 return DynamoError::new(Exception::TransactionConflict, why);
             }

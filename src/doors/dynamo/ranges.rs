@@ -180,7 +180,7 @@ fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
     if has_written {
         DoorError::ReplyLost(why)
     } else {
-        DoorError::Busy(why)
+        DoorError::Busy(why.into())
     }
 }
 

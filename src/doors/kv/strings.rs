@@ -158,7 +158,11 @@ async fn evaluate(
             why: error.to_string(),
             leader,
         },
-        DoorError::Unavailable(why) | DoorError::Busy(why) => Failure::Unavailable { why, leader },
+        DoorError::Unavailable(why) => Failure::Unavailable { why, leader },
+        DoorError::Busy(why) => Failure::Unavailable {
+            why: why.to_string(),
+            leader,
+        },
     })?;
     // Only reads have large replies.
     if reply.len() >= request::FREE_BYTES && !request::reserve(copies::VALUE_AS_JSON * reply.len())

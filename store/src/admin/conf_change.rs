@@ -49,7 +49,7 @@ impl Replica {
         }
         if self.raw.raft.has_pending_conf() {
             return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is changing its members", d.id),
+                reason: format!("range {} is changing its members", d.id).into(),
                 retry_after_ms: 100,
             }));
         }
@@ -58,7 +58,7 @@ impl Replica {
         }
         if self.is_pinned() {
             return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is part of a merge", d.id),
+                reason: format!("range {} is part of a merge", d.id).into(),
                 retry_after_ms: 100,
             }));
         }

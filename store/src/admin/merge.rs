@@ -94,7 +94,7 @@ fn invalid(why: String) -> Result<(), Obstacle> {
 
 fn busy(reason: String) -> Result<(), Obstacle> {
     Err(Obstacle::Refused(RequestError::Busy {
-        reason,
+        reason: reason.into(),
         retry_after_ms: 100,
     }))
 }
@@ -478,7 +478,7 @@ impl Replica {
                 self.range
             );
             let error = RequestError::Busy {
-                reason: why,
+                reason: why.into(),
                 retry_after_ms: 500,
             };
             round

@@ -68,7 +68,7 @@ impl Replica {
         }
         if d.is_joint() || self.raw.raft.has_pending_conf() {
             return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is changing its members", d.id),
+                reason: format!("range {} is changing its members", d.id).into(),
                 retry_after_ms: 100,
             }));
         }
@@ -77,7 +77,7 @@ impl Replica {
         }
         if self.is_pinned() {
             return waiter.complete(Err(RequestError::Busy {
-                reason: format!("range {} is part of a merge", d.id),
+                reason: format!("range {} is part of a merge", d.id).into(),
                 retry_after_ms: 100,
             }));
         }

@@ -51,7 +51,8 @@ impl Replica {
                 reason: format!(
                     "replica {} on store {store} lags, or range {} is changing",
                     target.id, self.range
-                ),
+                )
+                .into(),
                 retry_after_ms: 100,
             }));
         }

@@ -155,7 +155,7 @@ impl Replica {
 
     pub(super) fn refuse_crowded(&self, waiter: Waiter, waiting: usize) {
         let error = RequestError::Busy {
-            reason: format!("{waiting} requests wait in range {}", self.range),
+            reason: format!("{waiting} requests wait in range {}", self.range).into(),
             retry_after_ms: 50,
         };
         self.refuse(waiter, Refusal::Blocked, error);
@@ -264,7 +264,7 @@ impl Replica {
         let range = self.range;
         (in_flight > ctx.config.overlay_bytes_max).then(|| {
             let error = RequestError::Busy {
-                reason: format!("{in_flight} bytes of writes in flight in range {range}"),
+                reason: format!("{in_flight} bytes of writes in flight in range {range}").into(),
                 retry_after_ms: 50,
             };
             (Refusal::Overlay, error)

@@ -644,7 +644,7 @@ impl Replica {
     pub(super) fn turn_away(&mut self, waiter: Waiter, attempt: Attempt) {
         self.drop_steps(attempt);
         let error = RequestError::Busy {
-            reason: format!("range {} is about to change", self.range),
+            reason: format!("range {} is about to change", self.range).into(),
             retry_after_ms: 50,
         };
         self.refuse(waiter, Refusal::Blocked, error);

@@ -17,7 +17,8 @@ impl Run {
         if overhead::LOCKED_KEY * keys > FREE_BYTES {
             let why = format!("this node has too little memory for a transaction of {keys} keys");
             let reservation = stores.reserve_memory(overhead::LOCKED_KEY * keys);
-            self.keys_reservation = Some(reservation.ok_or(Failure::Door(DoorError::Busy(why)))?);
+            self.keys_reservation =
+                Some(reservation.ok_or(Failure::Door(DoorError::Busy(why.into())))?);
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use super::{Answer, OLD_NS};
 use crate::event::Now;
 use crate::locks::Attempt;
 use crate::metrics::Refusal;
-use rangekv_proto::{Body, Orphan, RequestError, HELD};
+use rangekv_proto::{Body, BusyReason, Orphan, RequestError};
 
 /// Somebody has waited so long for a unit of the transaction, ns.
 const AWAITED_NS: u64 = 500_000_000;
@@ -152,7 +152,7 @@ impl Replica {
                 continue;
             }
             let error = RequestError::Busy {
-                reason: HELD.into(),
+                reason: BusyReason::KeyLocked,
                 // Doors don't wait so long. The client has waited for seconds, and hears now that nothing was written.
                 retry_after_ms: 1000,
             };

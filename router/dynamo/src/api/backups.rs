@@ -14,7 +14,6 @@ use crate::{refused, upkeep, Caller};
 use rangekv_model_dynamo::restored::{copy_of, is_loading};
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
-use rangekv_proto::internal::placement_command::{CreateTable, Kind};
 use rangekv_proto::internal::{TableRecord, TableRestore};
 use serde_json::{json, Map, Value as Json};
 
@@ -417,13 +416,7 @@ async fn begin<B: Backend>(
 ) -> Result<TableRecord> {
     let restore = record.restore.get_or_insert_default();
     (restore.is_job, restore.backup, restore.time_ms) = (true, backup.to_owned(), time_ms);
-    let name = record.name.clone();
-    let created = backend
-        .change(Kind::CreateTable(CreateTable {
-            record: Some(record),
-        }))
-        .await?;
-    created.map_err(|why| tables::not_created(&why, &name, Exception::TableAlreadyExists))
+    tables::add_to_catalog(backend, record, Exception::TableAlreadyExists).await
 }
 
 fn restoring(record: &TableRecord, caller: &Caller) -> Json {

@@ -62,28 +62,35 @@ pub async fn create<B: Backend>(
     request: Parameters<'_>,
 ) -> Result<Json> {
     let record = define_table(&request, backend.uuid(), backend.now_ms())?;
-    let name = request.table_name()?;
-    let create = CreateTable {
-        record: Some(record),
-    };
-    match backend.change(Kind::CreateTable(create)).await? {
-        Ok(record) => {
-            let record = published(backend, record).await;
-            Ok(json!({ "TableDescription": describe(&record, &caller.region, |_| (0, 0)) }))
-        }
-        Err(why) => Err(not_created(&why, name, Exception::ResourceInUse)),
-    }
+    let record = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
+    let record = published(backend, record).await;
+    Ok(json!({ "TableDescription": describe(&record, &caller.region, |_| (0, 0)) }))
 }
 
-/// The error for a table that the catalog has refused to create. It is of the kind `exists` if the name is taken.
-pub(crate) fn not_created(why: &str, name: &str, exists: Exception) -> DynamoError {
-    if why.ends_with(" exists") {
-        return DynamoError::new(exists, format!("Table already exists: {name}"));
+/// Adds a new table to the catalog. Fails with `exists` if its name is taken, and with `LimitExceeded` if the catalog is full.
+pub(crate) async fn add_to_catalog<B: Backend>(
+    backend: &B,
+    record: TableRecord,
+    exists: Exception,
+) -> Result<TableRecord> {
+    let mut why = String::new();
+    // The second attempt is for a table of this name that was removed just after the first refusal.
+    for _ in 0..2 {
+        let create = CreateTable {
+            record: Some(record.clone()),
+        };
+        why = match backend.change(Kind::CreateTable(create)).await? {
+            Ok(created) => return Ok(created),
+            Err(why) => why,
+        };
+        let tables = backend.tables().await?;
+        if tables.iter().any(|table| table.name == record.name) {
+            let why = format!("Table already exists: {}", record.name);
+            return Err(DynamoError::new(exists, why));
+        }
     }
-    DynamoError::new(
-        Exception::LimitExceeded,
-        format!("Subscriber limit exceeded: {why}"),
-    )
+    let why = format!("Subscriber limit exceeded: {why}");
+    Err(DynamoError::new(Exception::LimitExceeded, why))
 }
 
 pub(crate) fn in_use(why: String) -> DynamoError {

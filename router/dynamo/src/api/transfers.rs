@@ -4,7 +4,7 @@
 //! own credentials for S3, so a request can name only a bucket that the operator has listed.
 
 use super::backups::{members, read_time, recoverable_time, usable};
-use super::tables::{define_table, not_created};
+use super::tables::{add_to_catalog, define_table};
 use crate::backend::Backend;
 use crate::error::{DynamoError, Exception};
 use crate::request::{constraint, missing, table_of_arn, Parameters};
@@ -12,7 +12,6 @@ use crate::table::{arn_of_name, seconds};
 use crate::{upkeep, Caller};
 use rangekv_model_dynamo::restored::awaiting_import;
 use rangekv_proto::backup::TableTransfer;
-use rangekv_proto::internal::placement_command::{CreateTable, Kind};
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::ClusterVersion;
 use serde_json::{json, Value as Json};
@@ -483,13 +482,7 @@ pub(crate) async fn import<B: Backend>(
     if import.table_id == 0 {
         let mut record = awaiting_import(&wanted, &import.id);
         record.restore.iter_mut().for_each(|it| it.is_job = true);
-        let created = backend
-            .change(Kind::CreateTable(CreateTable {
-                record: Some(record),
-            }))
-            .await?;
-        let table =
-            created.map_err(|why| not_created(&why, &wanted.name, Exception::ResourceInUse))?;
+        let table = add_to_catalog(backend, record, Exception::ResourceInUse).await?;
         if let Err(error) = begin(backend, &mut import, &table).await {
             upkeep::amend(backend, &table, |table| table.deleting = true).await?;
             return Err(error);

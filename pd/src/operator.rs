@@ -302,8 +302,10 @@ pub enum Progress {
     Failed(String),
     /// There was no progress for too long. The text says what the operator waited for.
     TimedOut(String),
-    /// The operator was stopped, for this reason.
+    /// The placement driver has stopped the operator, for this reason.
     Cancelled(String),
+    /// A person has stopped the operator.
+    StoppedByHand,
 }
 
 /// A step that has been ordered.

@@ -119,6 +119,11 @@ impl Operators {
         self.end(now_ms, range, Progress::Cancelled(why));
     }
 
+    /// Stops the running operator of `range` at a person's request.
+    pub fn stop_by_hand(&mut self, now_ms: u64, range: RangeId) {
+        self.end(now_ms, range, Progress::StoppedByHand);
+    }
+
     /// Stops the operator of a range that no longer exists, and forgets the range's failures.
     pub fn range_gone(&mut self, now_ms: u64, range: RangeId) {
         self.end(
@@ -212,7 +217,7 @@ impl Operators {
                 let count = count + 1;
                 self.failures.insert(range, Failures { count, until_ms });
             }
-            Progress::Cancelled(_) | Progress::Running(_) => {}
+            Progress::Cancelled(_) | Progress::StoppedByHand | Progress::Running(_) => {}
         }
         if matches!(operator.goal, Goal::Lead(_)) {
             self.leader_moved

@@ -203,6 +203,7 @@ pub fn info(operator: &Operator) -> OperatorInfo {
         Progress::Failed(why) => ("failed", why.clone()),
         Progress::TimedOut(what) => ("timed-out", what.clone()),
         Progress::Cancelled(why) => ("cancelled", why.clone()),
+        Progress::StoppedByHand => ("cancelled", rangekv_pd::leader::STOPPED_BY_HAND.into()),
     };
     let step = |step: &rangekv_pd::operator::StepTaken| OperatorStep {
         step: step.step.to_string(),

@@ -213,6 +213,7 @@ fn follow(
         ManualOperator::Merge { left, right } => leader.merging() == Some((*left, *right)),
         _ => false,
     };
+    let ended = |why: &str| format!("operator {id} ({}) ended: {why}", operator.goal);
     match &operator.progress {
         Progress::Running(_) => Ok(Some(format!("it goes on: {}", operator.waits_for()))),
         Progress::Done if continues => Ok(Some("it goes on: its next step has not begun".into())),
@@ -220,10 +221,9 @@ fn follow(
         Progress::Failed(why) | Progress::TimedOut(why) | Progress::Cancelled(why) if continues => {
             Ok(Some(format!("it is tried again: {why}")))
         }
-        Progress::Cancelled(why) if why != STOPPED_BY_HAND => Ok(None),
-        Progress::Failed(why) | Progress::TimedOut(why) | Progress::Cancelled(why) => Err(
-            Failure::Refused(format!("operator {id} ({}) ended: {why}", operator.goal)),
-        ),
+        Progress::Cancelled(_) => Ok(None),
+        Progress::StoppedByHand => Err(Failure::Refused(ended(STOPPED_BY_HAND))),
+        Progress::Failed(why) | Progress::TimedOut(why) => Err(Failure::Refused(ended(why))),
     }
 }
 

@@ -10,7 +10,7 @@ use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
 
-/// Why an operator has ended that a person cancelled.
+/// How [`StoppedByHand`](crate::operator::Progress::StoppedByHand) is shown to people.
 pub const STOPPED_BY_HAND: &str = "stopped by hand";
 
 impl Leader {
@@ -138,7 +138,7 @@ impl Leader {
         let range = found.map(|o| o.range);
         let range = range.ok_or_else(|| format!("operator {operator} is not under way"))?;
         self.merge_wanted = None;
-        self.operators.cancel(now_ms, range, STOPPED_BY_HAND.into());
+        self.operators.stop_by_hand(now_ms, range);
         Ok(())
     }
 }

@@ -369,7 +369,7 @@ fn by_hand() {
         .contains("is not under way"));
     assert_eq!(
         leader.history().last().unwrap().progress,
-        Progress::Cancelled("stopped by hand".into())
+        Progress::StoppedByHand
     );
 }
 

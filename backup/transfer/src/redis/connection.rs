@@ -226,7 +226,16 @@ impl Connection {
     }
 
     pub fn info(&mut self, section: &str) -> Result<Info> {
-        let text = self.call(&[b"INFO", section.as_bytes()])?.text();
+        let reply = self.ask(&[b"INFO", section.as_bytes()])?;
+        self.parse_info(reply)
+    }
+
+    /// Reads the server's reply to `INFO`.
+    pub fn parse_info(&self, reply: Reply) -> Result<Info> {
+        let text = match reply {
+            Reply::Error(error) => return Err(self.refusal(b"INFO", &error)),
+            reply => reply.text(),
+        };
         let lines = text.lines().filter_map(|line| line.split_once(':'));
         Ok(Info(
             lines

@@ -66,12 +66,14 @@ impl Topology {
             None => host.to_owned(),
         };
         let mut connection = server.connect(&host, stop)?;
-        let info = connection.info("default").map_err(|error| match error {
-            Error::Unavailable(why) if server.tls.is_none() && !why.contains(" answers ") => {
+        let reply = connection.ask(&[b"INFO", b"default"]);
+        let reply = reply.map_err(|error| match error {
+            Error::Unavailable(why) if server.tls.is_none() => {
                 Error::Unavailable(format!("{why}. If it wants TLS, type rediss://"))
             }
             error => error,
         })?;
+        let info = connection.parse_info(reply)?;
         if [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel") {
             let name = info
                 .text("master0")

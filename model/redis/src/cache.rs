@@ -12,7 +12,6 @@ use crate::events::{self, Classes};
 use crate::internal::{upload, Internal};
 use crate::layout::keys;
 use crate::layout::value::Value;
-use crate::reply;
 use crate::table::plan::Plan;
 use crate::table::spec::{self, Flags};
 use bytes::Bytes;
@@ -259,7 +258,31 @@ pub fn command(policy: Policy, keys: impl Iterator<Item = Bytes>) -> Bytes {
     )
 }
 
-/// `\0EVICT volatile|allkeys record-key …`: answers how many keys it has removed. Their elements become garbage.
+/// The reply to [`command`]. A store sends that command only to itself, so the encoding needs no cluster version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Evicted {
+    /// The number of keys that were removed.
+    pub keys: u64,
+}
+
+impl Evicted {
+    /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
+    const TAG: u8 = 3;
+
+    fn encode(self) -> Bytes {
+        [&[Self::TAG][..], &self.keys.to_be_bytes()].concat().into()
+    }
+
+    /// Reads a reply; `None` if it is an error.
+    pub fn parse(reply: &[u8]) -> Option<Evicted> {
+        let keys = reply.strip_prefix(&[Self::TAG])?.try_into().ok()?;
+        Some(Evicted {
+            keys: u64::from_be_bytes(keys),
+        })
+    }
+}
+
+/// `\0EVICT volatile|allkeys record-key …`: answers [`Evicted`]. The elements of the keys become garbage.
 pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
     let (is_volatile, mut evicted) = (call.args[1] == "volatile", 0);
     for key in &call.args[2..] {
@@ -277,5 +300,5 @@ pub(crate) fn evict(call: &mut Call<'_, '_>) -> Outcome {
             evicted += 1;
         }
     }
-    Ok(reply::int(evicted))
+    Ok(Evicted { keys: evicted }.encode())
 }

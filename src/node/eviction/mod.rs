@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 use rangekv_model::eval::View;
 use rangekv_model_redis::cache::{self, Policy};
 use rangekv_model_redis::layout::keys;
-use rangekv_model_redis::number::parse_int;
 use rangekv_proto::internal::HeartbeatReply;
 use rangekv_proto::{RangeDescriptor, RangeId};
 use rangekv_router_redis::settings::{Values, MEMORY_MAX, POLICY};
@@ -437,7 +436,7 @@ async fn remove(
     let reply = node
         .write_redis(&count.range, count.term, cache::command(policy, existing))
         .await?;
-    let evicted = parse_int(reply.strip_prefix(b":")?.trim_ascii_end())? as u64;
+    let evicted = cache::Evicted::parse(&reply)?.keys;
     let (mut next, mut swept) = (Bytes::new(), 0);
     for victim in victims.iter().filter(|it| it.leaves_garbage()) {
         next = next.max(victim.key.clone());

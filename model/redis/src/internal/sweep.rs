@@ -3,9 +3,9 @@
 //!
 //! `\0SWEEP start limit` scans a range's records of all databases from a record key on (empty = the start of
 //! the range). It looks at no more than `limit` records, and removes those that no command can see any more.
-//! It answers `[next, records removed, earliest expiry]`: where to continue (empty = the range is finished),
-//! and when the first of the keys it met expires (ms since the epoch, 0 = none does). This tells the caller
-//! how long a range without writes can be left alone.
+//! It answers a [`Page`]: where to continue, and when the first of the keys it met expires. This tells the caller
+//! how long a range without writes can be left alone. A store sends the command only to itself, so the encoding
+//! of the reply needs no cluster version.
 //!
 //! The sweep needs only the records themselves. A deletion leaves no note for it, and a `SET` over a huge
 //! collection stays a blind write of one record. The price is that garbage stays until the scan reaches it.
@@ -24,8 +24,6 @@ use crate::internal::Internal;
 use crate::layout::keys;
 use crate::layout::meta::Meta;
 use crate::layout::value::{Kind, Value};
-use crate::number::parse_int;
-use crate::reply::Reply;
 use crate::types;
 use crate::types::data_type::{Judged, Owner};
 use crate::types::hash::hash_expiry;
@@ -51,25 +49,27 @@ pub struct Page {
 }
 
 impl Page {
+    /// The first byte of the encoding. No other [answer](crate::answer) begins with it.
+    const TAG: u8 = 2;
+
+    fn encode(&self) -> Bytes {
+        let removed = self.removed.to_be_bytes();
+        let earliest_ms = self.earliest_ms.unwrap_or(0).to_be_bytes();
+        [&[Self::TAG][..], &removed, &earliest_ms, &self.next]
+            .concat()
+            .into()
+    }
+
     /// Reads a reply; `None` if it is an error.
     pub fn parse(reply: &Bytes) -> Option<Page> {
-        let text = reply.strip_prefix(b"*3\r\n$")?;
-        let (length, rest) = split_line(text)?;
-        let (next, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-        let (removed, rest) = split_line(rest.strip_prefix(b"\r\n:")?)?;
-        let (earliest, _) = split_line(rest.strip_prefix(b":")?)?;
+        let (removed, rest) = reply.strip_prefix(&[Self::TAG])?.split_first_chunk()?;
+        let (earliest_ms, next) = rest.split_first_chunk()?;
         Some(Page {
             next: reply.slice_ref(next),
-            removed: u64::try_from(removed).ok()?,
-            earliest_ms: u64::try_from(earliest).ok().filter(|at| *at > 0),
+            removed: u64::from_be_bytes(*removed),
+            earliest_ms: Some(u64::from_be_bytes(*earliest_ms)).filter(|at| *at > 0),
         })
     }
-}
-
-/// A number up to the end of its line, and what follows.
-fn split_line(text: &[u8]) -> Option<(i64, &[u8])> {
-    let end = text.windows(2).position(|two| two == b"\r\n")?;
-    Some((parse_int(&text[..end])?, &text[end + 2..]))
 }
 
 /// The sweep reads so many live elements of one collection before it jumps over the others. A jump
@@ -247,11 +247,12 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         let left = call.txn.get(&key).map(Value::parse);
         page.note_expiry(left.and_then(|hash| Meta::next_deadline_of(&hash)));
     }
-    let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 64);
-    reply.array(3).bulk(&next).int(removed as i64);
-    let earliest_ms = page.earliest_ms.unwrap_or(0);
-    reply.int(i64::try_from(earliest_ms).unwrap_or(i64::MAX));
-    Ok(reply.finish())
+    let page = Page {
+        next,
+        removed: removed as u64,
+        earliest_ms: page.earliest_ms,
+    };
+    Ok(page.encode())
 }
 
 #[cfg(test)]

@@ -585,6 +585,7 @@ impl Call<'_, '_> {
 mod tests {
     use super::*;
     use crate::harness::Keyspace;
+    use crate::internal::sweep::Page;
     use crate::internal::Internal;
     use crate::RedisModel;
     use proptest::prelude::*;
@@ -643,7 +644,7 @@ mod tests {
     fn sweep(keyspace: &mut Keyspace) -> usize {
         let before = keyspace.records.len();
         let sweep = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"1000000"]));
-        assert!(sweep.starts_with(b"*3\r\n$0\r\n"), "one page: {sweep:?}");
+        assert!(Page::parse(&sweep).unwrap().next.is_empty(), "one page");
         before - keyspace.records.len()
     }
 
@@ -755,7 +756,11 @@ mod tests {
         let mut keyspace = Keyspace::new();
         keyspace.run_args(&command(&[b"SET", b"k", &filling(100 * PIECE, 1)]));
         let page = keyspace.run_args(&command(&[Internal::Sweep.name(), b"", b"2"]));
-        assert_eq!(&page[..], b"*3\r\n$0\r\n\r\n:0\r\n:0\r\n");
+        let page = Page::parse(&page).unwrap();
+        assert_eq!(
+            (page.next.len(), page.removed, page.earliest_ms),
+            (0, 0, None)
+        );
     }
 
     #[test]

@@ -5,9 +5,9 @@
 //! So a node may also forget them when they take too much memory: first those that came with `EVAL`, then all.
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use dashmap::DashMap;
+use parking_lot::Mutex;
 use rangekv_model_redis::script::{memory_max, Source};
-use std::collections::HashMap;
 
 /// Scripts are forgotten when all take more than this, in bytes. On a small store the bound is that of an interpreter.
 const BYTES_MAX: usize = 64 << 20;
@@ -16,21 +16,18 @@ const SCRIPT_BYTES: usize = 200;
 
 /// See the module's documentation.
 #[derive(Default)]
-pub struct Scripts(RwLock<ByHash>);
+pub struct Scripts {
+    /// By the hash, as clients write it.
+    by_hash: DashMap<String, Script>,
+    /// Locked during each change of `by_hash`, so that the bound on memory is exact. Readers don't take it.
+    usage: Mutex<Usage>,
+}
 
 #[derive(Default)]
-struct ByHash {
-    /// By the hash, as clients write it.
-    scripts: HashMap<String, Script>,
+struct Usage {
     bytes: usize,
     /// Number of scripts that were forgotten to make room.
     evicted: u64,
-}
-
-impl ByHash {
-    fn clear(&mut self) {
-        (self.scripts, self.bytes) = Default::default();
-    }
 }
 
 struct Script {
@@ -49,45 +46,50 @@ impl Scripts {
     /// The text of a script.
     pub fn find(&self, name: &[u8]) -> Option<Bytes> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
-        let known = self.0.read();
-        known.scripts.get(&name).map(|script| script.text.clone())
+        self.by_hash.get(&name).map(|script| script.text.clone())
     }
 
     /// Remembers a script, and returns its hash.
     pub fn add(&self, source: &Source, is_loaded: bool) -> String {
         let name = source.name();
         let is_known = |script: &Script| script.is_loaded || !is_loaded;
-        if self.0.read().scripts.get(&name).is_some_and(is_known) {
+        if self.by_hash.get(&name).is_some_and(|it| is_known(&it)) {
             return name;
         }
-        let mut known = self.0.write();
+        let mut usage = self.usage.lock();
         // A copy: a slice would keep the whole buffer in which it was received.
         let text = Bytes::copy_from_slice(source.text());
         let (script, bytes_max) = (Script { text, is_loaded }, BYTES_MAX.min(memory_max()));
-        let count = known.scripts.len();
-        if known.bytes + script.bytes() > bytes_max {
-            known.scripts.retain(|_, script| script.is_loaded);
-            known.bytes = known.scripts.values().map(Script::bytes).sum();
+        let count = self.by_hash.len();
+        if usage.bytes + script.bytes() > bytes_max {
+            self.by_hash.retain(|_, script| script.is_loaded);
+            usage.bytes = self.by_hash.iter().map(|it| it.bytes()).sum();
         }
-        if known.bytes + script.bytes() > bytes_max {
-            known.clear();
+        if usage.bytes + script.bytes() > bytes_max {
+            self.forget_all(&mut usage);
         }
-        known.evicted += (count - known.scripts.len()) as u64;
-        known.bytes += script.bytes();
-        if let Some(before) = known.scripts.insert(name.clone(), script) {
-            known.bytes -= before.bytes();
+        usage.evicted += (count - self.by_hash.len()) as u64;
+        usage.bytes += script.bytes();
+        if let Some(before) = self.by_hash.insert(name.clone(), script) {
+            usage.bytes -= before.bytes();
         }
         name
     }
 
     /// Forgets all scripts.
     pub fn clear(&self) {
-        self.0.write().clear();
+        self.forget_all(&mut self.usage.lock());
+    }
+
+    fn forget_all(&self, usage: &mut Usage) {
+        self.by_hash.clear();
+        self.by_hash.shrink_to_fit();
+        usage.bytes = 0;
     }
 
     /// Number of scripts that were forgotten to make room, since the process started.
     pub fn evicted(&self) -> u64 {
-        self.0.read().evicted
+        self.usage.lock().evicted
     }
 }
 

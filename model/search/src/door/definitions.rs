@@ -3,8 +3,7 @@
 //! They are guesses: a query sends one to the ranges while it reads the current definition. The ranges' answers count only if both are equal.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use dashmap::DashMap;
 
 /// A definition is kept for so long after it was last read. A wrong guess may make ranges build shards that nobody needs.
 const KEPT_MS: u64 = 5_000;
@@ -14,26 +13,27 @@ pub(super) type Name = (u8, Bytes);
 
 /// Each definition has the monotonic time at which it was read, in ms.
 #[derive(Default)]
-pub(super) struct Definitions(Mutex<BTreeMap<Name, (Vec<Bytes>, u64)>>);
+pub(super) struct Definitions(DashMap<Name, (Vec<Bytes>, u64)>);
 
 impl Definitions {
     pub fn get(&self, name: &Name) -> Option<Vec<Bytes>> {
-        self.0.lock().get(name).map(|it| it.0.clone())
+        self.0.get(name).map(|it| it.value().0.clone())
     }
 
     /// `None` = it could not be read.
     pub fn set(&self, name: Name, definition: Option<&[Bytes]>, now_ms: u64) {
-        match definition {
-            Some(definition) => self.0.lock().insert(name, (definition.to_vec(), now_ms)),
-            None => self.0.lock().remove(&name),
-        };
+        if let Some(definition) = definition {
+            self.0.insert(name, (definition.to_vec(), now_ms));
+        } else {
+            self.0.remove(&name);
+        }
     }
 
     pub fn clear(&self) {
-        self.0.lock().clear();
+        self.0.clear();
     }
 
     pub fn expire(&self, now_ms: u64) {
-        self.0.lock().retain(|_, it| now_ms < it.1 + KEPT_MS);
+        self.0.retain(|_, it| now_ms < it.1 + KEPT_MS);
     }
 }

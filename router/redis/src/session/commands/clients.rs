@@ -7,11 +7,12 @@
 use crate::pubsub::changes::{Change, Changes};
 use crate::pubsub::{Hub, Limit, Outbox};
 use bytes::Bytes;
+use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::table::spec::{Flags, Spec};
 use rangekv_proto::StoreId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -194,8 +195,8 @@ impl ClientType {
 /// The connections of a door.
 #[derive(Default)]
 pub struct Clients {
-    /// Changed only while `live` is locked.
-    last_id: AtomicU64,
+    /// Locked while a connection is admitted, so that two threads can't both take the last free place.
+    last_id: Mutex<u64>,
     accepted: AtomicU64,
     /// The door's clock, at most one [sample](crate::session::Door::sample) ago. Other nodes' questions have no clock.
     now_ms: AtomicU64,
@@ -203,9 +204,9 @@ pub struct Clients {
     cut_off: AtomicU64,
     too_long: AtomicU64,
     evicted: AtomicU64,
-    // Taken when a connection opens or closes, and by CLIENT LIST.
-    live: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// The ids of the clients that must log in. Locked after `live`.
+    /// The open connections by id, in random order. [`all`](Self::all) sorts them.
+    live: DashMap<u64, Arc<Client>>,
+    /// The ids of the clients that must log in. Locked after `last_id`.
     unauthenticated_set: Mutex<BTreeSet<u64>>,
 }
 
@@ -215,16 +216,14 @@ impl Clients {
         // The lower half, so that 2^32 ids ascend before the counter wraps around.
         let counter = unix_us / COUNTER_STEP_US % (1 << (COUNTER_BITS - 1));
         let id = (store.0 % (1 << STORE_BITS)) << COUNTER_BITS | counter;
-        self.last_id.store(id, Ordering::Relaxed);
+        *self.last_id.lock() = id;
     }
 
-    fn next_id(&self, live: &BTreeMap<u64, Arc<Client>>) -> u64 {
+    fn id_after(&self, mut id: u64) -> u64 {
         let counter = (1 << COUNTER_BITS) - 1;
-        let mut id = self.last_id.load(Ordering::Relaxed);
         loop {
             id = id & !counter | (id + 1) & counter;
-            if id != 0 && !live.contains_key(&id) {
-                self.last_id.store(id, Ordering::Relaxed);
+            if id != 0 && !self.live.contains_key(&id) {
                 return id;
             }
         }
@@ -242,7 +241,7 @@ impl Clients {
 
     /// The open connection with this id.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
-        self.live.lock().get(&id).cloned()
+        self.live.get(&id).map(|it| it.value().clone())
     }
 
     /// Registers a connection; `None` if there are `clients_max` already, and all of them are logged in.
@@ -254,16 +253,17 @@ impl Clients {
         now_ms: u64,
         clients_max: usize,
     ) -> Option<Arc<Client>> {
-        let mut live = self.live.lock();
-        while live.len() >= clients_max {
+        let mut last_id = self.last_id.lock();
+        while self.live.len() >= clients_max {
             self.refused.fetch_add(1, Ordering::Relaxed);
             let oldest = self.unauthenticated_set.lock().pop_first()?;
-            if let Some(unauthenticated) = live.remove(&oldest) {
+            if let Some((_, unauthenticated)) = self.live.remove(&oldest) {
                 unauthenticated.kill();
             }
         }
         self.accepted.fetch_add(1, Ordering::Relaxed);
-        let id = self.next_id(&live);
+        let id = self.id_after(*last_id);
+        *last_id = id;
         let seen = Mutex::new(Seen {
             last_ms: now_ms,
             user: crate::users::DEFAULT.into(),
@@ -287,7 +287,7 @@ impl Clients {
             changes: Changes::default(),
             redirected: Changes::default(),
         });
-        live.insert(id, client.clone());
+        self.live.insert(id, client.clone());
         Some(client)
     }
 
@@ -303,12 +303,12 @@ impl Clients {
 
     /// Removes a connection.
     pub fn close(&self, id: u64) {
-        self.live.lock().remove(&id);
+        self.live.remove(&id);
     }
 
     /// Number of open connections.
     pub fn count(&self) -> usize {
-        self.live.lock().len()
+        self.live.len()
     }
 
     /// Number of connections accepted so far.
@@ -344,14 +344,12 @@ impl Clients {
     /// Closes the connections with the largest buffers until the buffers of all have no more than `bytes_max`. Clients
     /// with `CLIENT NO-EVICT` are left alone.
     pub(crate) fn evict(&self, bytes_max: usize) {
-        let live = self.live.lock();
-        let mut sum: usize = live.values().map(|client| client.buffered()).sum();
+        let mut sum = self.buffered();
         if sum <= bytes_max {
             return;
         }
-        let all: Vec<Arc<Client>> = live.values().cloned().collect();
-        drop(live);
-        let mut by_size: Vec<(usize, Arc<Client>)> = all
+        let mut by_size: Vec<(usize, Arc<Client>)> = self
+            .all()
             .into_iter()
             .filter(|client| !client.seen.lock().state.no_evict)
             .map(|client| (client.buffered(), client))
@@ -426,17 +424,12 @@ impl Clients {
 
     /// Number of clients whose command blocks, or is held by `CLIENT PAUSE`.
     pub(crate) fn blocked(&self) -> usize {
-        let live = self.live.lock();
-        live.values().filter(|client| client.is_blocked()).count()
+        self.live.iter().filter(|it| it.is_blocked()).count()
     }
 
     /// Bytes in the buffers of all clients.
     pub(crate) fn buffered(&self) -> usize {
-        self.live
-            .lock()
-            .values()
-            .map(|client| client.buffered())
-            .sum()
+        self.live.iter().map(|client| client.buffered()).sum()
     }
 
     /// Number of connections closed because the buffers of all clients were too large.
@@ -446,7 +439,9 @@ impl Clients {
 
     /// All open connections, by id.
     pub fn all(&self) -> Vec<Arc<Client>> {
-        self.live.lock().values().cloned().collect()
+        let mut all = Vec::from_iter(self.live.iter().map(|it| it.value().clone()));
+        all.sort_unstable_by_key(|client| client.id);
+        all
     }
 }
 

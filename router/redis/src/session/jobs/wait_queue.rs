@@ -18,6 +18,7 @@
 
 use crate::session::Client;
 use bytes::Bytes;
+use dashmap::DashMap;
 use parking_lot::Mutex;
 use rangekv_model_redis::layout::value::Kind;
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ type Wanted = (bool, Vec<Bytes>);
 
 /// The wait queues of a door.
 #[derive(Default)]
-pub(crate) struct WaitQueues(Arc<Mutex<BTreeMap<Wanted, Weak<WaitQueue>>>>);
+pub(crate) struct WaitQueues(Arc<DashMap<Wanted, Weak<WaitQueue>>>);
 
 struct WaitQueue {
     all: WaitQueues,
@@ -97,17 +98,17 @@ impl WaitQueues {
     pub fn join(&self, kind: Kind, mut keys: Vec<Bytes>) -> Ticket {
         keys.sort_unstable();
         let wanted = (kind == Kind::List, keys);
-        let mut all = self.0.lock();
-        let queue = all.get(&wanted).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let mut entry = self.0.entry(wanted).or_default();
+        let queue = entry.upgrade().unwrap_or_else(|| {
             let queue = Arc::new(WaitQueue {
                 all: WaitQueues(self.0.clone()),
-                wanted: wanted.clone(),
+                wanted: entry.key().clone(),
                 state: Mutex::default(),
             });
-            all.insert(wanted, Arc::downgrade(&queue));
+            *entry = Arc::downgrade(&queue);
             queue
         });
-        drop(all);
+        drop(entry);
         let mut state = queue.state.lock();
         state.clients += 1;
         let arrived = state.tick();
@@ -122,14 +123,9 @@ impl WaitQueues {
 
 impl Drop for WaitQueue {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
         // A new wait queue may have taken its place.
-        if all
-            .get(&self.wanted)
-            .is_some_and(|it| it.strong_count() == 0)
-        {
-            all.remove(&self.wanted);
-        }
+        let WaitQueues(all) = &self.all;
+        all.remove_if(&self.wanted, |_, it| it.strong_count() == 0);
     }
 }
 

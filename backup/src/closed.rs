@@ -1,6 +1,6 @@
 //! The parts of the keyspace that restores and imports have closed to clients.
 //!
-//! Each restore has a record among the cluster's credentials, of which every node keeps a copy on its disk. A store's leaders
+//! Each restore has a record among the cluster metadata, of which every node keeps a copy on its disk. A store's leaders
 //! heed that copy: they refuse clients' commands inside a closed scope (closed-while-loading), and loads outside it
 //! (load-stays-inside). So a door that has not heard of a restore does no harm.
 
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::Arc;
 
-/// The records of the credentials, by name.
+/// The records of the metadata, by name.
 pub type Records = BTreeMap<String, Bytes>;
 
 /// The names of the records of restores begin with this.
@@ -155,7 +155,7 @@ pub struct Closed {
 }
 
 impl Closed {
-    /// Heeds a new copy of the credentials.
+    /// Heeds a new copy of the metadata.
     pub fn follow(&self, records: &Records) {
         let mut known = self.restores.write();
         *known = restores(records);

@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Default)]
 struct Store {
     records: Records,
-    credentials: closed::Records,
+    metadata: closed::Records,
     closed: Arc<Closed>,
     now_ms: u64,
     /// The database that restores close.
@@ -44,14 +44,14 @@ impl Store {
             ..Restore::default()
         });
         closed::set_restore(
-            &mut self.credentials,
+            &mut self.metadata,
             &SetRestore {
                 name: format!("database {}", self.restored),
                 expected,
                 restore,
             },
         )?;
-        self.closed.follow(&self.credentials);
+        self.closed.follow(&self.metadata);
         Ok(())
     }
 
@@ -199,12 +199,12 @@ fn an_import_excludes_what_overlaps_it_and_cannot_erase_a_cutover() {
     };
     let (mut store, all) = (Store::default(), Mapping::Redis.scope());
     store.hand_over(0, 1).unwrap();
-    let refusal = closed::set_restore(&mut store.credentials, &import("all", all.clone(), 0));
+    let refusal = closed::set_restore(&mut store.metadata, &import("all", all.clone(), 0));
     assert_eq!(
         refusal.unwrap_err(),
         "a restore of the database 0 is under way"
     );
-    closed::set_restore(&mut store.credentials, &import("one", database(1), 0)).unwrap();
+    closed::set_restore(&mut store.metadata, &import("one", database(1), 0)).unwrap();
     store.restored = 1;
     assert_eq!(
         store.hand_over(0, 2).unwrap_err(),

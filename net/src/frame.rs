@@ -48,9 +48,12 @@ pub fn request_bytes(request: &Request) -> usize {
 pub fn call_bytes(call: &PeerCall) -> usize {
     match call {
         PeerCall::Range(request) => request_bytes(request),
-        PeerCall::Heartbeat(bytes) | PeerCall::PubSub(bytes) | PeerCall::Home(bytes) => {
-            bytes.len() + CALL_OVERHEAD_BYTES
-        }
+        PeerCall::Ping => CALL_OVERHEAD_BYTES,
+        PeerCall::Heartbeat(bytes)
+        | PeerCall::PubSub(bytes)
+        | PeerCall::Metadata(bytes)
+        | PeerCall::Quarantine(bytes)
+        | PeerCall::Home(bytes) => bytes.len() + CALL_OVERHEAD_BYTES,
     }
 }
 

@@ -114,10 +114,7 @@ impl LaneQueue {
         if let (PeerCall::Range(request), false) = (&mut call, self.understood.traces) {
             request.mark = Mark::NONE;
         }
-        let pubsub = match &call {
-            PeerCall::PubSub(message) => Some(message.len()),
-            _ => None,
-        };
+        let pubsub = call.message().map(Bytes::len);
         let waiting = Waiting {
             sink,
             token,
@@ -160,7 +157,7 @@ impl Lane {
         let mut unheard: Vec<(Arc<dyn ReplySink>, u64, RequestError)> = Vec::new();
         let mut queue = self.0.lock();
         for call in calls {
-            if let PeerCall::PubSub(message) = &call.0 {
+            if let Some(message) = call.0.message() {
                 let error = if queue.is_open() {
                     queue.pubsub_refusal(message.len())
                 } else {

@@ -6,7 +6,7 @@
 //! 01 03                   catalog version, u64 big-endian
 //! 01 04                   internal::DataFounding, protobuf; see data_founding.rs
 //! 01 05                   the cluster's version, u64 big-endian; see version.rs
-//! 01 06                   internal::CredentialSet, protobuf; see credentials.rs
+//! 01 06                   internal::MetadataSet, protobuf; see metadata.rs
 //! 01 07                   internal::LayoutHints, protobuf; see hints.rs
 //! 01 10 <store, u64 BE>   internal::StoreRecord, protobuf
 //! 01 20 <name, UTF-8>     configuration value, UTF-8, in canonical form (see config.rs)
@@ -36,7 +36,7 @@ pub const DATA_FOUNDING: &[u8] = &[0x01, 0x04];
 /// The cluster's version.
 pub const CLUSTER_VERSION: &[u8] = &[0x01, 0x05];
 /// Users and keys.
-pub const CREDENTIALS: &[u8] = &[0x01, 0x06];
+pub const METADATA: &[u8] = &[0x01, 0x06];
 /// Manual boundaries, and keyspaces with transactions.
 pub const LAYOUT_HINTS: &[u8] = &[0x01, 0x07];
 /// First key of the store records.

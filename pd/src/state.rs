@@ -19,7 +19,7 @@
 //! needs the soft state; see [`Leader::check_removal`](crate::leader::Leader::check_removal).
 
 mod backups;
-mod credentials;
+mod metadata;
 mod tables;
 
 use crate::bootstrap::FIRST_ALLOCATED_ID;
@@ -96,7 +96,7 @@ impl StoreRole {
 /// The placement state as an [`Evaluator`]. Commands are `PlacementCommand`, replies
 /// `PlacementReply`, both in protobuf. The reply to an accepted command carries the resulting
 /// state. There are exceptions: the reply to `AllocateIds` carries only `first_id`, and the
-/// commands in tables.rs, credentials.rs and backups.rs return what they are about.
+/// commands in tables.rs, metadata.rs and backups.rs return what they are about.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct PlacementModel;
 
@@ -248,8 +248,8 @@ fn execute(kind: Kind, now_ms: u64, txn: &mut Txn<'_>) -> Result<PlacementReply,
         }
         Kind::ReadBackupRecords(c) => return Ok(backups::read(&c.prefix, txn)),
         Kind::WriteBackupRecord(c) => return backups::write(c, txn),
-        Kind::ReadCredentials(c) => return credentials::read(c.known, txn),
-        Kind::WriteCredentials(c) => return credentials::write(c, txn),
+        Kind::ReadMetadata(c) => return metadata::read(c.known, txn),
+        Kind::WriteMetadata(c) => return metadata::write(c, txn),
         Kind::SetConfig(c) => set_config(&state, c, txn)?,
         Kind::BumpCatalog(c) => {
             if c.expected != 0 && c.expected != state.catalog_version {

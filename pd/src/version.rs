@@ -86,10 +86,14 @@ pub fn unsupported(
 }
 
 /// The error for `store`, which runs this program, if it can't join a cluster of version `cluster`.
-pub fn unjoinable(store: &str, cluster: ClusterVersion) -> Option<String> {
+pub fn unjoinable(
+    store: &str,
+    supports: ClusterVersion,
+    cluster: ClusterVersion,
+) -> Option<String> {
     let oldest = ClusterVersion::OLDEST;
     let has = match cluster {
-        _ if cluster >= oldest => return unsupported(store, ClusterVersion::CURRENT, cluster),
+        _ if cluster >= oldest => return unsupported(store, supports, cluster),
         ClusterVersion(0) => "names no version".to_owned(),
         _ => format!("has version {cluster}"),
     };

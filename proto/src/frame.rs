@@ -38,6 +38,10 @@ const IN_LANE: u8 = 32;
 const REPLY: u8 = 0;
 const ERROR: u8 = 1;
 
+/// These calls share the kind [`PUBSUB`], because older versions expect that. Their payloads begin with these bytes.
+const METADATA: u8 = 0xC0;
+const QUARANTINE: u8 = 0xC7;
+
 /// The frame's bytes were not written by [`put_call`] or [`put_response`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(pub &'static str);
@@ -57,12 +61,22 @@ pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
         PeerCall::Range(request) => put_request(out, request),
         PeerCall::Heartbeat(bytes) => put_message(out, PLACEMENT_RANGE, HEARTBEAT, bytes),
         PeerCall::PubSub(bytes) => put_message(out, RangeId(0), PUBSUB, bytes),
+        PeerCall::Metadata(bytes) => {
+            put_message(out, RangeId(0), PUBSUB, &[&[METADATA], &bytes[..]].concat())
+        }
+        PeerCall::Quarantine(bytes) => put_message(
+            out,
+            RangeId(0),
+            PUBSUB,
+            &[&[QUARANTINE], &bytes[..]].concat(),
+        ),
+        PeerCall::Ping => put_message(out, PLACEMENT_RANGE, HEARTBEAT, &[]),
         PeerCall::Home(bytes) => put_message(out, RangeId(0), HOME, bytes),
     }
 }
 
 /// Appends a call that is not for a range. Its bytes begin as those of a request, which older versions expect.
-fn put_message(out: &mut BytesMut, range: RangeId, kind: u8, bytes: &Bytes) {
+fn put_message(out: &mut BytesMut, range: RangeId, kind: u8, bytes: &[u8]) {
     varint::put(out, range.0);
     out.extend_from_slice(&[0, 0, kind]);
     varint::put(out, bytes.len() as u64);
@@ -139,8 +153,16 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
             command: bytes,
         },
         ADMIN => Body::Admin(bytes),
+        HEARTBEAT if bytes.is_empty() => return Ok((token, PeerCall::Ping)),
         HEARTBEAT => return Ok((token, PeerCall::Heartbeat(bytes))),
-        PUBSUB => return Ok((token, PeerCall::PubSub(bytes))),
+        PUBSUB => {
+            let call = match bytes.first() {
+                Some(&METADATA) => PeerCall::Metadata(bytes.slice(1..)),
+                Some(&QUARANTINE) => PeerCall::Quarantine(bytes.slice(1..)),
+                _ => PeerCall::PubSub(bytes),
+            };
+            return Ok((token, call));
+        }
         HOME => return Ok((token, PeerCall::Home(bytes))),
         TXN => Body::Txn(bytes),
         WRITE => Body::Write {
@@ -266,6 +288,9 @@ mod tests {
             PeerCall::Heartbeat(Bytes::new()),
             PeerCall::Home(Bytes::from_static(b"t")),
             PeerCall::PubSub(Bytes::from_static(b"p")),
+            PeerCall::Metadata(Bytes::from_static(b"m")),
+            PeerCall::Quarantine(Bytes::new()),
+            PeerCall::Ping,
         ];
         let request = |(n, body)| Request {
             range: RangeId(u64::MAX - n as u64),

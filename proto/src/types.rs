@@ -321,6 +321,12 @@ pub enum PeerCall {
     Heartbeat(Bytes),
     /// A message to the router of the other node, in the router's Pub/Sub encoding.
     PubSub(Bytes),
+    /// The sender's copy of the cluster metadata: `internal::MetadataCopy`, encoded. The reply is the receiver's copy.
+    Metadata(Bytes),
+    /// The commands that have crashed a store, which all nodes refuse for a while.
+    Quarantine(Bytes),
+    /// Is answered at once. It measures the round trip.
+    Ping,
     /// A transaction for the other node's home: `internal::HomeRequest`, encoded.
     Home(Bytes),
 }
@@ -330,8 +336,26 @@ impl PeerCall {
     pub fn is_harmless(&self) -> bool {
         match self {
             PeerCall::Range(request) => request.is_harmless(),
-            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => true,
+            PeerCall::Heartbeat(_)
+            | PeerCall::PubSub(_)
+            | PeerCall::Metadata(_)
+            | PeerCall::Quarantine(_)
+            | PeerCall::Ping => true,
             PeerCall::Home(_) => false,
+        }
+    }
+
+    /// The payload of a call that is for the other node rather than for its store. Such messages share one link and one queue, apart
+    /// from clients' requests.
+    #[inline]
+    pub fn message(&self) -> Option<&Bytes> {
+        match self {
+            PeerCall::PubSub(bytes) | PeerCall::Metadata(bytes) | PeerCall::Quarantine(bytes) => {
+                Some(bytes)
+            }
+            PeerCall::Range(_) | PeerCall::Heartbeat(_) | PeerCall::Home(_) | PeerCall::Ping => {
+                None
+            }
         }
     }
 }

@@ -37,7 +37,7 @@ pub trait Stores: Send + Sync {
     fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
         match call {
             PeerCall::Range(request) => self.send(store, request, sink, token),
-            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) | PeerCall::Home(_) => {
+            _ => {
                 let why = format!("the node of store {store} can't be reached");
                 sink.complete(token, Err(RequestError::Unavailable(why)));
             }

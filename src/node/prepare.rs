@@ -3,7 +3,6 @@
 
 use super::backups::Backups;
 use super::calls::Calls;
-use super::credentials::Credentials;
 use super::home;
 use super::identity::book::AddressBook;
 use super::identity::bootstrap;
@@ -12,6 +11,7 @@ use super::identity::membership::Membership;
 use super::identity::reunion;
 use super::identity::Versions;
 use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
+use super::metadata::Metadata;
 use super::notices;
 use super::options::NodeOptions;
 use super::placement::heartbeat::{Heartbeats, Standing};
@@ -202,15 +202,15 @@ pub async fn prepare(
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let (post, snapshots) = bulk_work(options, &identity, &heartbeats, orphanage)?;
     report(&heartbeats, options, rejections, background);
-    let credentials = Credentials::open(membership.path())?;
-    let (hub, pubsub) = publish(&stores, &shared, &credentials)?;
+    let metadata = Metadata::open(membership.path())?;
+    let (hub, pubsub) = publish(&stores, &shared, &metadata)?;
     let running = Running {
-        backups: Backups::new(options, opened.closed, &credentials, mailbox.clone()),
+        backups: Backups::new(options, opened.closed, &metadata, mailbox.clone()),
         activity: Default::default(),
         search: opened.search,
         metrics: Default::default(),
         hub,
-        credentials,
+        metadata,
         has_own_keys: options.dynamo_credentials_file.is_some(),
         pubsub,
         identity,
@@ -334,16 +334,16 @@ fn post_office(
 fn publish(
     stores: &Arc<NodeStores>,
     shared: &Arc<StoreShared>,
-    credentials: &Arc<Credentials>,
+    metadata: &Arc<Metadata>,
 ) -> anyhow::Result<(Arc<Hub>, Inbound)> {
     let hub = Arc::<Hub>::default();
     let follower = hub.clone();
-    credentials.follow(Box::new(move |set, _| {
+    metadata.watch(Box::new(move |set, _| {
         follower
             .news
             .set_classes(Values::new(&set.records).events());
     }));
-    let pubsub = Inbound::start(hub.clone(), credentials.clone()).context("the Pub/Sub thread")?;
+    let pubsub = Inbound::start(hub.clone(), metadata.clone()).context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.
     hub.news.introduce(stores.me, clock::wall_ms());
     notices::start(&hub, stores.clone(), shared).context("the thread for notices")?;

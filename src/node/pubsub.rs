@@ -4,11 +4,10 @@
 //! Raft's messages wait on the same link. So a thread of its own hands them out, in the order in which they
 //! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/lane.rs`).
 
-use super::credentials::{self, Credentials};
+use super::metadata::Metadata;
 use super::quarantine;
-use bytes::Bytes;
 use parking_lot::Mutex;
-use rangekv_proto::{ReplySink, RequestError, StoreId};
+use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};
 use rangekv_router_redis::pubsub::Hub;
 use std::collections::BTreeMap;
 use std::io;
@@ -39,18 +38,18 @@ pub struct Incoming {
 struct Message {
     newest: Arc<AtomicU64>,
     number: u64,
-    ask: Bytes,
+    ask: PeerCall,
     sink: Arc<dyn ReplySink>,
     token: u64,
 }
 
 impl Inbound {
     /// Starts the thread, which ends with the last of this and its links.
-    pub fn start(hub: Arc<Hub>, credentials: Arc<Credentials>) -> io::Result<Self> {
+    pub fn start(hub: Arc<Hub>, metadata: Arc<Metadata>) -> io::Result<Self> {
         let (messages, received) = channel();
         std::thread::Builder::new()
             .name("pubsub".into())
-            .spawn(move || hand_out(&hub, &credentials, &received))?;
+            .spawn(move || hand_out(&hub, &metadata, &received))?;
         Ok(Inbound {
             messages,
             links: Mutex::default(),
@@ -71,7 +70,7 @@ impl Inbound {
 
 impl Incoming {
     /// A message, and who hears what became of it.
-    pub fn push(&self, ask: Bytes, sink: &Arc<dyn ReplySink>, token: u64) {
+    pub fn push(&self, ask: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
         let message = Message {
             newest: self.newest.clone(),
             number: self.number,
@@ -86,21 +85,19 @@ impl Incoming {
     }
 }
 
-fn hand_out(hub: &Hub, credentials: &Credentials, received: &Receiver<Message>) {
+fn hand_out(hub: &Hub, metadata: &Metadata, received: &Receiver<Message>) {
     let mut answered: Vec<Arc<dyn ReplySink>> = Vec::new();
     while let Ok(first) = received.recv() {
         let rest = received.try_iter().take(BATCH_MAX - 1);
         for message in std::iter::once(first).chain(rest) {
-            let response = if message.ask.first() == Some(&credentials::MESSAGE) {
-                credentials.answer(&message.ask)
-            } else if message.ask.first() == Some(&quarantine::MESSAGE) {
-                quarantine::answer(&message.ask)
-            } else if message.newest.load(Ordering::Relaxed) == message.number {
-                hub.answer_encoded(&message.ask)
-            } else {
-                Err(RequestError::Unavailable(
+            let is_current = message.newest.load(Ordering::Relaxed) == message.number;
+            let response = match &message.ask {
+                PeerCall::Metadata(copy) => metadata.answer(copy),
+                PeerCall::Quarantine(list) => quarantine::answer(list),
+                PeerCall::PubSub(ask) if is_current => hub.answer_encoded(ask),
+                _ => Err(RequestError::Unavailable(
                     "of a link before this one".into(),
-                ))
+                )),
             };
             message.sink.deposit(message.token, response);
             if !answered.iter().any(|sink| Arc::ptr_eq(sink, &message.sink)) {
@@ -114,6 +111,7 @@ fn hand_out(hub: &Hub, credentials: &Credentials, received: &Receiver<Message>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use rangekv_proto::Response;
     use rangekv_router_redis::pubsub::{Answer, Ask};
     use std::sync::mpsc;
@@ -130,17 +128,17 @@ mod tests {
     #[test]
     fn answers_in_order_and_hands_out_nothing_of_an_older_link() {
         let dir = tempfile::tempdir().unwrap();
-        let credentials = Credentials::open(dir.path()).unwrap();
-        let inbound = Inbound::start(Arc::default(), credentials).unwrap();
+        let metadata = Metadata::open(dir.path()).unwrap();
+        let inbound = Inbound::start(Arc::default(), metadata).unwrap();
         let (answers, answered) = mpsc::channel();
         let sink: Arc<dyn ReplySink> = Arc::new(Answers(answers));
         let (old, other) = (inbound.link(StoreId(2)), inbound.link(StoreId(3)));
         let new = inbound.link(StoreId(2));
-        let ask = Ask::Patterns.encode();
+        let ask = PeerCall::PubSub(Ask::Patterns.encode());
         for (token, link) in [&old, &new, &other, &old].into_iter().enumerate() {
             link.push(ask.clone(), &sink, token as u64);
         }
-        new.push(Bytes::from_static(b"\xff"), &sink, 4);
+        new.push(PeerCall::PubSub(Bytes::from_static(b"\xff")), &sink, 4);
         let nothing = Answer::Names(Vec::new()).encode();
         for token in 0..5 {
             let (answered, response) = answered.recv().unwrap();

@@ -22,10 +22,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// First byte of a message between nodes that lists commands. Each is a fingerprint, and the seconds for which it is still
-/// refused, in two bytes. Such messages travel with those of Pub/Sub.
-pub const MESSAGE: u8 = 0xC7;
-
 /// A command is refused for so long. The refusal's text says so too.
 const SECONDS: u16 = 600;
 const SECOND_NS: u64 = 1_000_000_000;
@@ -59,13 +55,13 @@ pub fn start(node: &Arc<Running>) -> io::Result<()> {
             Err(_) => return,
         };
         let list = note(is_crashing.then_some((culprit, SECONDS)));
-        if list.len() > 1 {
+        if !list.is_empty() {
             let Some(node) = node.upgrade() else { return };
             // Heartbeats have links of their own, which don't need the worker.
             let ask = |store| {
                 node.heartbeats
                     .reports
-                    .ask(store, PeerCall::PubSub(list.clone().into()))
+                    .ask(store, PeerCall::Quarantine(list.clone().into()))
             };
             let asked = node.stores.others().into_iter().map(ask);
             runtime.block_on(join_all(asked));
@@ -84,9 +80,9 @@ pub fn start(node: &Arc<Running>) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes in another node's list. `message` begins with [`MESSAGE`].
+/// Takes in another node's list. Each entry is a fingerprint, and the seconds for which it is still refused, in two bytes.
 pub fn answer(message: &[u8]) -> Response {
-    let (entries, []) = message[1..].as_chunks::<ENTRY_BYTES>() else {
+    let (entries, []) = message.as_chunks::<ENTRY_BYTES>() else {
         return Err(RequestError::Invalid(
             "a list of commands that is cut off".into(),
         ));
@@ -115,7 +111,7 @@ fn note(commands: impl IntoIterator<Item = (Fingerprint, u16)>) -> Vec<u8> {
     }
     refused.retain(|_, until_ns| *until_ns > now_ns);
     quarantine::set(refused.keys().copied().collect());
-    let mut message = vec![MESSAGE];
+    let mut message = Vec::new();
     for (command, until_ns) in refused.iter() {
         message.extend(command);
         message.extend((((until_ns - now_ns) / SECOND_NS) as u16).to_be_bytes());

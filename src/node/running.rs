@@ -3,9 +3,9 @@
 use super::activity::Activity;
 use super::backups::Backups;
 use super::calls::Calls;
-use super::credentials::Credentials;
 use super::identity::book::AddressBook;
 use super::identity::membership::Membership;
+use super::metadata::Metadata;
 use super::once::once;
 use super::placement::heartbeat::Heartbeats;
 use super::placement::Placement;
@@ -69,7 +69,7 @@ pub struct Running {
     /// The subscriptions of this node's clients.
     pub hub: Arc<Hub>,
     /// Users and keys.
-    pub credentials: Arc<Credentials>,
+    pub metadata: Arc<Metadata>,
     /// Its part in backups and restores.
     pub backups: Backups,
     /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.

@@ -164,7 +164,11 @@ impl NodeStores {
         let is_client = |call: &PeerCall| match call {
             PeerCall::Range(request) => is_refusable(request),
             PeerCall::Home(_) => true,
-            PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => false,
+            PeerCall::Heartbeat(_)
+            | PeerCall::PubSub(_)
+            | PeerCall::Metadata(_)
+            | PeerCall::Quarantine(_)
+            | PeerCall::Ping => false,
         };
         let (refused, others): (Vec<_>, Vec<_>) = calls.partition(|call| is_client(&call.0));
         for (_, sink, token) in refused {
@@ -185,9 +189,8 @@ impl NodeStores {
     fn hand_over(&self, calls: impl Iterator<Item = SentCall>) {
         let for_worker = calls.filter_map(|(call, sink, token)| match call {
             PeerCall::Range(request) => Some((request, sink, token)),
-            // It only asks how long the way is.
-            PeerCall::Heartbeat(heartbeat) if heartbeat.is_empty() => {
-                sink.complete(token, Ok(heartbeat));
+            PeerCall::Ping => {
+                sink.complete(token, Ok(Bytes::new()));
                 None
             }
             PeerCall::Heartbeat(heartbeat) => {
@@ -199,8 +202,8 @@ impl NodeStores {
                 None
             }
             // Messages of other nodes leave the link before this, and a node sends none to itself.
-            PeerCall::PubSub(_) => {
-                let why = "a Pub/Sub message is for a node's router".into();
+            PeerCall::PubSub(_) | PeerCall::Metadata(_) | PeerCall::Quarantine(_) => {
+                let why = "a node sends no message to itself".into();
                 sink.complete(token, Err(RequestError::Invalid(why)));
                 None
             }

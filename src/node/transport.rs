@@ -118,12 +118,12 @@ impl Transport {
             Some(peer) if way == MAIN => peer.lanes[MAIN].push_calls(calls),
             Some(peer) => {
                 let mut messages = Vec::new();
-                let mut calls = calls.filter_map(|call| match call.0 {
-                    PeerCall::PubSub(_) => {
+                let mut calls = calls.filter_map(|call| match call.0.message() {
+                    Some(_) => {
                         messages.push(call);
                         None
                     }
-                    _ => Some(call),
+                    None => Some(call),
                 });
                 if let Some(first) = calls.next() {
                     peer.lanes[way].push_calls(std::iter::once(first).chain(calls));

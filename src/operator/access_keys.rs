@@ -1,4 +1,4 @@
-//! The access keys of the DynamoDB door. Each is a record of the cluster's credentials: `dynamo/ID` → [`SecretKey`] in JSON.
+//! The access keys of the DynamoDB door. Each is a record of the cluster metadata: `dynamo/ID` → [`SecretKey`] in JSON.
 //!
 //! A signature can be verified only with the secret itself, so the record holds the secret and no hash of it.
 //!
@@ -24,8 +24,8 @@ const REPEAT_MS: u64 = 60_000;
 impl Cluster<'_> {
     /// The cluster's keys, by name. Keys in the files of nodes are not among them.
     pub async fn keys(self) -> Result<Vec<AccessKey>, Failure> {
-        let credentials = self.node.credentials.read(self.node, CALL_TIME_MAX).await?;
-        let keys = stored(&credentials.records).map(|(_, stored)| Ok(stored?.key));
+        let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
+        let keys = stored(&metadata.records).map(|(_, stored)| Ok(stored?.key));
         let mut keys = keys.collect::<Result<Vec<_>, Failure>>()?;
         keys.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(keys)
@@ -49,13 +49,12 @@ impl Cluster<'_> {
             // This generator is a cryptographic one, seeded by the operating system.
             secret: Alphanumeric.sample_string(&mut rand::rng(), 40),
         };
-        self.change_credentials(|records| create(records, &new))
-            .await
+        self.change_metadata(|records| create(records, &new)).await
     }
 
     /// Replaces the grants of the key with this name or id.
     pub async fn set_key(self, key: &str, allow: &[String]) -> Result<AccessKey, Failure> {
-        self.change_credentials(|records| {
+        self.change_metadata(|records| {
             let mut found = find(records, key)?;
             found.key.allow = allow.to_vec();
             put(records, &found)?;
@@ -67,7 +66,7 @@ impl Cluster<'_> {
     /// Deletes the key with this name or id. That opens the door if it is the last one, which `may_open` must allow.
     pub async fn delete_key(self, key: &str, may_open: bool) -> Result<AccessKey, Failure> {
         let may_be_last = may_open || self.node.has_own_keys;
-        self.change_credentials(|records| {
+        self.change_metadata(|records| {
             let found = find(records, key)?.key;
             if !may_be_last && stored(records).count() == 1 {
                 return Err(Failure::Refused(format!(

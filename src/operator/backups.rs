@@ -29,7 +29,7 @@ impl Cluster<'_> {
                 closed::restores(records).remove(CLUSTER),
             ))
         };
-        let waits_for = match self.change_credentials(promote).await? {
+        let waits_for = match self.change_metadata(promote).await? {
             (_, None) => String::new(),
             (false, Some(_)) => {
                 let why = "the cluster is being restored without --follow: it opens by itself";
@@ -57,22 +57,22 @@ impl Cluster<'_> {
         match order {
             order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
             order::Kind::ReadRestores(_) => {
-                let credentials = node.credentials.read(node, CALL_TIME_MAX).await?;
-                outcome.restores = closed::restores(&credentials.records);
+                let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
+                outcome.restores = closed::restores(&metadata.records);
             }
             order::Kind::SetRestore(set) => {
                 let change = |records: &mut _| {
                     closed::set_restore(records, &set).map_err(Failure::Refused)?;
                     Ok(closed::restores(records))
                 };
-                outcome.restores = self.change_credentials(change).await?;
+                outcome.restores = self.change_metadata(change).await?;
             }
             order::Kind::CutOver(request) => {
                 let change = |records: &mut _| {
                     closed::cut_over(records, &request);
                     Ok(closed::restores(records))
                 };
-                outcome.restores = self.change_credentials(change).await?;
+                outcome.restores = self.change_metadata(change).await?;
             }
             order::Kind::AddUsers(mut added) => {
                 added.users.retain(|name, _| closed::is_user(name));
@@ -80,7 +80,7 @@ impl Cluster<'_> {
                     records.extend(added.users.clone());
                     Ok(())
                 };
-                self.change_credentials(add).await?;
+                self.change_metadata(add).await?;
             }
             order::Kind::KeepCatalog(catalog) => backups::keep_catalog(node, &catalog).await?,
             order::Kind::ReadCatalog(_) => outcome.catalog = backups::kept_catalog(node).await?,

@@ -210,7 +210,7 @@ pub(super) fn of_leader(node: &Running, leader: &Leader, state: &PlacementState)
     let view = leader.view(now, state);
     add_transactions(&mut overview, &view);
     overview.status.zone_warnings = view.zone_warnings();
-    overview.settings = settings(state, &node.credentials.latest());
+    overview.settings = settings(state, &node.metadata.latest());
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
     overview.operators = operators.map(info).collect();

@@ -28,9 +28,9 @@ mod names;
 pub mod placement;
 pub mod report;
 
-mod credentials;
 mod direct;
 pub mod members;
+mod metadata;
 pub mod ranges;
 pub mod settings;
 pub mod stores;

@@ -5,15 +5,15 @@ use super::wire::Setting;
 use super::{placement_state, Cluster, CALL_TIME_MAX};
 use rangekv_pd::config;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
-use rangekv_proto::internal::{CredentialSet, PlacementState};
+use rangekv_proto::internal::{MetadataSet, PlacementState};
 use rangekv_router_redis::settings::{self as redis, Parameter, Values};
 
 impl Cluster<'_> {
     /// All settings, by name.
     pub async fn settings(self) -> Result<Vec<Setting>, Failure> {
         let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
-        let credentials = self.node.credentials.read(self.node, CALL_TIME_MAX).await?;
-        Ok(settings(&state, &credentials))
+        let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
+        Ok(settings(&state, &metadata))
     }
 
     /// The setting called `name`.
@@ -31,7 +31,7 @@ impl Cluster<'_> {
             value: value.to_owned(),
         };
         let state = placement_state(self.node, Kind::SetConfig(set)).await?;
-        find(settings(&state, &self.node.credentials.latest()), name)
+        find(settings(&state, &self.node.metadata.latest()), name)
     }
 
     async fn set_for_redis(self, parameter: &Parameter, value: &str) -> Result<Setting, Failure> {
@@ -41,7 +41,7 @@ impl Cluster<'_> {
                 |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", parameter.name));
             values.set(parameter, value.as_bytes()).map_err(invalid)?;
         }
-        self.change_credentials(|records| {
+        self.change_metadata(|records| {
             records.remove(&parameter.record_name());
             values.store(records);
             Ok(())
@@ -52,7 +52,7 @@ impl Cluster<'_> {
 }
 
 /// All settings, sorted by name.
-pub fn settings(state: &PlacementState, credentials: &CredentialSet) -> Vec<Setting> {
+pub fn settings(state: &PlacementState, metadata: &MetadataSet) -> Vec<Setting> {
     let setting = |(setting, value): (&config::Setting, String)| Setting {
         name: setting.name.into(),
         value,
@@ -60,7 +60,7 @@ pub fn settings(state: &PlacementState, credentials: &CredentialSet) -> Vec<Sett
         help: setting.help.into(),
     };
     let mut all: Vec<Setting> = config::effective(state).map(setting).collect();
-    let values = Values::new(&credentials.records);
+    let values = Values::new(&metadata.records);
     all.extend(redis::PARAMETERS.map(|parameter| of_redis(parameter, &values)));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all

@@ -88,7 +88,7 @@ impl Doors {
         }
         let door = Arc::new(door);
         let follower = door.clone();
-        node.credentials.follow(Box::new(move |set, is_confirmed| {
+        node.metadata.watch(Box::new(move |set, is_confirmed| {
             follower.set_settings(Values::new(&set.records));
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));

@@ -14,11 +14,11 @@ use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
-use crate::node::credentials::Credentials;
 use crate::node::identity::book::AddressBook;
 use crate::node::identity::membership::{Addresses, Membership};
 use crate::node::identity::{bootstrap, join, peers};
 use crate::node::identity::{DataDir, Identity};
+use crate::node::metadata::Metadata;
 use crate::node::options::{FirstStart, Member, NodeOptions};
 use crate::node::prepare::{forever, prepare};
 use crate::node::running::{Here, Running};
@@ -170,7 +170,7 @@ fn start_background_work(
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     background.spawn(forever(dynamo::background_jobs(node.clone())));
-    background.spawn(forever(Credentials::run(node.clone())));
+    background.spawn(forever(Metadata::run(node.clone())));
     background.spawn(forever(sweep::run(node.clone())));
     background.spawn(crate::node::search::run(node.clone()));
     background.spawn(forever(eviction::run(node.clone(), options.memory().cache)));

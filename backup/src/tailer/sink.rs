@@ -15,9 +15,9 @@ use crate::Error;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model::keyspace::STREAM_TAG;
-use rangekv_pd::keys::{CREDENTIALS, PLACEMENT_END, TABLES, TABLES_END};
+use rangekv_pd::keys::{METADATA, PLACEMENT_END, TABLES, TABLES_END};
 use rangekv_proto::internal::lock_record::Participant;
-use rangekv_proto::internal::{CredentialSet, LockRecord, TableRecord};
+use rangekv_proto::internal::{LockRecord, MetadataSet, TableRecord};
 use rangekv_store::bugs::{self, Bug};
 use rangekv_store::locks::{self, Attempt};
 use rangekv_store::meta::{LOCKS_START, USER_END, USER_START};
@@ -119,9 +119,9 @@ impl Sink {
     }
 
     fn catalog(&self) -> Result<Catalog, Error> {
-        let credentials = self.memory.get(CREDENTIALS).cloned().unwrap_or_default();
-        let credentials = CredentialSet::decode(credentials);
-        let mut records = credentials
+        let metadata = self.memory.get(METADATA).cloned().unwrap_or_default();
+        let metadata = MetadataSet::decode(metadata);
+        let mut records = metadata
             .map_err(|_| damaged("the record of users"))?
             .records;
         let scopes = closed::restores(&records)

@@ -355,8 +355,8 @@ impl Reference {
                 unreachable!("backups.rs has tests of its own")
             }
             Kind::NoteTransactions(_) => unreachable!("hints.rs has tests of its own"),
-            Kind::ReadCredentials(_) | Kind::WriteCredentials(_) => {
-                unreachable!("credentials.rs has tests of its own")
+            Kind::ReadMetadata(_) | Kind::WriteMetadata(_) => {
+                unreachable!("metadata.rs has tests of its own")
             }
             Kind::ReadState(_) => Some(0),
             Kind::AllocateIds(AllocateIds { count, .. }) => {

@@ -15,7 +15,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
 use rangekv_net::gate::Visitor;
-use rangekv_proto::internal::CredentialSet;
+use rangekv_proto::internal::MetadataSet;
 use rangekv_router_dynamo::access::{Access, Grant};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use std::collections::HashMap;
@@ -42,7 +42,7 @@ struct Key {
 /// See the module's documentation.
 pub struct Verifier {
     of_file: Keys,
-    /// All keys, and the revision of the credentials that they were made of. Never locked while waiting.
+    /// All keys, and the revision of the metadata that they were made of. Never locked while waiting.
     all: Mutex<Option<(u64, Arc<Keys>)>>,
     memory_budget: Semaphore,
 }
@@ -97,11 +97,11 @@ impl Verifier {
         node: &Running,
         head: &'a Parts,
     ) -> Result<Option<(Claim<'a>, Arc<Key>)>, DynamoError> {
-        let Some(credentials) = node.credentials.confirmed(KEYS_TIME_MAX).await else {
+        let Some(metadata) = node.metadata.confirmed(KEYS_TIME_MAX).await else {
             let why = "this node has not reached the cluster since it started, and does not know the access keys";
             return Err(DynamoError::new(Exception::Unavailable, why));
         };
-        let keys = self.keys(&credentials);
+        let keys = self.keys(&metadata);
         if keys.is_empty() {
             return Ok(None);
         }
@@ -113,17 +113,17 @@ impl Verifier {
         Ok(Some((claim, key.clone())))
     }
 
-    /// The keys of `credentials` or of a later revision, and those of the file.
-    fn keys(&self, credentials: &CredentialSet) -> Arc<Keys> {
+    /// The keys of `metadata` or of a later revision, and those of the file.
+    fn keys(&self, metadata: &MetadataSet) -> Arc<Keys> {
         let mut all = self.all.lock();
         if let Some((_, keys)) = all
             .as_ref()
-            .filter(|(revision, _)| *revision >= credentials.revision)
+            .filter(|(revision, _)| *revision >= metadata.revision)
         {
             return keys.clone();
         }
         let mut keys = Keys::new();
-        for (id, stored) in access_keys::stored(&credentials.records) {
+        for (id, stored) in access_keys::stored(&metadata.records) {
             let key = stored.and_then(|stored| {
                 let grants = access_keys::grants(&stored.key.allow)?.into();
                 Ok(Arc::new(Key {
@@ -137,7 +137,7 @@ impl Verifier {
             keys.insert(id.to_owned(), key.ok());
         }
         keys.extend(self.of_file.clone());
-        all.insert((credentials.revision, Arc::new(keys))).1.clone()
+        all.insert((metadata.revision, Arc::new(keys))).1.clone()
     }
 }
 
@@ -217,9 +217,7 @@ mod tests {
                 let records = (0..revision)
                     .map(|n| (format!("dynamo/{n}"), "?".into()))
                     .collect();
-                assert!(
-                    verifier.keys(&CredentialSet { revision, records }).len() as u64 >= revision
-                );
+                assert!(verifier.keys(&MetadataSet { revision, records }).len() as u64 >= revision);
             }
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(follow))));

@@ -32,7 +32,7 @@ use rangekv_proto::internal::{
     CtlReply, CtlRequest, Identity, Initialise, InitialiseReply, JoinReply, JoinRequest,
     ProbeRequest, SnapshotAck, SnapshotChunk,
 };
-use rangekv_proto::{PeerCall, ReplySink, StoreId};
+use rangekv_proto::{ReplySink, StoreId};
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -149,7 +149,7 @@ impl Taker {
         let (mut requests, mut calls): (_, Vec<SentCall>) = (frame.requests, Vec::new());
         while !requests.is_empty() {
             match get_call(&mut requests) {
-                Ok((token, PeerCall::PubSub(message))) => {
+                Ok((token, message)) if message.message().is_some() => {
                     let link = || running.pubsub.link(self.from);
                     let messages = self.messages.get_or_insert_with(link);
                     messages.push(message, &self.sink, token);

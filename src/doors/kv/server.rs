@@ -217,11 +217,11 @@ fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
 impl Door {
     /// Refuses a caller without credentials unless Redis would let it do everything: both ports have the same keys.
     async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), Failure> {
-        let credentials = self.node()?.credentials.confirmed(USERS_TIME_MAX).await;
-        let credentials = credentials.ok_or_else(|| {
+        let metadata = self.node()?.metadata.confirmed(USERS_TIME_MAX).await;
+        let metadata = metadata.ok_or_else(|| {
             Failure::unavailable("this node has not reached the cluster since it started")
         })?;
-        if self.has_password || !default_is_unrestricted(&credentials.records) {
+        if self.has_password || !default_is_unrestricted(&metadata.records) {
             let why = "Redis's user `default` has a password or limits, so this port needs --secure and the role kv";
             return Err(caller.deny(path, why.into()).into());
         }

@@ -18,7 +18,7 @@ pub mod holds;
 use self::export::Exports;
 use self::holds::Holds;
 use super::calls::Calls;
-use super::credentials::Credentials;
+use super::metadata::Metadata;
 use super::options::NodeOptions;
 use super::rate_limiter::{least_rate, RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
@@ -102,15 +102,15 @@ impl BackupStatus {
 }
 
 impl Backups {
-    /// Has `closed` follow the credentials. Pages slow down while the clients of `mailbox` wait.
+    /// Has `closed` follow the metadata. Pages slow down while the clients of `mailbox` wait.
     pub fn new(
         options: &NodeOptions,
         closed: Arc<Closed>,
-        credentials: &Credentials,
+        metadata: &Metadata,
         mailbox: Arc<Mailbox>,
     ) -> Backups {
         let follower = closed.clone();
-        credentials.follow(Box::new(move |set, _| follower.follow(&set.records)));
+        metadata.watch(Box::new(move |set, _| follower.follow(&set.records)));
         Backups {
             closed,
             holds: Arc::default(),

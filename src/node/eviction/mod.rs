@@ -265,7 +265,7 @@ pub async fn run(node: Arc<Running>, cache_bytes: u64) {
         (cache_bytes / 8).clamp(TABLE_BYTES.0, TABLE_BYTES.1),
     );
     let follower = eviction.clone();
-    node.credentials.follow(Box::new(move |set, _| {
+    node.metadata.watch(Box::new(move |set, _| {
         let values = Values::new(&set.records);
         let (limit, policy) = (
             values.number(&MEMORY_MAX) as u64,

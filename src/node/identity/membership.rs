@@ -250,7 +250,11 @@ impl Membership {
         if offer.cluster == 0 || offer.store == 0 {
             return Err("the offer names no cluster or no store".into());
         }
-        if let Some(why) = unjoinable(&offer.name, ClusterVersion(offer.cluster_version)) {
+        if let Some(why) = unjoinable(
+            &offer.name,
+            ClusterVersion::CURRENT,
+            ClusterVersion(offer.cluster_version),
+        ) {
             return Err(why);
         }
         self.sit(&mut data, offer).map_err(|e| e.to_string())

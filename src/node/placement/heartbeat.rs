@@ -166,7 +166,7 @@ impl Heartbeats {
     async fn measure_trip(&self, store: StoreId) {
         let began_ns = mono_ns();
         // An error comes from this end of a broken link.
-        let answer = self.reports.ask(store, PeerCall::Heartbeat(Bytes::new()));
+        let answer = self.reports.ask(store, PeerCall::Ping);
         if answer.await.is_ok() {
             let now_ns = mono_ns();
             let took_us = (now_ns - began_ns) / 1_000;

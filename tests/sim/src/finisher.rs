@@ -93,7 +93,7 @@ pub(crate) fn asked(call: &PeerCall) -> String {
             )
         }
         PeerCall::Home(request) => format!("{:?}", HomeRequest::decode(request.clone())),
-        PeerCall::Heartbeat(_) | PeerCall::PubSub(_) => String::new(),
+        _ => String::new(),
     }
 }
 

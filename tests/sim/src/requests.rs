@@ -126,7 +126,7 @@ impl Cluster {
             }
             PeerCall::Heartbeat(heartbeat) => self.heartbeats_due.push((node, token, heartbeat)),
             PeerCall::Home(request) => self.forwarded_due.push((node, token, request)),
-            PeerCall::PubSub(_) => unreachable!("sessions of the simulation know no other nodes"),
+            _ => unreachable!("sessions of the simulation know no other nodes"),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Redis's users, as one node knows them.
 //!
-//! Each user is a record of the cluster's credentials. The process replicates the records, applies a [`Change`] to them,
+//! Each user is a record of the cluster metadata. The process replicates the records, applies a [`Change`] to them,
 //! and gives its door a new [`Users`] after each change.
 //!
 //! A node may be started with a password. The user `default` then needs this password on this node whenever the records
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The cluster's credentials by name. Those of Redis's users begin with `redis/`.
+/// The cluster metadata by name. Those of Redis's users begin with `redis/`.
 pub type Records = BTreeMap<String, Bytes>;
 
 /// The user of a new connection. It always exists.

@@ -80,11 +80,11 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
         }
         NodeRequest::Users(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
-            Cluster::of(&node).change_credentials(edit).await
+            Cluster::of(&node).change_metadata(edit).await
         }
         NodeRequest::Settings(change) => {
             let edit = |records: &mut _| change.apply(records).map_err(Failure::Invalid);
-            Cluster::of(&node).change_credentials(edit).await
+            Cluster::of(&node).change_metadata(edit).await
         }
         NodeRequest::Search(command) => return crate::node::search::answer(&node, &command).await,
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,

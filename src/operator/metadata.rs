@@ -1,9 +1,9 @@
-//! Changes of the cluster's [credentials](crate::node::credentials).
+//! Changes of the cluster's [metadata](crate::node::metadata).
 
 use super::failure::Failure;
 use super::{Cluster, CALL_TIME_MAX, LOOK};
 use bytes::Bytes;
-use rangekv_proto::internal::CredentialSet;
+use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,28 +12,28 @@ impl Cluster<'_> {
     /// Undoes all changes of Redis's user `default`, for operators who have locked themselves out.
     pub async fn reset_default_user(&self) -> Result<(), Failure> {
         let name = users::record_name(users::DEFAULT);
-        self.change_credentials(|records| Ok(records.remove(&name)))
+        self.change_metadata(|records| Ok(records.remove(&name)))
             .await
             .map(drop)
     }
 
-    /// Changes the credentials by `edit`, which is called again if another change came first. Returns when all nodes
+    /// Changes the metadata by `edit`, which is called again if another change came first. Returns when all nodes
     /// that answer within a second use the result. If `edit` fails, nothing is changed.
-    pub async fn change_credentials<T>(
+    pub async fn change_metadata<T>(
         &self,
         mut edit: impl FnMut(&mut BTreeMap<String, Bytes>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (node, credentials) = (self.node, &self.node.credentials);
+        let (node, metadata) = (self.node, &self.node.metadata);
         let began = Instant::now();
         let edited = loop {
-            let old = credentials.read(node, CALL_TIME_MAX).await?;
-            let mut new = CredentialSet {
+            let old = metadata.read(node, CALL_TIME_MAX).await?;
+            let mut new = MetadataSet {
                 revision: old.revision + 1,
                 records: old.records.clone(),
             };
             let edited = edit(&mut new.records)?;
             if new.records == old.records
-                || credentials
+                || metadata
                     .write(node, old.revision, new, CALL_TIME_MAX)
                     .await?
             {
@@ -44,7 +44,7 @@ impl Cluster<'_> {
                 return Err(Failure::Unavailable(why.into()));
             }
         };
-        while !credentials.spread(node).await {
+        while !metadata.spread(node).await {
             if began.elapsed() > CALL_TIME_MAX {
                 let why = "the change is stored, but no majority of the stores has confirmed it";
                 return Err(Failure::Unknown(why.into()));

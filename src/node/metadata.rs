@@ -1,8 +1,7 @@
-//! This node's copy of the cluster's credentials: Redis's users, access keys. Redis's settings are kept with them, and
-//! what restores have closed.
+//! This node's copy of the cluster metadata: Redis's users and settings, access keys, and what restores have closed.
 //!
-//! The credentials are one record of range 1. Doors check requests against the copy, so no request waits for range 1.
-//! The node that changes the record [spreads](Credentials::spread) it before it answers. Each node also reads the record
+//! The metadata is one record of range 1. Doors check requests against the copy, so no request waits for range 1.
+//! The node that changes the record [spreads](Metadata::spread) it before it answers. Each node also reads the record
 //! once a second. While range 1 has no leader, nodes compare their copies instead.
 //!
 //! Invariants:
@@ -19,8 +18,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_proto::internal::placement_command::{Kind, ReadCredentials, WriteCredentials};
-use rangekv_proto::internal::{CredentialSet, CredentialsCopy, PlacementReply};
+use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
+use rangekv_proto::internal::{MetadataCopy, MetadataSet, PlacementReply};
 use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
@@ -29,65 +28,62 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// First byte of a message between nodes that carries a copy. Such messages travel with those of Pub/Sub.
-pub const MESSAGE: u8 = 0xC0;
-
 const KIND: &str = "credentials";
 const FORMAT: u32 = 1;
 /// How often range 1 is read, and how long it or another node may take to answer.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Is told of each new copy, and whether the copy is confirmed.
-type Follower = Box<dyn Fn(&CredentialSet, bool) + Send>;
+type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
 
 /// See the module's documentation.
-pub struct Credentials {
+pub struct Metadata {
     path: PathBuf,
-    known: watch::Sender<KnownCredentials>,
-    /// Locked while the copy is replaced, so that file and followers get the revisions in order.
-    followers: Mutex<Vec<Follower>>,
+    known: watch::Sender<KnownMetadata>,
+    /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
+    watchers: Mutex<Vec<Watcher>>,
 }
 
 #[derive(Clone, Default)]
-struct KnownCredentials {
-    set: Arc<CredentialSet>,
+struct KnownMetadata {
+    set: Arc<MetadataSet>,
     is_confirmed: bool,
     is_on_disk: bool,
 }
 
-impl Credentials {
+impl Metadata {
     /// Reads the copy that was kept in `data_dir`. It is not confirmed.
     pub fn open(data_dir: &Path) -> Result<Arc<Self>, DurableError> {
         let path = data_dir.join("CREDENTIALS");
-        let mut known = KnownCredentials::default();
+        let mut known = KnownMetadata::default();
         if let Some(text) = durable::read::<String>(&path, KIND, FORMAT)? {
-            let set = unhex(&text).and_then(|bytes| CredentialSet::decode(&bytes[..]).ok());
+            let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
             let Some(set) = set else {
-                let why = "it holds no credentials".into();
+                let why = "it holds no metadata".into();
                 return Err(DurableError::Damaged { path, why });
             };
             (known.set, known.is_on_disk) = (Arc::new(set), true);
         }
-        Ok(Arc::new(Credentials {
+        Ok(Arc::new(Metadata {
             path,
             known: watch::Sender::new(known),
-            followers: Mutex::default(),
+            watchers: Mutex::default(),
         }))
     }
 
     /// The copy, which may be out of date if it is not confirmed.
-    pub fn latest(&self) -> Arc<CredentialSet> {
+    pub fn latest(&self) -> Arc<MetadataSet> {
         self.known().set
     }
 
     /// The copy; `None` until it is confirmed.
-    pub fn current(&self) -> Option<Arc<CredentialSet>> {
+    pub fn current(&self) -> Option<Arc<MetadataSet>> {
         let known = self.known.borrow();
         known.is_confirmed.then(|| known.set.clone())
     }
 
     /// The copy; `None` if it is not confirmed `within` this time.
-    pub async fn confirmed(&self, within: Duration) -> Option<Arc<CredentialSet>> {
+    pub async fn confirmed(&self, within: Duration) -> Option<Arc<MetadataSet>> {
         if let Some(set) = self.current() {
             return Some(set);
         }
@@ -97,26 +93,25 @@ impl Credentials {
         Some(set)
     }
 
-    /// Tells `follower` of the copy now, and of each later one before its change is acknowledged.
-    pub fn follow(&self, follower: Follower) {
-        let mut followers = self.followers.lock();
+    /// Tells `watcher` of the copy now, and of each later one before its change is acknowledged.
+    pub fn watch(&self, watcher: Watcher) {
+        let mut watchers = self.watchers.lock();
         let known = self.known();
-        follower(&known.set, known.is_confirmed);
-        followers.push(follower);
+        watcher(&known.set, known.is_confirmed);
+        watchers.push(watcher);
     }
 
     /// Keeps the copy up to date until the process ends.
     pub async fn run(node: Arc<Running>) {
-        let this = &node.credentials;
+        let this = &node.metadata;
         let mut period = tokio::time::interval(PERIOD);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             period.tick().await;
             if let Err(error) = this.read(&node, PERIOD).await {
-                tracing::debug!(%error, "range 1 does not tell the credentials");
+                tracing::debug!(%error, "range 1 does not tell the metadata");
                 if this.spread(&node).await {
-                    this.adopt_in_background(CredentialSet::default(), true)
-                        .await;
+                    this.adopt_in_background(MetadataSet::default(), true).await;
                 }
             }
         }
@@ -127,18 +122,18 @@ impl Credentials {
         self: &Arc<Self>,
         node: &Running,
         within: Duration,
-    ) -> Result<Arc<CredentialSet>, DoorError> {
+    ) -> Result<Arc<MetadataSet>, DoorError> {
         let mine = self.known().set;
         let known = mine.revision;
-        let command = rangekv_pd::state::encode(Kind::ReadCredentials(ReadCredentials { known }));
+        let command = rangekv_pd::state::encode(Kind::ReadMetadata(ReadMetadata { known }));
         let reply = node.calls.read_placement(command, within);
         let reply = PlacementReply::decode(reply.await?);
         let reply = reply.map_err(|error| DoorError::Invalid(error.to_string()))?;
-        let Some(stored) = reply.credentials else {
+        let Some(stored) = reply.metadata else {
             return Err(DoorError::Invalid(reply.error));
         };
         if stored.revision < known {
-            let set = CredentialSet::clone(&mine);
+            let set = MetadataSet::clone(&mine);
             self.write(node, stored.revision, set, within).await?;
         } else {
             self.adopt_in_background(stored, true).await;
@@ -151,15 +146,15 @@ impl Credentials {
         self: &Arc<Self>,
         node: &Running,
         expected: u64,
-        set: CredentialSet,
+        set: MetadataSet,
         within: Duration,
     ) -> Result<bool, DoorError> {
-        let write = Kind::WriteCredentials(WriteCredentials {
+        let write = Kind::WriteMetadata(WriteMetadata {
             expected,
             set: Some(set.clone()),
         });
         let reply = node.calls.placement_once(write, within).await?;
-        let stored = reply.credentials.ok_or(DoorError::Invalid(reply.error))?;
+        let stored = reply.metadata.ok_or(DoorError::Invalid(reply.error))?;
         let is_written = stored == set;
         self.adopt_in_background(stored, true).await;
         Ok(is_written)
@@ -168,16 +163,16 @@ impl Credentials {
     /// Compares copies with all nodes that answer; the newer one wins. Returns whether a majority of the stores has
     /// this copy, or a newer one, on disk.
     pub async fn spread(self: &Arc<Self>, node: &Running) -> bool {
-        let message = Bytes::from([&[MESSAGE][..], &self.copy_above(0)].concat());
+        let message = Bytes::from(self.copy_above(0));
         let ask = |store| {
-            let asked = node.calls.ask(store, PeerCall::PubSub(message.clone()));
+            let asked = node.calls.ask(store, PeerCall::Metadata(message.clone()));
             async move {
                 let answer = tokio::time::timeout(PERIOD, asked).await.ok()?.ok()?;
-                Some((store, CredentialsCopy::decode(answer).ok()?))
+                Some((store, MetadataCopy::decode(answer).ok()?))
             }
         };
         let answers = join_all(node.stores.others().into_iter().map(ask)).await;
-        let (mut holders, mut newest, mut confirms) = (Vec::new(), CredentialSet::default(), false);
+        let (mut holders, mut newest, mut confirms) = (Vec::new(), MetadataSet::default(), false);
         for (store, copy) in answers.into_iter().flatten() {
             holders.extend(copy.on_disk.then_some(store));
             confirms |= copy.confirmed;
@@ -193,9 +188,9 @@ impl Credentials {
         2 * holders.len() > stores.len()
     }
 
-    /// Answers another node's [`spread`](Self::spread). `message` begins with [`MESSAGE`]. May wait for the disk.
+    /// Answers another node's [`spread`](Self::spread). May wait for the disk.
     pub fn answer(&self, message: &Bytes) -> Response {
-        let theirs = CredentialsCopy::decode(&message[1..]);
+        let theirs = MetadataCopy::decode(&message[..]);
         let theirs = theirs.map_err(|error| RequestError::Invalid(error.to_string()))?;
         let set = theirs.set.unwrap_or_default();
         let revision = set.revision;
@@ -203,15 +198,15 @@ impl Credentials {
         Ok(self.copy_above(revision).into())
     }
 
-    fn known(&self) -> KnownCredentials {
+    fn known(&self) -> KnownMetadata {
         self.known.borrow().clone()
     }
 
-    /// An encoded `CredentialsCopy` for a node that has `revision`.
+    /// An encoded `MetadataCopy` for a node that has `revision`.
     fn copy_above(&self, revision: u64) -> Vec<u8> {
         let known = self.known();
-        let copy = CredentialsCopy {
-            set: (known.set.revision > revision).then(|| CredentialSet::clone(&known.set)),
+        let copy = MetadataCopy {
+            set: (known.set.revision > revision).then(|| MetadataSet::clone(&known.set)),
             confirmed: known.is_confirmed,
             on_disk: known.is_on_disk,
         };
@@ -219,16 +214,16 @@ impl Credentials {
     }
 
     /// As [`adopt`](Self::adopt), on a thread that may wait for the disk.
-    async fn adopt_in_background(self: &Arc<Self>, set: CredentialSet, confirms: bool) {
+    async fn adopt_in_background(self: &Arc<Self>, set: MetadataSet, confirms: bool) {
         let this = self.clone();
         if let Err(error) = tokio::task::spawn_blocking(move || this.adopt(set, confirms)).await {
-            tracing::debug!(%error, "new credentials were not taken over");
+            tracing::debug!(%error, "new metadata was not taken over");
         }
     }
 
     /// Takes `set` over if it is newer than the copy.
-    fn adopt(&self, set: CredentialSet, confirms: bool) {
-        let followers = self.followers.lock();
+    fn adopt(&self, set: MetadataSet, confirms: bool) {
+        let watchers = self.watchers.lock();
         let mut known = self.known();
         let is_newer = set.revision > known.set.revision;
         let is_news = is_newer || confirms && !known.is_confirmed;
@@ -237,8 +232,8 @@ impl Credentials {
         }
         known.is_confirmed |= confirms;
         if is_news {
-            for follower in followers.iter() {
-                follower(&known.set, known.is_confirmed);
+            for watcher in watchers.iter() {
+                watcher(&known.set, known.is_confirmed);
             }
             self.known.send_replace(known.clone());
         }
@@ -246,8 +241,8 @@ impl Credentials {
         if !known.is_on_disk && (is_newer || known.is_confirmed) {
             match durable::write(&self.path, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
                 Ok(()) => self.known.send_modify(|known| known.is_on_disk = true),
-                Err(error) if is_news => tracing::error!(%error, "the credentials can't be kept"),
-                Err(error) => tracing::debug!(%error, "the credentials still can't be kept"),
+                Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
+                Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),
             }
         }
     }
@@ -260,25 +255,25 @@ mod tests {
     #[test]
     fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
-        let set = |revision: u64| CredentialSet {
+        let set = |revision: u64| MetadataSet {
             revision,
             records: [("a".into(), revision.to_string().into())].into(),
         };
-        let credentials = Credentials::open(dir.path()).unwrap();
-        credentials.adopt(CredentialSet::default(), false);
-        assert!(!credentials.known().is_on_disk);
+        let metadata = Metadata::open(dir.path()).unwrap();
+        metadata.adopt(MetadataSet::default(), false);
+        assert!(!metadata.known().is_on_disk);
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = seen.clone();
-        credentials.follow(Box::new(move |set, _| told.lock().push(set.revision)));
+        metadata.watch(Box::new(move |set, _| told.lock().push(set.revision)));
         std::thread::scope(|scope| {
             for revision in 1..=8 {
-                let credentials = &credentials;
-                scope.spawn(move || credentials.adopt(set(revision), true));
+                let metadata = &metadata;
+                scope.spawn(move || metadata.adopt(set(revision), true));
             }
         });
         assert!(seen.lock().is_sorted() && seen.lock().last() == Some(&8));
 
-        let restarted = Credentials::open(dir.path()).unwrap();
+        let restarted = Metadata::open(dir.path()).unwrap();
         assert_eq!(restarted.current(), None);
         restarted.adopt(set(3), true);
         assert_eq!(restarted.current().as_deref(), Some(&set(8)));

@@ -1,4 +1,4 @@
-//! The record of the cluster's credentials: Redis's users and settings, access keys. The doors know what its entries mean.
+//! The record of the cluster metadata: Redis's users and settings, access keys. The doors know what its entries mean.
 //!
 //! Invariant: the revision only grows, and a write replaces the revision that its author has read.
 
@@ -6,15 +6,15 @@ use crate::keys;
 use crate::state::{refuse, Refused};
 use prost::Message;
 use rangekv_model::eval::{Txn, View};
-use rangekv_proto::internal::placement_command::WriteCredentials;
-use rangekv_proto::internal::{CredentialSet, PlacementReply};
+use rangekv_proto::internal::placement_command::WriteMetadata;
+use rangekv_proto::internal::{MetadataSet, PlacementReply};
 
-/// Most bytes of all credentials. Every node keeps them in memory, and gets all of them after each change.
+/// Most bytes of all metadata. Every node keeps them in memory, and gets all of them after each change.
 const BYTES_MAX: usize = 1 << 20;
 
-fn stored(view: &dyn View) -> Result<CredentialSet, Refused> {
-    let record = view.get(keys::CREDENTIALS).unwrap_or_default();
-    CredentialSet::decode(record).or_else(|_| refuse("the record of credentials is unreadable"))
+fn stored(view: &dyn View) -> Result<MetadataSet, Refused> {
+    let record = view.get(keys::METADATA).unwrap_or_default();
+    MetadataSet::decode(record).or_else(|_| refuse("the record of metadata is unreadable"))
 }
 
 /// Answers the revision, and the records if it is above `known`.
@@ -27,7 +27,7 @@ pub(crate) fn read(known: u64, view: &dyn View) -> Result<PlacementReply, Refuse
 }
 
 /// Replaces the expected revision. Answers what is stored afterwards, also if it is another author's.
-pub(crate) fn write(write: WriteCredentials, txn: &mut Txn<'_>) -> Result<PlacementReply, Refused> {
+pub(crate) fn write(write: WriteMetadata, txn: &mut Txn<'_>) -> Result<PlacementReply, Refused> {
     let (old, new) = (stored(txn)?, write.set.unwrap_or_default());
     if old.revision != write.expected || new.revision <= old.revision {
         return Ok(reply(old));
@@ -38,13 +38,13 @@ pub(crate) fn write(write: WriteCredentials, txn: &mut Txn<'_>) -> Result<Placem
             new.encoded_len()
         ));
     }
-    txn.put(keys::CREDENTIALS, new.encode_to_vec());
+    txn.put(keys::METADATA, new.encode_to_vec());
     Ok(reply(new))
 }
 
-fn reply(set: CredentialSet) -> PlacementReply {
+fn reply(set: MetadataSet) -> PlacementReply {
     PlacementReply {
-        credentials: Some(set),
+        metadata: Some(set),
         ..PlacementReply::default()
     }
 }
@@ -58,14 +58,14 @@ mod tests {
     fn of_two_authors_the_first_wins() {
         let records = BTreeMap::new();
         let mut txn = Txn::new(&records);
-        let set = |revision, bytes| CredentialSet {
+        let set = |revision, bytes| MetadataSet {
             revision,
             records: [("a".into(), vec![0; bytes].into())].into(),
         };
         let mut after = |expected, set| {
             let set = Some(set);
-            let reply = write(WriteCredentials { expected, set }, &mut txn);
-            reply.ok().and_then(|reply| reply.credentials)
+            let reply = write(WriteMetadata { expected, set }, &mut txn);
+            reply.ok().and_then(|reply| reply.metadata)
         };
         assert_eq!(after(0, set(1, 1)), Some(set(1, 1)));
         assert_eq!(after(0, set(2, 2)), Some(set(1, 1)));

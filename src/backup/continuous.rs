@@ -10,7 +10,7 @@ use super::target::{self, Location};
 use super::world::Process;
 use crate::clock;
 use crate::ctl::login::Login;
-use crate::node::backups::{read_status, replace, CONTINUOUS};
+use rangekv_node::backups::{read_status, replace, CONTINUOUS};
 use crate::node::options::BackupOptions;
 use crate::node::running::Running;
 use anyhow::Context;
@@ -132,7 +132,7 @@ impl Continuous {
                     ..StoredPoints::default()
                 });
             }
-            if replace(&node.calls, CONTINUOUS, old.as_ref(), Some(&new)).await == Ok(true) {
+            if replace(&node.client, CONTINUOUS, old.as_ref(), Some(&new)).await == Ok(true) {
                 return new;
             }
         }
@@ -163,7 +163,7 @@ impl Continuous {
             new.beat = written.beat;
             if new != written || renewed.elapsed() >= RENEW_EVERY {
                 new.beat = old.beat + 1;
-                if replace(&node.calls, CONTINUOUS, Some(&old), Some(&new)).await == Ok(true) {
+                if replace(&node.client, CONTINUOUS, Some(&old), Some(&new)).await == Ok(true) {
                     (written, renewed) = (new, Instant::now());
                 }
             }
@@ -303,7 +303,7 @@ pub async fn resign(node: Arc<Running>) {
                 .continuous
                 .filter(|it| it.store == node.identity.store);
             match own {
-                Some(own) => replace(&node.calls, CONTINUOUS, Some(&own), None).await,
+                Some(own) => replace(&node.client, CONTINUOUS, Some(&own), None).await,
                 None => Ok(true),
             }
         };

@@ -4,7 +4,7 @@
 use super::continuous::{remote, Continuous};
 use super::remote::Remote;
 use super::world::Process;
-use crate::node::backups::{replace_table_backup, table_backups};
+use rangekv_node::backups::{replace_table_backup, table_backups};
 use crate::node::running::Running;
 use rangekv_backup::restore::{table, Observer, Site};
 use rangekv_backup::{time_text, Error};
@@ -78,7 +78,7 @@ pub(super) async fn run(backup: &Continuous, node: &Running) {
 async fn find(node: &Running) -> Result<Vec<Job>, DoorError> {
     let backups = table_backups(node).await?;
     let tables = node
-        .calls
+        .client
         .placement(Kind::ReadTables(ReadTables {}), CALL_TIME_MAX)
         .await?
         .tables;
@@ -149,7 +149,7 @@ impl Job {
             }
         };
         // If the record has changed meanwhile, the next look finds what follows from that.
-        let replaced = replace_table_backup(&node.calls, Some(old), new.as_ref()).await;
+        let replaced = replace_table_backup(&node.client, Some(old), new.as_ref()).await;
         replaced
             .map(drop)
             .map_err(|error| Error::Cluster(error.to_string()))

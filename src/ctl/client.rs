@@ -6,7 +6,7 @@ use super::login::Login;
 use super::table::{self, Names};
 use super::{recover, report};
 use crate::container::noted_address;
-use crate::operator::wire::{CtlCommand, StoreInfo, Underway, LEADER_HINT};
+use rangekv_node::operator::wire::{CtlCommand, StoreInfo, Underway, LEADER_HINT};
 use crate::terminal::{output, with_causes};
 use rangekv_proto::internal as pb;
 use std::process::ExitCode;
@@ -269,7 +269,7 @@ fn about(endpoint: &str, status: &Status) -> String {
 }
 
 /// Whether another endpoint, or the same one later, may answer. A connection that broke is
-/// `Unknown` or `Cancelled`; see [`crate::operator::wire`] for why repeating does no harm.
+/// `Unknown` or `Cancelled`; see [`rangekv_node::operator::wire`] for why repeating does no harm.
 fn may_be_asked_again(status: &Status) -> bool {
     let again = [
         Code::Unavailable,

@@ -1,7 +1,7 @@
 //! The command line of `rangekv ctl key`.
 
-use crate::operator::access_keys::new_id;
-use crate::operator::wire::CtlCommand;
+use rangekv_node::operator::access_keys::new_id;
+use rangekv_node::operator::wire::CtlCommand;
 use clap::{Args, Subcommand};
 use rangekv_router_dynamo::access::Grant;
 

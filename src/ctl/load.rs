@@ -1,8 +1,8 @@
 //! `rangekv ctl hot-keys` and `rangekv ctl timeline`, as tables for people.
 
 use super::table::{bytes, duration, table};
-use crate::operator::history::{Period, Timeline};
-use crate::operator::hot_keys::{HotKeys, KeyInfo};
+use rangekv_node::operator::history::{Period, Timeline};
+use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
 use rangekv_backup::time_text;
 
 /// `largest`: those were asked for.

@@ -3,8 +3,8 @@
 //! A node that does not answer gets a file that says so. The report is most wanted when something is down.
 
 use super::table::{self, Names};
-use crate::operator::report::NodeReport;
-use crate::operator::wire::{CtlCommand, Overview};
+use rangekv_node::operator::report::NodeReport;
+use rangekv_node::operator::wire::{CtlCommand, Overview};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
 use std::future::Future;

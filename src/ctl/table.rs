@@ -1,8 +1,8 @@
 //! Answers as tables for people.
 
 use super::load;
-use crate::hex::unhex;
-use crate::operator::wire::{
+use rangekv_node::hex::unhex;
+use rangekv_node::operator::wire::{
     AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, Promotion, RaftState,
     RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo, SecretKey, Setting,
     SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
@@ -625,13 +625,13 @@ pub fn duration(millis: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::wire::{ReplicaDetail, ReplicaInfo};
+    use rangekv_node::operator::wire::{ReplicaDetail, ReplicaInfo};
 
     fn range() -> RangeInfo {
         RangeInfo {
             id: 7,
             start: String::new(),
-            end: crate::hex::hex(&keys::slot_start(5461)),
+            end: rangekv_node::hex::hex(&keys::slot_start(5461)),
             conf_version: 2,
             version: 3,
             leader: Some(1),
@@ -714,7 +714,7 @@ mod tests {
             moves: None,
             backup: None,
             restores: Vec::new(),
-            version_held_back: vec![crate::operator::wire::HeldBack {
+            version_held_back: vec![rangekv_node::operator::wire::HeldBack {
                 store: 3,
                 why: "it has not been heard".into(),
             }],
@@ -742,7 +742,7 @@ mod tests {
                 ..store(2, "n2")
             },
             StoreInfo {
-                catching_up: Some(crate::operator::wire::CatchUpInfo {
+                catching_up: Some(rangekv_node::operator::wire::CatchUpInfo {
                     left_entries: 700,
                     left_ms: Some(90_000),
                 }),
@@ -770,7 +770,7 @@ mod tests {
 
     #[test]
     fn bounds() {
-        let hex = crate::hex::hex;
+        let hex = rangekv_node::hex::hex;
         for (key, shown) in [
             (hex(b""), "end"),
             (hex(&keys::slot_start(8192)), "slot 8192"),

@@ -1,12 +1,12 @@
-//! The answering end of `rangekv ctl`: commands in JSON, to [`crate::operator`] and back. Any store answers
+//! The answering end of `rangekv ctl`: commands in JSON, to [`rangekv_node::operator`] and back. Any store answers
 //! for the whole cluster.
 
-use crate::hex::unhex;
+use rangekv_node::hex::unhex;
 use crate::node::running::Running;
-use crate::operator::failure::Failure;
-use crate::operator::members::MembershipChange;
-use crate::operator::wire::CtlCommand;
-use crate::operator::{hot_keys, Cluster};
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::members::MembershipChange;
+use rangekv_node::operator::wire::CtlCommand;
+use rangekv_node::operator::{hot_keys, Cluster};
 use crate::secure::access::{Caller, Refusal};
 use rangekv_net::tls::Role;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};

@@ -1,5 +1,5 @@
 //! Where clients, operators and other stores come in. A door translates: what it is asked goes to
-//! [`crate::operator`], or to the ranges, and the answer back into the door's own words.
+//! [`rangekv_node::operator`], or to the ranges, and the answer back into the door's own words.
 
 pub mod ctl;
 pub mod dynamo;

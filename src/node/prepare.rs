@@ -1,21 +1,21 @@
 //! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use super::backups::Backups;
-use super::calls::Calls;
+use rangekv_node::backups::Backups;
+use rangekv_node::client::Client;
 use super::home;
-use super::identity::book::AddressBook;
-use super::identity::bootstrap;
-use super::identity::join;
-use super::identity::membership::Membership;
-use super::identity::reunion;
-use super::identity::Versions;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::bootstrap;
+use rangekv_node::identity::join;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::identity::reunion;
+use rangekv_node::identity::Versions;
 use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
-use super::metadata::Metadata;
+use rangekv_node::metadata::Metadata;
 use super::notices;
 use super::options::NodeOptions;
-use super::placement::heartbeat::{Heartbeats, Standing};
-use super::placement::Placement;
+use rangekv_node::placement::heartbeat::{Heartbeats, Standing};
+use rangekv_node::placement::Placement;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
@@ -23,7 +23,7 @@ use super::snapshots::disk_budget::DiskBudget;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
-use super::transactions::{self, Orphanage};
+use rangekv_node::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
 use super::worker::catch_up::CatchUp;
@@ -39,7 +39,7 @@ use super::worker::syncers::Syncers;
 use super::worker::warming::Warming;
 use super::worker::watchdog::{self, Pulse};
 use crate::clock;
-use crate::identity::Identity;
+use rangekv_node::identity::Identity;
 use crate::trace::Tracer;
 use anyhow::Context;
 use parking_lot::Mutex;
@@ -176,7 +176,7 @@ pub async fn prepare(
         .context("the thread of the home")?;
     let calls_by = |stores| {
         let names = transactions.names.clone();
-        Calls::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
+        Client::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
     };
     let (calls, reports) = (calls_by(stores.clone()), calls_by(reports));
     let disk = DiskWatch::new(membership.path()).context("the free space of the disk")?;

@@ -4,7 +4,7 @@
 //! Raft's messages wait on the same link. So a thread of its own hands them out, in the order in which they
 //! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/lane.rs`).
 
-use super::metadata::Metadata;
+use rangekv_node::metadata::Metadata;
 use super::quarantine;
 use parking_lot::Mutex;
 use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};

@@ -8,7 +8,7 @@
 
 use super::running::Running;
 use crate::clock::mono_ns;
-use crate::hex::hex;
+use rangekv_node::hex::hex;
 use futures::future::join_all;
 use libc::c_int;
 use parking_lot::Mutex;

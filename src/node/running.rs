@@ -1,21 +1,21 @@
 //! A store that is a member of a cluster: the parts that services and doors share.
 
-use super::activity::Activity;
-use super::backups::Backups;
-use super::calls::Calls;
-use super::identity::book::AddressBook;
-use super::identity::membership::Membership;
-use super::metadata::Metadata;
-use super::once::once;
-use super::placement::heartbeat::Heartbeats;
-use super::placement::Placement;
+use rangekv_node::activity::Activity;
+use rangekv_node::backups::Backups;
+use rangekv_node::client::Client;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::metadata::Metadata;
+use rangekv_node::once::once;
+use rangekv_node::placement::heartbeat::Heartbeats;
+use rangekv_node::placement::Placement;
 use super::pubsub::Inbound;
 use super::search::Search;
 use super::snapshots::receive::SnapshotReceiver;
 use super::stores::NodeStores;
 use super::worker::mailbox::Mailbox;
 use super::worker::watchdog::Pulse;
-use crate::identity::Identity;
+use rangekv_node::identity::Identity;
 use crate::secure::access::Access;
 use crate::trace::Tracer;
 use bytes::Bytes;
@@ -59,7 +59,7 @@ pub struct Running {
     /// Transactions across ranges. Their times count from [`started`](Self::started).
     pub transactions: Arc<Transactions>,
     /// The process's own calls.
-    pub calls: Calls,
+    pub calls: Client,
     /// The placement driver, while this store leads range 1.
     pub placement: Arc<Placement>,
     /// This store's heartbeats.

@@ -105,14 +105,14 @@ impl Cluster for Running {
         read_only: bool,
         command: Bytes,
     ) -> Result<Bytes, Bytes> {
-        self.calls
-            .evaluate(Destination::At(at), evaluator, read_only, command, TIME_MAX)
+        self.client
+            .command(Destination::At(at), evaluator, read_only, command, TIME_MAX)
             .await
             .map_err(|error| door_error(&error))
     }
 
     fn starts(&self) -> Vec<Bytes> {
-        self.calls
+        self.client
             .routes()
             .iter()
             .map(|route| route.range.start.clone())

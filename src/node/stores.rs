@@ -2,7 +2,7 @@
 
 use super::home::HomeMailbox;
 use super::memory::MemoryWatch;
-use super::placement::Placement;
+use rangekv_node::placement::Placement;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;

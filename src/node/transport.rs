@@ -9,10 +9,10 @@
 //! A store that can't be reached costs its callers nothing. Envelopes to it are dropped, and the worker is
 //! told. Requests are answered at once. A task per store and link keeps trying to connect.
 
-use super::identity::book::AddressBook;
+use rangekv_node::identity::book::AddressBook;
 use super::memory::MemoryWatch;
 use super::worker::mailbox::Mailbox;
-use crate::identity::Identity;
+use rangekv_node::identity::Identity;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;

@@ -3,7 +3,7 @@
 use super::dir::{
     stem, SecureDir, ADMIN, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, REVOKED, TOKEN,
 };
-use crate::hex::hex;
+use rangekv_node::hex::hex;
 use anyhow::{ensure, Context};
 use rangekv_net::tls::{Certificates, Principal, Role};
 use rcgen::{

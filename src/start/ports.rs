@@ -2,7 +2,7 @@
 
 use super::files;
 use crate::doors::http::door::STATUS_UNAUTHENTICATED_MAX;
-use crate::node::identity::membership::Addresses;
+use rangekv_node::identity::membership::Addresses;
 use crate::node::options::NodeOptions;
 use crate::terminal::with_causes;
 use rangekv_net::gate::{Gate, Rules};

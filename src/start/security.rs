@@ -1,8 +1,8 @@
 //! Sets up what `--secure` asks for, or says what is open without it.
 
 use super::ports::OpenPorts;
-use crate::node::identity::book::AddressBook;
-use crate::node::identity::DataDir;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::DataDir;
 use crate::node::options::{FirstStart, NodeOptions};
 use crate::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
 use crate::secure::issue;

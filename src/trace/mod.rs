@@ -18,7 +18,7 @@ pub mod export;
 pub mod spans;
 
 use crate::clock;
-use crate::identity::Identity;
+use rangekv_node::identity::Identity;
 use current::Current;
 use export::Batches;
 use opentelemetry::{KeyValue, Value};

@@ -11,7 +11,7 @@
 //! ```
 //! The stages are those of `rangekv_write_stage_seconds` (docs/METRICS.md).
 
-use crate::identity::Identity;
+use rangekv_node::identity::Identity;
 use opentelemetry::trace::{
     SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };

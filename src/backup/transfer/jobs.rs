@@ -7,7 +7,7 @@ use crate::backup::continuous::{remote, Continuous};
 use crate::backup::target::Location;
 use crate::backup::world;
 use crate::clock;
-use crate::node::backups::{replace_transfer, transfers};
+use rangekv_node::backups::{replace_transfer, transfers};
 use crate::node::running::Running;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use prost::Message;
@@ -72,7 +72,7 @@ fn end(
     );
     let replaced = process
         .runtime
-        .block_on(replace_transfer(&node.calls, Some(job), Some(&done)));
+        .block_on(replace_transfer(&node.client, Some(job), Some(&done)));
     replaced
         .map(drop)
         .map_err(|error| Error::Unavailable(error.to_string()))
@@ -107,7 +107,7 @@ fn import(
             cluster
                 .process
                 .runtime
-                .block_on(replace_transfer(&node.calls, Some(job), Some(noted)));
+                .block_on(replace_transfer(&node.client, Some(job), Some(noted)));
         replaced.map_err(|error| Error::Unavailable(error.to_string()))
     };
     files::import(cluster, job, (&bucket, &input), note)

@@ -3,7 +3,7 @@
 use super::plan::{Fate, Plan};
 use super::survey::{Stopped, FORMAT};
 use super::ApplyArgs;
-use crate::node::identity::durable;
+use rangekv_node::identity::durable;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;

@@ -1,8 +1,8 @@
 //! Records the contents of a stopped store's data directory.
 
-use crate::hex::hex;
-use crate::node::identity::book::AddressBook;
-use crate::node::identity::{DataDir, Identity};
+use rangekv_node::hex::hex;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::{DataDir, Identity};
 use anyhow::Context;
 use rangekv_model::eval::View;
 use rangekv_pd::keys;
@@ -224,7 +224,7 @@ impl ReplicaFound {
 }
 
 fn decode(text: &str) -> anyhow::Result<RangeDescriptor> {
-    let bytes = crate::hex::unhex(text).context("a range in it is not hex")?;
+    let bytes = rangekv_node::hex::unhex(text).context("a range in it is not hex")?;
     RangeDescriptor::decode(&bytes).map_err(|e| anyhow::anyhow!("a range in it: {e}"))
 }
 

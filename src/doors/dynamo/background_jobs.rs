@@ -9,10 +9,10 @@
 //!
 //! Transactions with tokens leave records where table 0 would lie.
 
-use super::catalog::FRESH;
-use super::ranges::Ranges;
+use rangekv_node::tables::catalog::FRESH;
+use rangekv_node::tables::Ranges;
 use crate::node::running::Running;
-use crate::operator::Cluster;
+use rangekv_node::operator::Cluster;
 use rangekv_backup::restore::table::is_left_over;
 use rangekv_model_dynamo::command::Command;
 use rangekv_model_dynamo::keys;
@@ -197,7 +197,7 @@ pub async fn run(node: Arc<Running>) {
             continue;
         }
         let read = Kind::ReadTables(ReadTables {});
-        let tables = match ranges.node.calls.placement(read, EVERY).await {
+        let tables = match ranges.node.client.placement(read, EVERY).await {
             Ok(reply) => reply.tables,
             Err(error) => {
                 tracing::debug!(%error, "the tables could not be read");

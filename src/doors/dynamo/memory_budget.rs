@@ -3,8 +3,8 @@
 //! A tree of JSON can take a hundred times the bytes of its text, and the text may have come compressed. So a request
 //! reserves memory for its tree before it is parsed, and keeps the reservation until it is answered.
 
-use super::ranges::REQUEST_TIME_MAX;
-use crate::node::memory::request::{self, tree_bytes, FREE_BYTES};
+use rangekv_node::tables::REQUEST_TIME_MAX;
+use rangekv_node::request_memory::{self as request, tree_bytes, FREE_BYTES};
 use rangekv_model_dynamo::command::{Ended, Reply};
 use rangekv_model_dynamo::stream::Change;
 use rangekv_model_dynamo::value::{item_values, Item};

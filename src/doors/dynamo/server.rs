@@ -5,11 +5,11 @@
 
 use super::compression::{self, Coding};
 use super::memory_budget::{self, ParseBudget};
-use super::ranges::{uuid, Ranges};
+use rangekv_node::tables::{uuid, Ranges};
 use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
-use crate::node::identity::membership::Membership;
+use rangekv_node::identity::membership::Membership;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
 use crate::pages::Pages;

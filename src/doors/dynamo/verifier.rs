@@ -9,7 +9,7 @@ use super::signature::{sha256, Claim};
 use crate::clock;
 use crate::node::memory::{request, Budget};
 use crate::node::running::Running;
-use crate::operator::access_keys;
+use rangekv_node::operator::access_keys;
 use anyhow::{bail, Context};
 use axum::body::Body;
 use axum::http::request::Parts;

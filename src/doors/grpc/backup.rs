@@ -2,10 +2,10 @@
 
 use super::guard::caller;
 use crate::clock;
-use crate::node::backups;
+use rangekv_node::backups;
 use crate::node::running::{Here, Running};
-use crate::operator::failure::Failure;
-use crate::operator::Cluster;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::Cluster;
 use rangekv_backup::page;
 use rangekv_proto::backup::backup_server::Backup;
 use rangekv_proto::backup::{

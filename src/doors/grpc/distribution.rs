@@ -3,11 +3,11 @@
 
 use super::status;
 use crate::node::running::{Here, Running};
-use crate::operator::catalog::{Catalog, Entry, Table};
-use crate::operator::failure::Failure;
-use crate::operator::forward::{passed_on, NotHere, PASSED_ON};
-use crate::operator::stores::{role_name, store_name};
-use crate::operator::{versioned, Cluster, CALL_TIME_MAX};
+use rangekv_node::operator::catalog::{Catalog, Entry, Table};
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::forward::{passed_on, NotHere, PASSED_ON};
+use rangekv_node::operator::stores::{role_name, store_name};
+use rangekv_node::operator::{versioned, Cluster, CALL_TIME_MAX};
 use futures::Stream;
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;

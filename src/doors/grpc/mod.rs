@@ -2,7 +2,7 @@
 //!
 //! [`stores`] is for other stores. Operators have [`raft_admin`], for one Raft group at a time, and
 //! [`distribution`], for the table of all ranges; proto/proto/{raft_admin,distribution}.proto describe each
-//! call. [`backup`] is for backups and restores. The services convert, and call [`crate::operator`].
+//! call. [`backup`] is for backups and restores. The services convert, and call [`rangekv_node::operator`].
 
 mod backup;
 pub mod distribution;
@@ -15,7 +15,7 @@ mod group;
 mod guard;
 mod operations;
 
-use crate::operator::failure::Failure;
+use rangekv_node::operator::failure::Failure;
 use tonic::Status;
 
 /// A failure in gRPC's words.

@@ -1,6 +1,6 @@
 //! Operations that were begun, by token. An operation goes on even if nobody waits for it.
 
-use crate::operator::failure::Failure;
+use rangekv_node::operator::failure::Failure;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;

@@ -4,14 +4,14 @@ use super::group::group as group_of;
 use super::operations::Operations;
 use super::status;
 use crate::node::running::{Here, Running};
-use crate::operator::failure::Failure;
-use crate::operator::groups::{
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::groups::{
     ask_leader_here, best_successor, collect_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
-use crate::operator::members::{check_version, MembershipChange, Pursuit};
-use crate::operator::stores::{role_name, store_name};
-use crate::operator::{Cluster, CALL_TIME_MAX};
+use rangekv_node::operator::members::{check_version, MembershipChange, Pursuit};
+use rangekv_node::operator::stores::{role_name, store_name};
+use rangekv_node::operator::{Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
 use rangekv_proto::admin::*;
 use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};

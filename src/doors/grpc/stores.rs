@@ -7,14 +7,14 @@
 
 use super::guard::caller;
 use crate::doors::ctl;
-use crate::node::calls::Target;
-use crate::node::identity::join;
-use crate::node::identity::reunion;
+use rangekv_node::client::Target;
+use rangekv_node::identity::join;
+use rangekv_node::identity::reunion;
 use crate::node::pubsub::Incoming;
 use crate::node::running::{Here, Running};
-use crate::operator::failure::Failure;
-use crate::operator::forward::PASSED_ON;
-use crate::operator::wire::LEADER_HINT;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::forward::PASSED_ON;
+use rangekv_node::operator::wire::LEADER_HINT;
 use crate::secure::access::Caller;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
@@ -52,7 +52,7 @@ impl Service {
     fn unavailable(&self, why: String) -> Status {
         let mut status = Status::unavailable(why);
         let hint = self.here.running.get().and_then(|node| {
-            let leader = node.calls.route(Target::Placement)?.leader?.store;
+            let leader = node.client.route(Target::Placement)?.leader?.store;
             node.book.grpc(leader)
         });
         if let Some(address) = hint.and_then(|address| address.parse().ok()) {
@@ -218,7 +218,7 @@ impl Internal for Service {
         } = request.identity.clone().unwrap_or_default();
         caller.require_store(&name, "Join")?;
         let change = caller.begin("Join", format!("{name} at {grpc_address}"));
-        let reply = join::answer(&running.calls, &running.book, request).await;
+        let reply = join::answer(&running.client, &running.book, request).await;
         let failure = reply
             .as_ref()
             .map_or_else(Status::message, |reply| &reply.error);

@@ -17,7 +17,7 @@
 //! The DynamoDB door has a rule of its own (`src/pages.rs`), because SDKs in web pages are meant to use it.
 
 use super::answer::Failure;
-use crate::node::identity::membership::Addresses;
+use rangekv_node::identity::membership::Addresses;
 use axum::http::{header, HeaderMap, Method, Uri};
 use std::net::{Ipv4Addr, Ipv6Addr};
 

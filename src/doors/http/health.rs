@@ -12,7 +12,7 @@
 use super::answer::Answer;
 use super::snapshot::{hint, Snapshot};
 use crate::node::running::Running;
-use crate::operator::groups::replica_status;
+use rangekv_node::operator::groups::replica_status;
 use axum::http::StatusCode;
 use futures::future::join_all;
 use rangekv_pd::client::Behind;

@@ -4,17 +4,17 @@
 use super::answer::{Answer, Failure};
 use super::snapshot::hint;
 use super::snapshot::Snapshot;
-use crate::hex::hex;
-use crate::node::calls::Target;
+use rangekv_node::hex::hex;
+use rangekv_node::client::Target;
 use crate::node::running::Running;
-use crate::operator::groups::replica_status;
+use rangekv_node::operator::groups::replica_status;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use serde_json::{json, Value};
 
 /// The state of a group. Fails if no replica answers.
 pub async fn state(node: &Running, snapshot: &Snapshot, group: u64) -> Result<Answer, Failure> {
-    let route = node.calls.route(Target::Range(RangeId(group)));
+    let route = node.client.route(Target::Range(RangeId(group)));
     let route = route.ok_or_else(|| {
         Failure::NotFound(format!(
             "group={group}: there is no such group; /pd/api/v1/ranges lists them"

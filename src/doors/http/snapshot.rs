@@ -5,10 +5,10 @@
 //! Without a leader the snapshot shows what this store itself knows, and says so.
 
 use crate::doors::http::answer::Failure;
-use crate::hex::{hex, unhex};
+use rangekv_node::hex::{hex, unhex};
 use crate::node::running::Running;
-use crate::operator::wire::{Overview, RangeInfo, StoreInfo};
-use crate::operator::Cluster;
+use rangekv_node::operator::wire::{Overview, RangeInfo, StoreInfo};
+use rangekv_node::operator::Cluster;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::PLACEMENT_RANGE;
@@ -194,7 +194,7 @@ impl Snapshot {
 /// The indexes that are being filled. The page does without them if the catalog does not answer at once.
 async fn backfills(node: &Running) -> Vec<Value> {
     let read = node
-        .calls
+        .client
         .placement(Kind::ReadTables(ReadTables {}), AGE_MAX);
     let tables = read.await.map_or(Vec::new(), |reply| reply.tables);
     let mut all = Vec::new();
@@ -274,7 +274,7 @@ pub fn unix_ms() -> u64 {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::operator::wire::{ReplicaInfo, Status};
+    use rangekv_node::operator::wire::{ReplicaInfo, Status};
 
     /// Three stores, of which n3 is down and n2 leads the placement driver. Three ranges: the
     /// placement driver's, and two that meet at slot 8192.

@@ -1,8 +1,8 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
 use crate::doors::http::answer::Failure;
-use crate::node::calls::Target;
-use crate::node::memory::request;
+use rangekv_node::client::Target;
+use rangekv_node::request_memory as request;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
@@ -72,7 +72,7 @@ pub async fn list(node: &Running, cursor: Option<Bytes>, limit: usize) -> Result
             let why = format!("nothing was found within {REQUEST_TIME_MAX:?}: try again");
             return Err(Failure::unavailable(why));
         }
-        let Some(route) = node.calls.route(Target::Key(&at)) else {
+        let Some(route) = node.client.route(Target::Key(&at)) else {
             return Err(Failure::unavailable(
                 "this node does not know the cluster's ranges yet",
             ));
@@ -92,7 +92,7 @@ pub async fn list(node: &Running, cursor: Option<Bytes>, limit: usize) -> Result
         ];
         let found = evaluate(node, &at, true, &words, began).await?;
         // If the range has become another one meanwhile, it is not known how far this reaches.
-        if !is_same(&route, node.calls.route(Target::Key(&at))) {
+        if !is_same(&route, node.client.route(Target::Key(&at))) {
             continue;
         }
         let (next, keys) = parse(&checked(found)?).ok_or_else(strange)?;
@@ -146,8 +146,8 @@ async fn evaluate(
     let command = encode_command(Protocol::Resp2, 0, words);
     let within = REQUEST_TIME_MAX.saturating_sub(began.elapsed());
     let asked = node
-        .calls
-        .evaluate(to, EvaluatorId::REDIS, read_only, command, within);
+        .client
+        .command(to, EvaluatorId::REDIS, read_only, command, within);
     let reply = asked.await.map_err(|error| match error {
         DoorError::Invalid(why) => Failure::BadRequest(why),
         DoorError::OutcomeUnknown(why) => Failure::Unavailable {
@@ -174,7 +174,7 @@ async fn evaluate(
 
 /// The leader of the range, as far as it is known.
 fn leader(node: &Running, target: Target<'_>) -> Option<Value> {
-    let store = node.calls.route(target)?.leader?.store;
+    let store = node.client.route(target)?.leader?.store;
     let entry = node.book.get(store)?;
     Some(json!({
         "store": store.0,

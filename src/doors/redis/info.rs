@@ -1,7 +1,7 @@
 //! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
 use crate::doors::redis::node_requests::{self, Responder};
-use crate::node::backups;
+use rangekv_node::backups;
 use crate::node::running::Running;
 use crate::procfs;
 use bytes::Bytes;
@@ -57,7 +57,7 @@ impl Node for NodeInfo {
             missed,
             expired: counters.expired.get(),
             expired_fields: counters.expired_fields.get(),
-            evicted: self.node.heartbeats.eviction.evicted_keys(),
+            evicted: self.node.eviction.evicted_keys(),
         })
     }
 
@@ -140,7 +140,7 @@ impl Node for NodeInfo {
                 line("rangekv_grpc", node.membership.addresses().grpc.clone());
             }
             "memory" => {
-                memory(lines, node.heartbeats.eviction.used_bytes());
+                memory(lines, node.eviction.used_bytes());
             }
             "cpu" => {
                 if let Some(stat) = procfs::stat() {

@@ -1,7 +1,7 @@
 //! The Redis port of a store that waits for its membership. Every command is answered at once, with an error that
 //! clients retry. Connections end when the store is a member, so that clients come again and find the real door.
 
-use crate::node::identity::membership::Membership;
+use rangekv_node::identity::membership::Membership;
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
 use rangekv_net::gate::Gate;

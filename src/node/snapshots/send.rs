@@ -7,9 +7,9 @@
 
 use super::chunks::Encoder;
 use super::queue::Queue;
-use crate::node::identity::book::AddressBook;
-use crate::node::identity::Identity;
-use crate::node::placement::heartbeat::Heartbeats;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::Identity;
+use rangekv_node::placement::heartbeat::Heartbeats;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;

@@ -1,7 +1,7 @@
 //! Opens a store's data: the state engine, the raft log, and the worker over both.
 
 use crate::clock;
-use crate::node::identity::membership::Membership;
+use rangekv_node::identity::membership::Membership;
 use crate::node::memory::Budget;
 use crate::node::search::Search;
 use anyhow::Context;

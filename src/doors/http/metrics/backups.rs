@@ -1,7 +1,7 @@
 //! Metrics of backups. Every node has the age of the newest restore point, so that a dead tailer shows.
 
 use super::{Family, Kind, Unit, Value};
-use crate::operator::wire::BackupInfo;
+use rangekv_node::operator::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
 /// `holds` has the lengths of this store's holds, ns.

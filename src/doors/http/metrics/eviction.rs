@@ -1,7 +1,7 @@
 //! Metrics of `maxmemory`.
 
 use super::{Family, Kind, Unit, Value};
-use crate::node::eviction::Eviction;
+use rangekv_node::eviction::Eviction;
 
 pub(super) fn of(eviction: &Eviction) -> [Family; 2] {
     let evicted = "Keys that this store has evicted for maxmemory.";

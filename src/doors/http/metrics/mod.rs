@@ -25,7 +25,7 @@ pub use json::json;
 pub use text::{text, CONTENT_TYPE};
 
 use super::site::Site;
-use crate::operator::backups::{backup_info, restore_infos};
+use rangekv_node::operator::backups::{backup_info, restore_infos};
 use rangekv_store::metrics::{Family, Kind, Unit, Value};
 use std::sync::Arc;
 use tokio::task::JoinError;
@@ -46,7 +46,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(store::families(node));
             let holds = &node.backups.holds.lengths;
             families.extend(backups::of(backup_info(node).as_ref(), holds));
-            families.extend(eviction::of(&node.heartbeats.eviction));
+            families.extend(eviction::of(&node.eviction));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.figures()));
             families.push(search::of(&node.search));

@@ -33,7 +33,7 @@ pub fn families(node: &Running) -> Vec<Family> {
     let me = node.identity.store_id();
     let disk = &node.heartbeats.disk;
     let transport = &node.stores.transport;
-    let routes = node.calls.routes();
+    let routes = node.client.routes();
     let others = node.book.all().into_keys().filter(|store| *store != me);
     let mut families = of(&Facts {
         node: node.identity.name.clone(),

@@ -31,7 +31,7 @@ fn all() -> Vec<Family> {
         Some(&Default::default()),
         &Histogram::new(&[1]),
     ));
-    families.extend(imports::of(&[crate::operator::wire::RestoreInfo {
+    families.extend(imports::of(&[rangekv_node::operator::wire::RestoreInfo {
         import: Some(Default::default()),
         ..Default::default()
     }]));

@@ -4,7 +4,7 @@
 //! copy for [`FRESH_MS`] at most, so the client waits that long instead.
 
 use crate::node::running::Running;
-use crate::operator::failure::Failure;
+use rangekv_node::operator::failure::Failure;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{EvaluatorId, PeerCall};
@@ -22,8 +22,8 @@ pub async fn run(node: &Running, command: Bytes, changes: bool) -> Result<Bytes,
     let target = Destination::At(Bytes::from_static(keys::FUNCTIONS));
     let redis = EvaluatorId::REDIS;
     let reply = node
-        .calls
-        .evaluate(target, redis, !changes, command, TIME_MAX)
+        .client
+        .command(target, redis, !changes, command, TIME_MAX)
         .await;
     // After an error they may have changed as well.
     if changes {
@@ -37,7 +37,7 @@ async fn forget_everywhere(node: &Running) {
     let ask = Ask::ForgetFunctions.encode();
     let mut asked = JoinSet::new();
     for store in node.stores.others() {
-        let (calls, ask) = (node.calls.clone(), ask.clone());
+        let (calls, ask) = (node.client.clone(), ask.clone());
         asked.spawn(async move { calls.ask(store, PeerCall::PubSub(ask)).await.is_ok() });
     }
     let fresh = tokio::time::sleep(Duration::from_millis(FRESH_MS));

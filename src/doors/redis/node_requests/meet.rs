@@ -3,10 +3,10 @@
 //! A store can also ask for its place itself, with `--join`. Both end in the same registration and the same
 //! offer.
 
-use crate::node::calls::identify;
-use crate::node::identity::join;
+use rangekv_node::client::identify;
+use rangekv_node::identity::join;
 use crate::node::running::Running;
-use crate::operator::failure::Failure;
+use rangekv_node::operator::failure::Failure;
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_net::dial::Dialer;
@@ -75,7 +75,7 @@ pub(super) async fn meet(
     };
     let unavailable = |status: tonic::Status| Failure::Unavailable(status.message().into());
     let mut store = dialer.dial(&grpc).await.map_err(unavailable)?;
-    let membership = join::answer(&node.calls, &node.book, request).await;
+    let membership = join::answer(&node.client, &node.book, request).await;
     let membership = membership.map_err(unavailable)?;
     if !membership.error.is_empty() {
         return Err(Failure::Refused(membership.error));

@@ -2,11 +2,11 @@
 
 use crate::doors::redis::info::cluster_view;
 use crate::node::running::Running;
-use crate::operator::failure::Failure;
-use crate::operator::groups::leader_status;
-use crate::operator::members::{MembershipChange, Pursuit};
-use crate::operator::stores::{role_name, store_name};
-use crate::operator::Cluster;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::groups::leader_status;
+use rangekv_node::operator::members::{MembershipChange, Pursuit};
+use rangekv_node::operator::stores::{role_name, store_name};
+use rangekv_node::operator::Cluster;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::{self, Reply};

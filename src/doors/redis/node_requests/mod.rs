@@ -9,9 +9,9 @@ mod migrate;
 mod wait;
 
 use crate::node::running::Running;
-use crate::operator::failure::Failure;
-use crate::operator::stores::store_name;
-use crate::operator::Cluster;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::stores::store_name;
+use rangekv_node::operator::Cluster;
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
@@ -88,7 +88,7 @@ pub async fn run(node: Arc<Running>, node_request: NodeRequest) -> Bytes {
         }
         NodeRequest::Search(command) => return crate::node::search::answer(&node, &command).await,
         NodeRequest::Migrate(job) => return migrate::run(&node, &job).await,
-        NodeRequest::Save => match crate::node::backups::restore_point(&node).await {
+        NodeRequest::Save => match rangekv_node::backups::restore_point(&node).await {
             Ok(_) => Ok(reply::ok()),
             Err(error) => Err(Failure::Refused(error.to_string())),
         },

@@ -4,9 +4,9 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
-use crate::node::calls::Target;
+use rangekv_node::client::Target;
 use crate::node::running::Running;
-use crate::operator::groups::leader_status;
+use rangekv_node::operator::groups::leader_status;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
@@ -91,7 +91,7 @@ pub(super) async fn wait(
 /// Who is up to `target`, which is the end of the leader's log when it is first asked. `None` =
 /// the leader does not answer.
 async fn count(node: &Running, key: &[u8], target: &mut Option<(RangeId, u64)>) -> Option<Held> {
-    let range = node.calls.route(Target::Key(key))?.range.id;
+    let range = node.client.route(Target::Key(key))?.range.id;
     let (status, _) = leader_status(node, range, ASK_TIME_MAX).await.ok()?;
     let index = match *target {
         Some((of, index)) if of == range => index,

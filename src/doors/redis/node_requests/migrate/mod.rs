@@ -282,8 +282,8 @@ impl Moving<'_> {
     async fn evaluate(&self, key: &[u8], reads: bool, args: &[Bytes]) -> Result<Bytes, Refusal> {
         let record_key = keys::record_key(self.job.from_db, key);
         let (target, redis) = (Destination::At(record_key), EvaluatorId::REDIS);
-        let calls = &self.node.calls;
-        let answer = calls.evaluate(target, redis, reads, self.encode(args), TIME_MAX);
+        let calls = &self.node.client;
+        let answer = calls.command(target, redis, reads, self.encode(args), TIME_MAX);
         let answer = answer
             .await
             .map(|answer| Answer::decode(answer).into_reply().1);

@@ -1,0 +1,120 @@
+//! Finds the largest keys and items that this store leads, by reading them all. That happens only when somebody asks.
+
+use crate::Node;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::layout::value::{Kind, Value};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// So many are kept.
+const KEPT: usize = 50;
+
+/// A page ends after so many bytes. Each record counts [`RECORD_BYTES`] more than it has.
+const PAGE_BYTES: u64 = 1 << 20;
+const RECORD_BYTES: u64 = 200;
+
+/// After its first second, a scan rests so many times as long as it works.
+const UNBRAKED: Duration = Duration::from_secs(1);
+const REST_FACTOR: u32 = 9;
+
+/// A result serves for as long as its scan has taken, and for this long more.
+const FRESH: Duration = Duration::from_secs(3);
+
+/// The state of the search.
+#[derive(Default)]
+pub struct Largest(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Units with their bytes, the largest first.
+    found: Vec<(Bytes, u64)>,
+    is_scanning: bool,
+    fresh_until: Option<Instant>,
+}
+
+/// What is found so far, and whether that is all. Begins a scan unless one has just ended.
+pub fn find(node: &Arc<Node>) -> (Vec<(Bytes, u64)>, bool) {
+    let mut state = node.activity.largest.0.lock();
+    if !state.is_scanning && state.fresh_until.is_none_or(|until| Instant::now() > until) {
+        *state = State {
+            is_scanning: true,
+            ..State::default()
+        };
+        tokio::spawn(scan(node.clone()));
+    }
+    (state.found.clone(), !state.is_scanning)
+}
+
+/// The unit that is being read.
+#[derive(Default)]
+struct Unit {
+    key: Vec<u8>,
+    bytes: u64,
+    /// It is no garbage, and has not expired.
+    exists: bool,
+    /// Further records are garbage of an earlier value.
+    is_one_record: bool,
+}
+
+impl Largest {
+    fn offer(&self, unit: &Unit) {
+        let found = &mut self.0.lock().found;
+        let at = found.partition_point(|it| it.1 >= unit.bytes);
+        if unit.exists && at < KEPT {
+            found.insert(at, (Bytes::copy_from_slice(&unit.key), unit.bytes));
+            found.truncate(KEPT);
+        }
+    }
+}
+
+/// Reads a page of `[start, end)`. Returns where the next one begins.
+fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes> {
+    let (now_ms, mut read_bytes, mut next) = (node.shared.time_ms(clock::now()), 0, None);
+    node.engine.scan(start, end, &mut |key, record| {
+        if read_bytes >= PAGE_BYTES {
+            next = Some(Bytes::copy_from_slice(key));
+            return ControlFlow::Break(());
+        }
+        let (prefix, bytes) = (
+            keys::user_key_prefix(key),
+            (key.len() + record.len()) as u64,
+        );
+        if prefix != Some(&unit.key[..]) {
+            node.activity.largest.offer(unit);
+            unit.exists = prefix.map_or(super::history::band_of(key).is_some(), |it| {
+                it == key && !Value::parse(record).is_expired(now_ms)
+            });
+            let own = prefix.filter(|it| *it == key).map(|_| Value::parse(record));
+            unit.is_one_record = own.is_some_and(|it| it.kind == Kind::String || it.is_packed());
+            unit.bytes = if unit.is_one_record { bytes } else { 0 };
+            prefix.unwrap_or(key).clone_into(&mut unit.key);
+        }
+        unit.bytes += if unit.is_one_record { 0 } else { bytes };
+        read_bytes += bytes + RECORD_BYTES;
+        ControlFlow::Continue(())
+    });
+    next
+}
+
+async fn scan(node: Arc<Node>) {
+    let (began, mut unit) = (Instant::now(), Unit::default());
+    for (range, _) in node.led_data() {
+        let (start, end) = rangekv_store::meta::spans(&range).data;
+        let mut next = Some(start);
+        while let Some(start) = next {
+            let (page_began, node, end) = (Instant::now(), node.clone(), end.clone());
+            let page = move || (read(&node, &mut unit, &start, &end), unit);
+            (next, unit) = tokio::task::spawn_blocking(page).await.unwrap_or_default();
+            if began.elapsed() > UNBRAKED {
+                tokio::time::sleep(REST_FACTOR * page_began.elapsed()).await;
+            }
+        }
+    }
+    node.activity.largest.offer(&unit);
+    let mut state = node.activity.largest.0.lock();
+    (state.is_scanning, state.fresh_until) =
+        (false, Some(Instant::now() + began.elapsed() + FRESH));
+}

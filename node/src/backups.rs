@@ -1,0 +1,309 @@
+//! What every node does for backups: it [holds] still for a cut, heeds what restores have closed, and knows the newest restore
+//! point. `src/backup/` has the work itself.
+//!
+//! Range 1 keeps these records (`pd/src/state/backups.rs`):
+//!
+//! ```text
+//! status/continuous   ContinuousBackup: who runs the continuous backup, and how far it is
+//! status/single       StoredPoints: the last `rangekv backup create`
+//! status/requested    UInt64Value: counts the requests for a restore point
+//! table/ID            TableBackup: a backup of one table
+//! transfer/ID         TableTransfer: an import or export of a table
+//! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
+//! ```
+
+pub mod export;
+pub mod holds;
+
+use self::export::Exports;
+use self::holds::Holds;
+use super::client::Client;
+use super::metadata::Metadata;
+use super::options::NodeOptions;
+use super::rate_limiter::{least_rate, RateLimiter, RATE_MAX, RATE_MIN};
+use crate::Node;
+use super::worker::mailbox::Mailbox;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use rangekv_backup::closed::Closed;
+use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
+use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
+use rangekv_proto::internal::PlacementReply;
+use rangekv_proto::ClusterVersion;
+use rangekv_router::retry::DoorError;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const STATUS: &str = "status/";
+/// The names of the records, as in the module's documentation.
+pub const CONTINUOUS: &str = "status/continuous";
+const SINGLE: &str = "status/single";
+const REQUESTED: &str = "status/requested";
+const TABLES: &str = "table/";
+const TRANSFERS: &str = "transfer/";
+const CATALOG: &str = "restore/catalog";
+
+/// A restore point is at most so far ahead of this node's time, ms.
+const AHEAD_MAX_MS: u64 = 60_000;
+
+/// The longest name of a target.
+const TARGET_BYTES_MAX: usize = 4_096;
+
+/// Every node reads the status this often.
+const READ_EVERY: Duration = Duration::from_secs(1);
+
+/// Range 1 has this long to answer.
+const CALL_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A requested restore point is waited for so long, and looked for this often.
+const POINT_TIME_MAX: Duration = Duration::from_secs(20);
+const POINT_LOOK: Duration = Duration::from_millis(50);
+
+/// See the module's documentation.
+pub struct Backups {
+    pub closed: Arc<Closed>,
+    pub holds: Arc<Holds>,
+    pub exports: Exports,
+    /// As in [`NodeOptions`].
+    pub buckets: BTreeMap<String, String>,
+    pages: Arc<RateLimiter>,
+    /// As last read.
+    status: Mutex<BackupStatus>,
+}
+
+/// The records `status/…`.
+#[derive(Clone, Debug, Default)]
+pub struct BackupStatus {
+    /// `None` = no node has `--backup-to`.
+    pub continuous: Option<ContinuousBackup>,
+    pub single: Option<StoredPoints>,
+    pub requested: u64,
+}
+
+impl BackupStatus {
+    /// The archive of the continuous backup, or else that of the last single one; `None` = it has no point yet. So single backups
+    /// don't hide a continuous one that has failed.
+    pub fn newest(&self) -> Option<&StoredPoints> {
+        let points = self
+            .continuous
+            .as_ref()
+            .map_or(&self.single, |it| &it.points);
+        points.as_ref().filter(|it| it.newest_ms != 0)
+    }
+
+    /// The time since the newest stored point, or else since continuous backups began; `None` = there are no backups.
+    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
+        let newest_ms = self.newest().map(|it| it.newest_ms);
+        let since_ms = newest_ms.or(self.continuous.as_ref().map(|it| it.since_ms))?;
+        Some(now_ms.saturating_sub(since_ms))
+    }
+}
+
+impl Backups {
+    /// Has `closed` follow the metadata. Pages slow down while the clients of `mailbox` wait.
+    pub fn new(
+        options: &NodeOptions,
+        closed: Arc<Closed>,
+        metadata: &Metadata,
+        mailbox: Arc<Mailbox>,
+    ) -> Backups {
+        let follower = closed.clone();
+        metadata.watch(Box::new(move |set, _| follower.follow(&set.records)));
+        Backups {
+            closed,
+            holds: Arc::default(),
+            exports: Exports::new(options),
+            buckets: options.buckets.clone(),
+            pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox),
+            status: Mutex::default(),
+        }
+    }
+
+    /// Sleeps until a page of so many bytes may leave.
+    pub fn pace_page(&self, bytes: usize, is_urgent: bool) {
+        self.pages.wait(bytes as u64, least_rate(!is_urgent));
+    }
+
+    /// The status, as it was a second ago at most while range 1 has a leader.
+    pub fn status(&self) -> BackupStatus {
+        self.status.lock().clone()
+    }
+}
+
+/// Keeps the node's status up to date until the process ends.
+pub async fn run(node: Arc<Node>) {
+    loop {
+        if let Err(error) = read_status(&node).await {
+            tracing::debug!(%error, "range 1 does not tell the status of backups");
+        }
+        tokio::time::sleep(READ_EVERY).await;
+    }
+}
+
+fn decode<M: Message + Default>(record: Bytes) -> Result<M, DoorError> {
+    M::decode(record)
+        .map_err(|error| DoorError::Invalid(format!("a record about backups: {error}")))
+}
+
+fn records(reply: PlacementReply) -> Result<BTreeMap<String, Bytes>, DoorError> {
+    if !reply.error.is_empty() {
+        return Err(DoorError::Invalid(reply.error));
+    }
+    Ok(reply.backup_records)
+}
+
+async fn read(node: &Node, prefix: &str) -> Result<BTreeMap<String, Bytes>, DoorError> {
+    if node.shared.cluster_version() < ClusterVersion::BACKUPS {
+        return Ok(BTreeMap::new());
+    }
+    let prefix = prefix.to_owned();
+    let command = rangekv_pd::state::encode(Kind::ReadBackupRecords(ReadBackupRecords { prefix }));
+    records(decode(
+        node.client.read_placement(command, CALL_TIME_MAX).await?,
+    )?)
+}
+
+/// Replaces the record `old` by `new`; `None` stands for no record. Returns whether the record is `new` afterwards.
+pub async fn replace<M: Message>(
+    client: &Client,
+    name: &str,
+    old: Option<&M>,
+    new: Option<&M>,
+) -> Result<bool, DoorError> {
+    let encode = |record: Option<&M>| Bytes::from(record.map(M::encode_to_vec).unwrap_or_default());
+    let (expected, value) = (encode(old), encode(new));
+    let write = Kind::WriteBackupRecord(WriteBackupRecord {
+        name: name.to_owned(),
+        expected,
+        value: value.clone(),
+    });
+    let mut stored = records(client.placement(write, CALL_TIME_MAX).await?)?;
+    Ok(stored.remove(name).unwrap_or_default() == value)
+}
+
+/// The status as it is now.
+pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
+    let mut records = read(node, STATUS).await?;
+    let status = BackupStatus {
+        continuous: records.remove(CONTINUOUS).map(decode).transpose()?,
+        single: records.remove(SINGLE).map(decode).transpose()?,
+        requested: records.remove(REQUESTED).map_or(Ok(0), decode)?,
+    };
+    *node.backups.status.lock() = status.clone();
+    Ok(status)
+}
+
+/// Notes the restore point of a single backup, unless a later one is noted.
+pub async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
+    if points.newest_ms > node.shared.time_ms(crate::clock::now()) + AHEAD_MAX_MS
+        || points.target.len() > TARGET_BYTES_MAX
+    {
+        let why = format!(
+            "a backup at {} ms to {:.100} is not possible",
+            points.newest_ms, points.target
+        );
+        return Err(DoorError::Invalid(why));
+    }
+    loop {
+        let old = read_status(node).await?.single;
+        if old
+            .as_ref()
+            .is_some_and(|old| old.newest_ms >= points.newest_ms)
+        {
+            return Ok(());
+        }
+        replace(&node.client, SINGLE, old.as_ref(), Some(points)).await?;
+    }
+}
+
+/// Has the continuous backup store a restore point that is taken after this call began. Returns its time, ms since the Unix
+/// epoch, once it is stored. `None` = no node has `--backup-to`.
+pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
+    let (began, before) = (Instant::now(), read_status(node).await?);
+    if before.continuous.is_none() {
+        return Ok(None);
+    }
+    // If somebody else raises the number first, that was after this call began, too.
+    let (old, number) = (
+        Some(&before.requested).filter(|it| **it != 0),
+        before.requested + 1,
+    );
+    replace(&node.client, REQUESTED, old, Some(&number)).await?;
+    loop {
+        tokio::time::sleep(POINT_LOOK).await;
+        match read_status(node).await?.continuous {
+            None => return Ok(None),
+            Some(it) if it.served >= number => return Ok(it.points.map(|points| points.newest_ms)),
+            Some(it) if began.elapsed() > POINT_TIME_MAX => {
+                let why = Some(it.trouble).filter(|why| !why.is_empty());
+                let why = why.unwrap_or_else(|| "the backup is still reading the cluster".into());
+                return Err(DoorError::Unavailable(format!(
+                    "no restore point within {POINT_TIME_MAX:?}: {why}"
+                )));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// The backups of all tables, oldest first.
+pub async fn table_backups(node: &Node) -> Result<Vec<TableBackup>, DoorError> {
+    read(node, TABLES)
+        .await?
+        .into_values()
+        .map(decode)
+        .collect()
+}
+
+/// As [`replace`], for the backup of a table.
+pub async fn replace_table_backup(
+    client: &Client,
+    old: Option<&TableBackup>,
+    new: Option<&TableBackup>,
+) -> Result<bool, DoorError> {
+    let id = old.or(new).map_or("", |backup| &backup.id);
+    replace(client, &format!("{TABLES}{id}"), old, new).await
+}
+
+/// The imports and exports of all tables, oldest first.
+pub async fn transfers(node: &Node) -> Result<Vec<TableTransfer>, DoorError> {
+    read(node, TRANSFERS)
+        .await?
+        .into_values()
+        .map(decode)
+        .collect()
+}
+
+/// As [`replace`], for an import or export.
+pub async fn replace_transfer(
+    client: &Client,
+    old: Option<&TableTransfer>,
+    new: Option<&TableTransfer>,
+) -> Result<bool, DoorError> {
+    let id = old.or(new).map_or("", |transfer| &transfer.id);
+    replace(client, &format!("{TRANSFERS}{id}"), old, new).await
+}
+
+/// The catalog that a restore keeps here; `None` = there is none.
+pub async fn kept_catalog(node: &Node) -> Result<Option<Catalog>, DoorError> {
+    read(node, CATALOG)
+        .await?
+        .remove(CATALOG)
+        .map(decode)
+        .transpose()
+}
+
+/// Replaces that catalog.
+pub async fn keep_catalog(node: &Node, catalog: &Catalog) -> Result<(), DoorError> {
+    while !replace(
+        &node.client,
+        CATALOG,
+        kept_catalog(node).await?.as_ref(),
+        Some(catalog),
+    )
+    .await?
+    {}
+    Ok(())
+}

@@ -1,0 +1,338 @@
+//! Makes a cluster of a list of members. One member, the founder, does this once, and needs no quorum.
+//!
+//! 1. The founder asks all members that it can reach. If one of them belongs to a cluster, the founder makes
+//!    none: its directory was wiped, or the flags are wrong. If several members were told to found a cluster,
+//!    one goes ahead. Each answers calls before it asks, so of two that ask at the same time at least one
+//!    sees the other, and the first on the list wins.
+//! 2. The founder draws the cluster's id, lays out the ranges over *all* members, and takes its own membership. All
+//!    members are voters of the groups, so the founder can't elect itself alone.
+//! 3. The founder offers each other member its membership until the offer is taken. It records durably which
+//!    incarnation it makes an offer to, *before* the offer leaves. A member that took its membership and lost its
+//!    directory never gets a second offer, because it may have voted.
+
+use super::durable::{self, DurableError};
+use super::membership::{Founding, Membership};
+use crate::hex::{hex, unhex};
+use crate::identity::wiped;
+use crate::client::identify;
+use crate::identity::Member;
+use parking_lot::Mutex;
+use rangekv_net::dial::Backoff;
+use rangekv_pd::bootstrap::{Bootstrap, BootstrapError, Member as Planned, DATA_RANGES_DEFAULT};
+use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::version::unsupported;
+use rangekv_proto::internal as pb;
+use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const FORMAT: u32 = 1;
+/// A member that finds its cluster made by another is offered its membership within this.
+const MEMBERSHIP_WAIT: Duration = Duration::from_secs(15);
+
+/// Why no cluster is made.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundError {
+    /// One of the members belongs to a cluster already.
+    #[error(
+        "{member} belongs to cluster {cluster:016x} already, but the data directory of this member is \
+         empty, and the cluster has no free seat for it. If the directory was wiped: remove this store \
+         (`rangekv ctl store remove {me}`), then start it with --join {address} instead of the bootstrap \
+         flags. To make a new cluster, empty the data directories of all members"
+    )]
+    Exists {
+        /// Who said so.
+        member: String,
+        /// Where.
+        address: String,
+        cluster: u64,
+        /// This member.
+        me: String,
+    },
+    /// This process is not among the members.
+    #[error("the bootstrap members don't include this node, {0:?}: add {0}=host:port, or correct its name")]
+    NotAMember(String),
+    /// The members make no cluster.
+    #[error(transparent)]
+    Plan(#[from] BootstrapError),
+    /// The record can't be kept.
+    #[error(transparent)]
+    Record(#[from] DurableError),
+    /// Our own membership can't be taken.
+    #[error("{0}")]
+    Membership(String),
+}
+
+/// What the founder remembers, in BOOTSTRAP.
+#[derive(Clone, Serialize, Deserialize)]
+struct Record {
+    cluster: u64,
+    members: Vec<Invited>,
+    /// All ranges, in protobuf and hex.
+    ranges: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Invited {
+    store: u64,
+    name: String,
+    address: String,
+    /// To whom the membership was offered; 0 = to nobody yet.
+    incarnation: u64,
+    seated: bool,
+}
+
+/// What asking around has shown.
+enum Rivals {
+    /// Nobody else makes a cluster.
+    Nobody,
+    /// Another member does.
+    Another(String),
+    /// A cluster exists.
+    Exists(pb::Identity),
+}
+
+/// Makes a cluster of `members`, this store among them, unless one exists. Returns when this
+/// store is a member, of its own cluster or of one that another member made at the same time.
+pub async fn found(
+    membership: &Arc<Membership>,
+    members: &[Member],
+    data_ranges: Option<usize>,
+) -> Result<(), FoundError> {
+    let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
+    let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
+    found_by(membership, members, plan).await
+}
+
+/// The same of placement nodes, which hold range 1 and no data.
+pub async fn found_placement(
+    membership: &Arc<Membership>,
+    members: &[Member],
+) -> Result<(), FoundError> {
+    found_by(membership, members, Bootstrap::plan_placement).await
+}
+
+async fn found_by(
+    membership: &Arc<Membership>,
+    members: &[Member],
+    plan: impl FnOnce(&[Planned]) -> Result<Bootstrap, BootstrapError>,
+) -> Result<(), FoundError> {
+    let me = membership.name();
+    let Some(mine) = members.iter().position(|m| m.name == me) else {
+        return Err(FoundError::NotAMember(me));
+    };
+    membership.set_founding(Founding::Asking);
+    match ask_around(membership, members, mine).await {
+        Rivals::Nobody => membership.set_founding(Founding::Decided),
+        Rivals::Another(name) => {
+            membership.set_founding(Founding::No);
+            tracing::info!("{name} makes the cluster; waiting for a seat in it");
+            membership.taken().await;
+            return Ok(());
+        }
+        Rivals::Exists(other) => {
+            membership.set_founding(Founding::No);
+            let waited = tokio::time::timeout(MEMBERSHIP_WAIT, membership.taken()).await;
+            return waited.map(drop).map_err(|_| FoundError::Exists {
+                member: other.name,
+                address: other.grpc_address,
+                cluster: other.cluster,
+                me,
+            });
+        }
+    }
+    let planned: Vec<Planned> = members
+        .iter()
+        .map(|m| Planned {
+            name: m.name.clone(),
+            grpc_address: m.address.clone(),
+        })
+        .collect();
+    let plan = plan(&planned)?;
+    let cluster = rand::random_range(1..=u64::MAX);
+    let invited = |(store, member): &(StoreId, Planned)| Invited {
+        store: store.0,
+        name: member.name.clone(),
+        address: member.grpc_address.clone(),
+        incarnation: 0,
+        seated: false,
+    };
+    let record = Record {
+        cluster,
+        members: plan.stores.iter().map(invited).collect(),
+        ranges: plan.ranges.iter().map(|r| hex(&r.encode())).collect(),
+    };
+    durable::write(&path(membership.path()), "bootstrap", FORMAT, &record)?;
+    let (store, _) = plan.stores[mine];
+    let version = ClusterVersion::CURRENT;
+    let offer = plan.initialise(cluster, version, store, membership.incarnation());
+    let offer = offer.expect("the plan has a place for each member");
+    membership.take(&offer).map_err(FoundError::Membership)
+}
+
+async fn ask_around(membership: &Membership, members: &[Member], mine: usize) -> Rivals {
+    loop {
+        let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
+        let answers = others.map(|(i, m)| async move {
+            (i, identify(membership.dialer(), &m.address, None).await)
+        });
+        let answers = futures::future::join_all(answers).await;
+        let mut wait = false;
+        for (i, answer) in answers {
+            let Ok(other) = answer else { continue };
+            if other.incarnation == membership.incarnation() {
+                continue; // Two names of one address: this process itself.
+            }
+            match other.founding {
+                _ if other.cluster != 0 => return Rivals::Exists(other),
+                founding if founding == Founding::Decided as u32 => {
+                    return Rivals::Another(other.name)
+                }
+                founding if founding == Founding::Asking as u32 && i < mine => {
+                    return Rivals::Another(other.name)
+                }
+                founding => wait |= founding == Founding::Asking as u32,
+            }
+        }
+        if !wait {
+            return Rivals::Nobody;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Offers the other members their memberships, if this store made the cluster and some are free.
+/// Returns when all are taken.
+pub async fn register_members(membership: Arc<Membership>) -> Result<(), DurableError> {
+    let path = path(membership.path());
+    let Some(record) = durable::read::<Record>(&path, "bootstrap", FORMAT)? else {
+        return Ok(());
+    };
+    let Some(ranges) = record.ranges.iter().map(|r| decode_range(r)).collect() else {
+        let why = "its ranges can't be read".into();
+        return Err(DurableError::Damaged { path, why });
+    };
+    let plan = Bootstrap {
+        stores: record.members.iter().map(planned).collect(),
+        ranges,
+    };
+    let founder = Arc::new(Founder {
+        path,
+        plan,
+        record: Mutex::new(record),
+    });
+    let count = founder.plan.stores.len();
+    let offers = (0..count).map(|i| founder.clone().register_member(&membership, i));
+    futures::future::join_all(offers).await;
+    Ok(())
+}
+
+struct Founder {
+    path: PathBuf,
+    plan: Bootstrap,
+    /// Held while it is written to disk.
+    record: Mutex<Record>,
+}
+
+impl Founder {
+    /// Offers member `i` its membership until it is taken.
+    async fn register_member(self: Arc<Self>, me: &Membership, i: usize) {
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+        let mut last_problem = String::new();
+        loop {
+            let member = self.record.lock().members[i].clone();
+            if member.seated || me.identity().is_some_and(|mine| mine.store == member.store) {
+                return;
+            }
+            match self.offer(i, &member, me).await {
+                Ok(()) => tracing::info!(
+                    node = member.name,
+                    store = member.store,
+                    "member has its seat"
+                ),
+                Err(problem) => {
+                    if problem != last_problem {
+                        tracing::warn!(
+                            node = member.name,
+                            address = member.address,
+                            problem,
+                            "member has no seat yet"
+                        );
+                        last_problem = problem;
+                    }
+                    tokio::time::sleep(backoff.step()).await;
+                }
+            }
+        }
+    }
+
+    async fn offer(&self, i: usize, member: &Invited, me: &Membership) -> Result<(), String> {
+        let (dialer, version) = (me.dialer().expecting(&member.name), me.versions().cluster);
+        let other = identify(&dialer, &member.address, None)
+            .await
+            .map_err(|e| e.message().to_string())?;
+        let cluster = self.record.lock().cluster;
+        if other.cluster != 0 {
+            if (other.cluster, other.store) != (cluster, member.store) {
+                return Err(format!(
+                    "it is store {} of cluster {:016x}: check the list of members",
+                    other.store, other.cluster
+                ));
+            }
+            return self.note(i, |m| m.seated = true);
+        }
+        let supports = ClusterVersion(other.supports);
+        if let Some(why) = unsupported(&member.name, supports, version) {
+            return Err(why);
+        }
+        let known = member.incarnation;
+        if known == 0 {
+            self.note(i, |m| m.incarnation = other.incarnation)?;
+        }
+        // To a wiped member the offer goes with the number of the directory that it was for,
+        // so that it hears what has happened, and refuses.
+        let incarnation = if known == 0 { other.incarnation } else { known };
+        let offer = self
+            .plan
+            .initialise(cluster, version, StoreId(member.store), incarnation)
+            .ok_or("the plan has no place for it")?;
+        let mut client = dialer
+            .dial(&member.address)
+            .await
+            .map_err(|e| e.message().to_string())?;
+        let answer = client.initialise_store(offer).await;
+        let answer = answer.map_err(|e| e.message().to_string())?.into_inner();
+        if answer.accepted {
+            self.note(i, |m| m.seated = true)
+        } else if known != 0 && known != other.incarnation {
+            Err(wiped(&member.name, StoreId(member.store)))
+        } else {
+            Err(answer.reason)
+        }
+    }
+
+    /// Changes the record, durably.
+    fn note(&self, i: usize, change: impl FnOnce(&mut Invited)) -> Result<(), String> {
+        let mut record = self.record.lock();
+        change(&mut record.members[i]);
+        durable::write(&self.path, "bootstrap", FORMAT, &*record).map_err(|e| e.to_string())
+    }
+}
+
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join("BOOTSTRAP")
+}
+
+fn planned(member: &Invited) -> (StoreId, Planned) {
+    let planned = Planned {
+        name: member.name.clone(),
+        grpc_address: member.address.clone(),
+    };
+    (StoreId(member.store), planned)
+}
+
+fn decode_range(text: &str) -> Option<RangeDescriptor> {
+    RangeDescriptor::decode(&unhex(text)?).ok()
+}

@@ -1,0 +1,434 @@
+//! A store's membership in its cluster. The process opens its port before it is a member, and takes a membership that it is
+//! offered.
+//!
+//! Invariants:
+//! - A store takes one membership in its life, and makes it durable before it says so.
+//! - A membership that was meant for another data directory (another incarnation) is refused. That directory may
+//!   have voted, and this one does not have its votes.
+
+use super::book::{AddressBook, StoreEntry};
+use crate::identity::wiped;
+use crate::identity::{DataDir, DataDirError, Identity, Versions, FORMAT};
+use parking_lot::Mutex;
+use rangekv_net::dial::Dialer;
+use rangekv_net::greeting::Greeting;
+use rangekv_pd::state::StoreRole;
+use rangekv_pd::version::unjoinable;
+use rangekv_proto::internal as pb;
+use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Where this store is, and where others and clients reach it.
+#[derive(Clone, Debug, Default)]
+pub struct Addresses {
+    /// Stores and operators.
+    pub grpc: String,
+    /// Redis clients.
+    pub redis: String,
+    /// DynamoDB clients; empty = not served.
+    pub dynamo: String,
+    /// Status HTTP; empty = not served.
+    pub http: String,
+    /// The failure domain in which it lies; empty = none was named.
+    pub zone: String,
+}
+
+/// What an empty store is about to do; the values of `Identity.founding` on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Founding {
+    /// Waits for its place.
+    No = 0,
+    /// Asks around whether somebody else has made, or makes, a cluster.
+    Asking = 1,
+    /// Makes one.
+    Decided = 2,
+}
+
+/// See the module's documentation.
+pub struct Membership {
+    /// Held while files are written: memberships are taken one at a time.
+    data: Mutex<DataDir>,
+    path: PathBuf,
+    incarnation: u64,
+    asked_name: Option<String>,
+    default_name: String,
+    role: StoreRole,
+    addresses: Addresses,
+    book: Arc<AddressBook>,
+    /// Placement nodes that this one has met, itself among them, by incarnation.
+    met: Mutex<BTreeSet<u64>>,
+    founding: AtomicU32,
+    taken: watch::Sender<Option<Identity>>,
+    /// Why this store waits in vain, if somebody has said so.
+    notice: Mutex<Option<String>>,
+}
+
+impl Membership {
+    /// The membership that `data` holds, or none yet. `asked_name` is what the operator calls it,
+    /// `default_name` what it is called if the operator does not care.
+    pub fn new(
+        data: DataDir,
+        asked_name: Option<String>,
+        default_name: String,
+        role: StoreRole,
+        addresses: Addresses,
+        book: Arc<AddressBook>,
+    ) -> Arc<Self> {
+        Arc::new(Membership {
+            path: data.path().to_path_buf(),
+            incarnation: data.incarnation(),
+            taken: watch::Sender::new(data.identity().cloned()),
+            data: Mutex::new(data),
+            asked_name,
+            default_name,
+            role,
+            addresses,
+            book,
+            met: Mutex::default(),
+            founding: AtomicU32::new(Founding::No as u32),
+            notice: Mutex::default(),
+        })
+    }
+
+    /// The data directory.
+    pub fn path(&self) -> &std::path::Path {
+        &self.path
+    }
+
+    /// Of the data directory.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// Who this store is, once it is a member.
+    pub fn identity(&self) -> Option<Identity> {
+        self.taken.borrow().clone()
+    }
+
+    /// Waits for the membership.
+    pub async fn taken(&self) -> Identity {
+        let mut taken = self.taken.subscribe();
+        let identity = taken.wait_for(Option::is_some).await;
+        let identity = identity.expect("the sender lives in self").clone();
+        identity.expect("waited for")
+    }
+
+    /// The operator's name for this store.
+    pub fn name(&self) -> String {
+        match (self.identity(), &self.asked_name) {
+            (Some(identity), _) => identity.name,
+            (None, Some(name)) => name.clone(),
+            (None, None) => self.default_name.clone(),
+        }
+    }
+
+    /// What this store is for.
+    pub fn role(&self) -> StoreRole {
+        self.role
+    }
+
+    /// Notes which placement nodes this one has met, by incarnation.
+    pub fn set_met(&self, met: BTreeSet<u64>) {
+        *self.met.lock() = met;
+    }
+
+    /// Which placement nodes this one has met.
+    pub fn met(&self) -> BTreeSet<u64> {
+        self.met.lock().clone()
+    }
+
+    /// Names of the stores of this one's cluster, as far as it knows them.
+    pub fn known_names(&self) -> Vec<String> {
+        self.book.all().into_values().map(|e| e.name).collect()
+    }
+
+    /// Opens connections to other stores.
+    pub fn dialer(&self) -> &Dialer {
+        &self.book.dialer
+    }
+
+    /// Where this store is reached.
+    pub fn addresses(&self) -> &Addresses {
+        &self.addresses
+    }
+
+    /// What this empty store is about to do.
+    pub fn founding(&self) -> Founding {
+        match self.founding.load(Ordering::SeqCst) {
+            2 => Founding::Decided,
+            1 => Founding::Asking,
+            _ => Founding::No,
+        }
+    }
+
+    /// Says what this empty store is about to do.
+    pub fn set_founding(&self, founding: Founding) {
+        self.founding.store(founding as u32, Ordering::SeqCst);
+    }
+
+    /// Why this store waits in vain, as far as somebody has said so.
+    pub fn notice(&self) -> Option<String> {
+        self.notice.lock().clone()
+    }
+
+    /// The answer to "who are you?".
+    pub fn describe(&self) -> pb::Identity {
+        let identity = self.identity();
+        pb::Identity {
+            cluster: identity.as_ref().map_or(0, |i| i.cluster),
+            store: identity.as_ref().map_or(0, |i| i.store),
+            name: self.name(),
+            incarnation: self.incarnation,
+            grpc_address: self.addresses.grpc.clone(),
+            redis_address: self.addresses.redis.clone(),
+            dynamo_address: self.addresses.dynamo.clone(),
+            http_address: self.addresses.http.clone(),
+            format: FORMAT,
+            founding: self.founding() as u32,
+            role: self.role as u32,
+            supports: ClusterVersion::CURRENT.0,
+            others: Vec::new(),
+            starts: self.book.starts(),
+        }
+    }
+
+    /// What the registry should know of this store, as store `id` (0 = give me one).
+    pub fn record(&self, id: u64) -> pb::StoreRecord {
+        pb::StoreRecord {
+            store: id,
+            name: self.name(),
+            incarnation: self.incarnation,
+            grpc_address: self.addresses.grpc.clone(),
+            redis_address: self.addresses.redis.clone(),
+            dynamo_address: self.addresses.dynamo.clone(),
+            http_address: self.addresses.http.clone(),
+            state: 0,
+            role: self.role as u32,
+            starts: self.book.starts(),
+            removed_ms: 0,
+            zone: self.addresses.zone.clone(),
+        }
+    }
+
+    /// A store of the cluster called this empty one. If it knows another data directory in
+    /// this place, this one was wiped.
+    pub fn was_called(&self, greeting: &Greeting) {
+        if greeting.to_incarnation != 0 && greeting.to_incarnation != self.incarnation {
+            self.warn(wiped(&self.name(), greeting.to));
+        }
+    }
+
+    /// Takes the membership that is offered, or says why not. Blocks on the disk.
+    pub fn take(&self, offer: &pb::Initialise) -> Result<(), String> {
+        let mut data = self.data.lock();
+        if let Some(mine) = data.identity() {
+            let same = (mine.cluster, mine.store) == (offer.cluster, offer.store);
+            // The answer to the first offer was lost.
+            if same && mine.incarnation == offer.incarnation {
+                return Ok(());
+            }
+            return Err(format!(
+                "{} is store {} of cluster {:016x} already",
+                mine.name, mine.store, mine.cluster
+            ));
+        }
+        if offer.incarnation != self.incarnation {
+            let why = wiped(&self.name(), StoreId(offer.store));
+            self.warn(why.clone());
+            return Err(why);
+        }
+        if let Some(asked) = self.asked_name.as_ref().filter(|n| **n != offer.name) {
+            return Err(format!(
+                "the process at {} was started as {asked:?}, not as {:?}: check the list of members",
+                self.addresses.grpc, offer.name
+            ));
+        }
+        if offer.cluster == 0 || offer.store == 0 {
+            return Err("the offer names no cluster or no store".into());
+        }
+        if let Some(why) = unjoinable(
+            &offer.name,
+            ClusterVersion::CURRENT,
+            ClusterVersion(offer.cluster_version),
+        ) {
+            return Err(why);
+        }
+        self.sit(&mut data, offer).map_err(|e| e.to_string())
+    }
+
+    fn sit(&self, data: &mut DataDir, offer: &pb::Initialise) -> Result<(), DataDirError> {
+        let identity = Identity {
+            cluster: offer.cluster,
+            store: offer.store,
+            name: offer.name.clone(),
+            incarnation: self.incarnation,
+            placement: self.role == StoreRole::Placement,
+        };
+        // First: a store with an identity can always find somebody.
+        self.book.update(offer.stores.iter().map(|s| {
+            let is_me = s.store == offer.store;
+            let entry = StoreEntry {
+                name: s.name.clone(),
+                grpc: s.grpc_address.clone(),
+                // The others are told this number, and the next start must have a higher one.
+                starts: if is_me { self.book.starts() } else { 0 },
+                ..StoreEntry::default()
+            };
+            (StoreId(s.store), entry)
+        }))?;
+        let ranges: Vec<RangeDescriptor> = offer.ranges.iter().map(Into::into).collect();
+        let version = ClusterVersion(offer.cluster_version);
+        data.initialise(identity.clone(), version, &ranges)?;
+        tracing::info!(
+            node = identity.name,
+            store = identity.store,
+            cluster = format!("{:016x}", identity.cluster),
+            ranges = ranges.len(),
+            "this store has its place in a cluster"
+        );
+        *self.notice.lock() = None;
+        self.taken.send_replace(Some(identity));
+        Ok(())
+    }
+
+    /// What the data directory says of the cluster's version.
+    pub fn versions(&self) -> Versions {
+        self.data.lock().versions()
+    }
+
+    /// Keeps what was heard of the cluster's version; whether it was news. Blocks on the disk if so.
+    pub fn learn_versions(&self, heard: Versions) -> Result<bool, DataDirError> {
+        self.data.lock().learn_versions(heard)
+    }
+
+    /// Works with the data directory. Blocks on the disk.
+    pub fn with_data<T>(&self, work: impl FnOnce(&DataDir) -> T) -> T {
+        work(&self.data.lock())
+    }
+
+    /// Logs a notice when it is new.
+    fn warn(&self, why: String) {
+        let mut notice = self.notice.lock();
+        if notice.as_ref() != Some(&why) {
+            tracing::error!("{why}");
+            *notice = Some(why);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn membership(dir: &std::path::Path, name: &str) -> Arc<Membership> {
+        let data = DataDir::open(dir).unwrap();
+        let book = Arc::new(AddressBook::open(dir).unwrap());
+        let addresses = Addresses {
+            grpc: "b:50051".into(),
+            ..Addresses::default()
+        };
+        let (name, role) = (Some(name.into()), StoreRole::Store);
+        Membership::new(data, name, "unnamed".into(), role, addresses, book)
+    }
+
+    fn offer(incarnation: u64) -> pb::Initialise {
+        pb::Initialise {
+            cluster: 7,
+            store: 2,
+            name: "n2".into(),
+            incarnation,
+            ranges: vec![],
+            stores: vec![pb::StoreAddress {
+                store: 1,
+                name: "n1".into(),
+                grpc_address: "a:50051".into(),
+            }],
+            cluster_version: ClusterVersion::CURRENT.0,
+        }
+    }
+
+    #[test]
+    fn takes_one_membership_and_keeps_it_over_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let incarnation = {
+            let membership = membership(dir.path(), "n2");
+            assert!(membership.identity().is_none());
+            membership.take(&offer(membership.incarnation())).unwrap();
+            membership
+                .take(&offer(membership.incarnation()))
+                .expect("an offer may come twice");
+            let other = pb::Initialise {
+                cluster: 8,
+                ..offer(membership.incarnation())
+            };
+            assert!(membership.take(&other).unwrap_err().contains("already"));
+            membership.incarnation()
+        };
+        let membership = membership(dir.path(), "n2");
+        let identity = membership.identity().unwrap();
+        assert_eq!((identity.cluster, identity.store), (7, 2));
+        assert_eq!(membership.incarnation(), incarnation);
+        assert_eq!(membership.book.grpc(StoreId(1)).as_deref(), Some("a:50051"));
+    }
+
+    #[test]
+    fn the_start_after_the_one_that_took_the_membership_has_a_higher_number() {
+        let dir = tempfile::tempdir().unwrap();
+        let membership = membership(dir.path(), "n2");
+        let mut offer = offer(membership.incarnation());
+        offer.stores.push(pb::StoreAddress {
+            store: 2,
+            name: "n2".into(),
+            grpc_address: "b:50051".into(),
+        });
+        membership.take(&offer).unwrap();
+        assert_eq!(membership.describe().starts, 1);
+        let book = AddressBook::open(dir.path()).unwrap();
+        assert_eq!(book.count_start(Some(StoreId(2))).unwrap().starts(), 2);
+    }
+
+    #[test]
+    fn refuses_a_cluster_of_an_unsupported_version_and_says_what_to_do() {
+        let dir = tempfile::tempdir().unwrap();
+        let membership = membership(dir.path(), "n2");
+        let refusal = |cluster_version| {
+            let offer = pb::Initialise {
+                cluster_version,
+                ..offer(membership.incarnation())
+            };
+            membership.take(&offer).unwrap_err()
+        };
+        for (version, has) in [(0, "names no version"), (7, "has version 7")] {
+            let why = refusal(version);
+            assert!(why.starts_with(&format!("the cluster {has},")), "{why}");
+            assert!(why.contains("`rangekv ctl store remove n2`"), "{why}");
+            assert!(why.contains("needs version 8 or later"), "{why}");
+        }
+        let why = refusal(ClusterVersion::CURRENT.0 + 1);
+        assert!(why.ends_with("a newer version of rangekv"), "{why}");
+        assert!(membership.identity().is_none());
+    }
+
+    #[test]
+    fn refuses_a_membership_of_another_directory_and_says_what_to_do() {
+        let dir = tempfile::tempdir().unwrap();
+        let membership = membership(dir.path(), "n2");
+        let why = membership
+            .take(&offer(membership.incarnation() ^ 1))
+            .unwrap_err();
+        assert!(why.contains("ctl store remove 2"), "{why}");
+        assert_eq!(membership.notice(), Some(why));
+        let why = membership
+            .take(&pb::Initialise {
+                name: "n3".into(),
+                ..offer(membership.incarnation())
+            })
+            .unwrap_err();
+        assert!(why.contains("started as \"n2\", not as \"n3\""), "{why}");
+        assert!(membership.identity().is_none());
+    }
+}

@@ -1,0 +1,212 @@
+//! Finds the other stores again when their addresses have changed.
+//!
+//! A store that moves tells the placement driver its new address, and the placement driver tells all stores.
+//! If so many stores move at once that the placement driver has no majority, this can't work. Then each store
+//! asks around: at the addresses in its book, at those on its command line, and at those that other stores
+//! name. The asked store learns where the asking store is. So one correct address is enough for a cluster to
+//! find together.
+//!
+//! Invariant: a store's address is taken only from that store, or from the placement driver. An address that
+//! a third store names is only a place to ask at, because it may be out of date.
+
+use super::book::{AddressBook, StoreEntry};
+use super::membership::Membership;
+use super::peers;
+use crate::client::identify;
+use crate::identity::Contacts;
+use crate::placement::heartbeat::Heartbeats;
+use rangekv_proto::internal as pb;
+use rangekv_proto::StoreId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Without an answer of the placement driver for this long, a store asks around.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// Between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Looks for the others whenever the placement driver is silent; runs until the process ends.
+pub async fn run(heartbeats: Arc<Heartbeats>, membership: Arc<Membership>, contacts: Contacts) {
+    loop {
+        if heartbeats.silence() >= SILENCE_MAX {
+            ask_around(&membership, &heartbeats.book, &contacts).await;
+            heartbeats.stores.transport.connect_all();
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Asks at all known places, and at those that the answers name.
+async fn ask_around(membership: &Membership, book: &AddressBook, contacts: &Contacts) {
+    let dialer = membership.dialer();
+    let asking = contacts.http.iter().map(|a| peers::introduce(dialer, a));
+    let told = futures::future::join_all(asking).await;
+    let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
+    places.extend(contacts.grpc.iter().cloned());
+    places.extend(book.all().into_values().map(|entry| entry.grpc));
+    let mut asked = BTreeSet::from([String::new(), membership.addresses().grpc.clone()]);
+    loop {
+        let new: Vec<String> = places.difference(&asked).cloned().collect();
+        if new.is_empty() {
+            return;
+        }
+        let me = membership.describe();
+        let asking = new
+            .iter()
+            .map(|place| identify(dialer, place, Some(me.clone())));
+        let answers = futures::future::join_all(asking).await;
+        asked.extend(new);
+        for other in answers.into_iter().flatten() {
+            meet(membership, book, &other);
+            places.extend(other.others.into_iter().map(|store| store.grpc_address));
+        }
+    }
+}
+
+/// Answers a store that asks who this one is.
+pub fn answer(
+    membership: &Membership,
+    book: &AddressBook,
+    caller: Option<&pb::Identity>,
+) -> pb::Identity {
+    let mut me = membership.describe();
+    if caller.is_some_and(|caller| meet(membership, book, caller)) {
+        let known = book.all().into_iter().filter(|(_, e)| !e.grpc.is_empty());
+        me.others = known
+            .map(|(id, entry)| pb::StoreAddress {
+                store: id.0,
+                name: entry.name,
+                grpc_address: entry.grpc,
+            })
+            .collect();
+    }
+    me
+}
+
+/// Notes where a store of this cluster says that it is. Returns whether it belongs to the cluster: another data
+/// directory than the one that is known in its place does not.
+fn meet(membership: &Membership, book: &AddressBook, other: &pb::Identity) -> bool {
+    let Some(me) = membership.identity() else {
+        return false;
+    };
+    let Some(known) = book.get(StoreId(other.store)) else {
+        return false;
+    };
+    let is_known = known.incarnation == 0 || known.incarnation == other.incarnation;
+    if other.cluster != me.cluster || other.store == me.store || !is_known {
+        return false;
+    }
+    let entry = StoreEntry {
+        name: other.name.clone(),
+        incarnation: other.incarnation,
+        grpc: other.grpc_address.clone(),
+        redis: other.redis_address.clone(),
+        dynamo: other.dynamo_address.clone(),
+        http: other.http_address.clone(),
+        starts: other.starts,
+    };
+    match book.update([(StoreId(other.store), entry)]) {
+        Ok(true) if known.grpc != other.grpc_address => tracing::info!(
+            store = other.store,
+            node = other.name,
+            from = known.grpc,
+            to = other.grpc_address,
+            "a store has moved"
+        ),
+        Ok(_) => {}
+        Err(error) => tracing::error!(%error, "the addresses of the stores can't be kept"),
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::membership::Addresses;
+    use crate::identity::DataDir;
+    use rangekv_pd::state::StoreRole;
+
+    fn address(store: u64, address: &str) -> pb::StoreAddress {
+        pb::StoreAddress {
+            store,
+            name: format!("n{store}"),
+            grpc_address: address.into(),
+        }
+    }
+
+    /// Store 1 of cluster 7, which knows stores 2 and 3.
+    fn store(dir: &std::path::Path) -> (Arc<Membership>, Arc<AddressBook>) {
+        let data = DataDir::open(dir).unwrap();
+        let book = Arc::new(AddressBook::open(dir).unwrap());
+        let addresses = Addresses {
+            grpc: "a:1".into(),
+            ..Addresses::default()
+        };
+        let membership = Membership::new(
+            data,
+            None,
+            "n1".into(),
+            StoreRole::Store,
+            addresses,
+            book.clone(),
+        );
+        let offer = pb::Initialise {
+            cluster: 7,
+            store: 1,
+            name: "n1".into(),
+            incarnation: membership.incarnation(),
+            stores: vec![address(1, "a:1"), address(2, "b:1"), address(3, "c:1")],
+            cluster_version: rangekv_proto::ClusterVersion::CURRENT.0,
+            ..pb::Initialise::default()
+        };
+        membership.take(&offer).unwrap();
+        (membership, book)
+    }
+
+    fn caller(cluster: u64, store: u64, incarnation: u64) -> pb::Identity {
+        pb::Identity {
+            cluster,
+            store,
+            incarnation,
+            grpc_address: "new:1".into(),
+            ..pb::Identity::default()
+        }
+    }
+
+    #[test]
+    fn a_store_that_has_moved_is_known_by_its_own_word() {
+        let dir = tempfile::tempdir().unwrap();
+        let (membership, book) = store(dir.path());
+        let answer = answer(&membership, &book, Some(&caller(7, 2, 5)));
+        let others: Vec<_> = answer.others.iter().map(|o| &o.grpc_address[..]).collect();
+        assert_eq!(others, ["a:1", "new:1", "c:1"]);
+        assert_eq!(book.grpc(StoreId(2)).as_deref(), Some("new:1"));
+    }
+
+    #[test]
+    fn unknown_stores_change_nothing_and_are_told_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let (membership, book) = store(dir.path());
+        answer(&membership, &book, Some(&caller(7, 2, 5)));
+        let known = book.all();
+        let unknown_stores = [
+            ("another cluster", caller(8, 2, 5)),
+            ("a wiped directory", caller(7, 2, 6)),
+            ("a store that was removed", caller(7, 9, 5)),
+            ("a store without a place", caller(0, 0, 5)),
+            ("its own name", caller(7, 1, 5)),
+        ];
+        for (who, mut unknown_store) in unknown_stores {
+            unknown_store.grpc_address = "stranger:1".into();
+            assert!(
+                answer(&membership, &book, Some(&unknown_store))
+                    .others
+                    .is_empty(),
+                "{who}"
+            );
+            assert_eq!(book.all(), known, "{who}");
+        }
+        assert!(answer(&membership, &book, None).others.is_empty());
+    }
+}

@@ -1,0 +1,281 @@
+//! This node's copy of the cluster metadata: Redis's users and settings, access keys, and what restores have closed.
+//!
+//! The metadata is one record of range 1. Doors check requests against the copy, so no request waits for range 1.
+//! The node that changes the record [spreads](Metadata::spread) it before it answers. Each node also reads the record
+//! once a second. While range 1 has no leader, nodes compare their copies instead.
+//!
+//! Invariants:
+//! - The revision of the copy only grows, also across restarts. If `ctl recover` has taken range 1 back, the newest copy
+//!   is written to it again.
+//! - **closed-until-confirmed**: a process that starts may have missed changes. Its copy counts only after range 1, or a
+//!   node whose copy counts, or a majority of the stores has answered. A change is acknowledged when such a majority has
+//!   it on disk.
+
+use super::identity::durable::{self, DurableError};
+use crate::Node;
+use crate::hex::{hex, unhex};
+use bytes::Bytes;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use prost::Message;
+use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
+use rangekv_proto::internal::{MetadataCopy, MetadataSet, PlacementReply};
+use rangekv_proto::{PeerCall, RequestError, Response};
+use rangekv_router::retry::DoorError;
+use rangekv_router::stores::Stores;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const KIND: &str = "credentials";
+const FORMAT: u32 = 1;
+/// How often range 1 is read, and how long it or another node may take to answer.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Is told of each new copy, and whether the copy is confirmed.
+type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
+
+/// See the module's documentation.
+pub struct Metadata {
+    path: PathBuf,
+    known: watch::Sender<KnownMetadata>,
+    /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
+    watchers: Mutex<Vec<Watcher>>,
+}
+
+#[derive(Clone, Default)]
+struct KnownMetadata {
+    set: Arc<MetadataSet>,
+    is_confirmed: bool,
+    is_on_disk: bool,
+}
+
+impl Metadata {
+    /// Reads the copy that was kept in `data_dir`. It is not confirmed.
+    pub fn open(data_dir: &Path) -> Result<Arc<Self>, DurableError> {
+        let path = data_dir.join("CREDENTIALS");
+        let mut known = KnownMetadata::default();
+        if let Some(text) = durable::read::<String>(&path, KIND, FORMAT)? {
+            let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
+            let Some(set) = set else {
+                let why = "it holds no metadata".into();
+                return Err(DurableError::Damaged { path, why });
+            };
+            (known.set, known.is_on_disk) = (Arc::new(set), true);
+        }
+        Ok(Arc::new(Metadata {
+            path,
+            known: watch::Sender::new(known),
+            watchers: Mutex::default(),
+        }))
+    }
+
+    /// The copy, which may be out of date if it is not confirmed.
+    pub fn latest(&self) -> Arc<MetadataSet> {
+        self.known().set
+    }
+
+    /// The copy; `None` until it is confirmed.
+    pub fn current(&self) -> Option<Arc<MetadataSet>> {
+        let known = self.known.borrow();
+        known.is_confirmed.then(|| known.set.clone())
+    }
+
+    /// The copy; `None` if it is not confirmed `within` this time.
+    pub async fn confirmed(&self, within: Duration) -> Option<Arc<MetadataSet>> {
+        if let Some(set) = self.current() {
+            return Some(set);
+        }
+        let mut known = self.known.subscribe();
+        let confirmed = tokio::time::timeout(within, known.wait_for(|known| known.is_confirmed));
+        let set = confirmed.await.ok()?.ok()?.set.clone();
+        Some(set)
+    }
+
+    /// Tells `watcher` of the copy now, and of each later one before its change is acknowledged.
+    pub fn watch(&self, watcher: Watcher) {
+        let mut watchers = self.watchers.lock();
+        let known = self.known();
+        watcher(&known.set, known.is_confirmed);
+        watchers.push(watcher);
+    }
+
+    /// Keeps the copy up to date until the process ends.
+    pub async fn run(node: Arc<Node>) {
+        let this = &node.metadata;
+        let mut period = tokio::time::interval(PERIOD);
+        period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            period.tick().await;
+            if let Err(error) = this.read(&node, PERIOD).await {
+                tracing::debug!(%error, "range 1 does not tell the metadata");
+                if this.spread(&node).await {
+                    this.adopt_in_background(MetadataSet::default(), true).await;
+                }
+            }
+        }
+    }
+
+    /// Brings the copy up to date with range 1, and returns it.
+    pub async fn read(
+        self: &Arc<Self>,
+        node: &Node,
+        within: Duration,
+    ) -> Result<Arc<MetadataSet>, DoorError> {
+        let mine = self.known().set;
+        let known = mine.revision;
+        let command = rangekv_pd::state::encode(Kind::ReadMetadata(ReadMetadata { known }));
+        let reply = node.client.read_placement(command, within);
+        let reply = PlacementReply::decode(reply.await?);
+        let reply = reply.map_err(|error| DoorError::Invalid(error.to_string()))?;
+        let Some(stored) = reply.metadata else {
+            return Err(DoorError::Invalid(reply.error));
+        };
+        if stored.revision < known {
+            let set = MetadataSet::clone(&mine);
+            self.write(node, stored.revision, set, within).await?;
+        } else {
+            self.adopt_in_background(stored, true).await;
+        }
+        Ok(self.known().set)
+    }
+
+    /// Replaces revision `expected` in range 1 by `set`. Returns false if another change came first.
+    pub async fn write(
+        self: &Arc<Self>,
+        node: &Node,
+        expected: u64,
+        set: MetadataSet,
+        within: Duration,
+    ) -> Result<bool, DoorError> {
+        let write = Kind::WriteMetadata(WriteMetadata {
+            expected,
+            set: Some(set.clone()),
+        });
+        let reply = node.client.placement_once(write, within).await?;
+        let stored = reply.metadata.ok_or(DoorError::Invalid(reply.error))?;
+        let is_written = stored == set;
+        self.adopt_in_background(stored, true).await;
+        Ok(is_written)
+    }
+
+    /// Compares copies with all nodes that answer; the newer one wins. Returns whether a majority of the stores has
+    /// this copy, or a newer one, on disk.
+    pub async fn spread(self: &Arc<Self>, node: &Node) -> bool {
+        let message = Bytes::from(self.copy_above(0));
+        let ask = |store| {
+            let asked = node.client.ask(store, PeerCall::Metadata(message.clone()));
+            async move {
+                let answer = tokio::time::timeout(PERIOD, asked).await.ok()?.ok()?;
+                Some((store, MetadataCopy::decode(answer).ok()?))
+            }
+        };
+        let answers = join_all(node.stores.others().into_iter().map(ask)).await;
+        let (mut holders, mut newest, mut confirms) = (Vec::new(), MetadataSet::default(), false);
+        for (store, copy) in answers.into_iter().flatten() {
+            holders.extend(copy.on_disk.then_some(store));
+            confirms |= copy.confirmed;
+            let set = copy.set.unwrap_or_default();
+            newest = std::cmp::max_by_key(newest, set, |set| set.revision);
+        }
+        self.adopt_in_background(newest, confirms).await;
+        holders.extend(self.known().is_on_disk.then_some(node.stores.me));
+        // Placement nodes have no address for clients. They don't count: stores are to serve without them.
+        let mut stores = node.book.all();
+        stores.retain(|_, entry| !entry.redis.is_empty());
+        holders.retain(|store| stores.contains_key(store));
+        2 * holders.len() > stores.len()
+    }
+
+    /// Answers another node's [`spread`](Self::spread). May wait for the disk.
+    pub fn answer(&self, message: &Bytes) -> Response {
+        let theirs = MetadataCopy::decode(&message[..]);
+        let theirs = theirs.map_err(|error| RequestError::Invalid(error.to_string()))?;
+        let set = theirs.set.unwrap_or_default();
+        let revision = set.revision;
+        self.adopt(set, false);
+        Ok(self.copy_above(revision).into())
+    }
+
+    fn known(&self) -> KnownMetadata {
+        self.known.borrow().clone()
+    }
+
+    /// An encoded `MetadataCopy` for a node that has `revision`.
+    fn copy_above(&self, revision: u64) -> Vec<u8> {
+        let known = self.known();
+        let copy = MetadataCopy {
+            set: (known.set.revision > revision).then(|| MetadataSet::clone(&known.set)),
+            confirmed: known.is_confirmed,
+            on_disk: known.is_on_disk,
+        };
+        copy.encode_to_vec()
+    }
+
+    /// As [`adopt`](Self::adopt), on a thread that may wait for the disk.
+    async fn adopt_in_background(self: &Arc<Self>, set: MetadataSet, confirms: bool) {
+        let this = self.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || this.adopt(set, confirms)).await {
+            tracing::debug!(%error, "new metadata was not taken over");
+        }
+    }
+
+    /// Takes `set` over if it is newer than the copy.
+    fn adopt(&self, set: MetadataSet, confirms: bool) {
+        let watchers = self.watchers.lock();
+        let mut known = self.known();
+        let is_newer = set.revision > known.set.revision;
+        let is_news = is_newer || confirms && !known.is_confirmed;
+        if is_newer {
+            (known.set, known.is_on_disk) = (Arc::new(set), false);
+        }
+        known.is_confirmed |= confirms;
+        if is_news {
+            for watcher in watchers.iter() {
+                watcher(&known.set, known.is_confirmed);
+            }
+            self.known.send_replace(known.clone());
+        }
+        // The empty copy of a new store is not kept: it must not count towards a majority.
+        if !known.is_on_disk && (is_newer || known.is_confirmed) {
+            match durable::write(&self.path, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
+                Ok(()) => self.known.send_modify(|known| known.is_on_disk = true),
+                Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
+                Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {
+        let dir = tempfile::tempdir().unwrap();
+        let set = |revision: u64| MetadataSet {
+            revision,
+            records: [("a".into(), revision.to_string().into())].into(),
+        };
+        let metadata = Metadata::open(dir.path()).unwrap();
+        metadata.adopt(MetadataSet::default(), false);
+        assert!(!metadata.known().is_on_disk);
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let told = seen.clone();
+        metadata.watch(Box::new(move |set, _| told.lock().push(set.revision)));
+        std::thread::scope(|scope| {
+            for revision in 1..=8 {
+                let metadata = &metadata;
+                scope.spawn(move || metadata.adopt(set(revision), true));
+            }
+        });
+        assert!(seen.lock().is_sorted() && seen.lock().last() == Some(&8));
+
+        let restarted = Metadata::open(dir.path()).unwrap();
+        assert_eq!(restarted.current(), None);
+        restarted.adopt(set(3), true);
+        assert_eq!(restarted.current().as_deref(), Some(&set(8)));
+    }
+}

@@ -1,0 +1,183 @@
+//! The access keys of the DynamoDB door. Each is a record of the cluster metadata: `dynamo/ID` → [`SecretKey`] in JSON.
+//!
+//! A signature can be verified only with the secret itself, so the record holds the secret and no hash of it.
+//!
+//! Invariants: no command carries a secret, and only the answer to a key's creation does. Names are unique.
+
+use super::failure::Failure;
+use super::wire::{AccessKey, SecretKey};
+use super::{Cluster, CALL_TIME_MAX};
+use bytes::Bytes;
+use rand::distr::{Alphanumeric, SampleString};
+use rangekv_router_dynamo::access::Grant;
+use std::collections::BTreeMap;
+
+type Records = BTreeMap<String, Bytes>;
+
+const PREFIX: &str = "dynamo/";
+/// Most bytes of a name or an id.
+const NAME_BYTES_MAX: usize = 64;
+/// So long after its creation, in milliseconds, the command that has made a key may be repeated for a lost answer.
+const REPEAT_MS: u64 = 60_000;
+
+impl Cluster<'_> {
+    /// The cluster's keys, by name. Keys in the files of nodes are not among them.
+    pub async fn keys(self) -> Result<Vec<AccessKey>, Failure> {
+        let metadata = self.node.metadata.read(self.node, CALL_TIME_MAX).await?;
+        let keys = stored(&metadata.records).map(|(_, stored)| Ok(stored?.key));
+        let mut keys = keys.collect::<Result<Vec<_>, Failure>>()?;
+        keys.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(keys)
+    }
+
+    /// Makes a key with a random secret. The client chooses `id`, so that a repeated command is recognised.
+    pub async fn create_key(
+        self,
+        id: String,
+        name: String,
+        allow: Vec<String>,
+    ) -> Result<SecretKey, Failure> {
+        let created_ms = self.node.shared.time_ms(clock::now());
+        let new = SecretKey {
+            key: AccessKey {
+                id,
+                name,
+                allow,
+                created_ms,
+            },
+            // This generator is a cryptographic one, seeded by the operating system.
+            secret: Alphanumeric.sample_string(&mut rand::rng(), 40),
+        };
+        self.change_metadata(|records| create(records, &new)).await
+    }
+
+    /// Replaces the grants of the key with this name or id.
+    pub async fn set_key(self, key: &str, allow: &[String]) -> Result<AccessKey, Failure> {
+        self.change_metadata(|records| {
+            let mut found = find(records, key)?;
+            found.key.allow = allow.to_vec();
+            put(records, &found)?;
+            Ok(found.key)
+        })
+        .await
+    }
+
+    /// Deletes the key with this name or id. That opens the door if it is the last one, which `may_open` must allow.
+    pub async fn delete_key(self, key: &str, may_open: bool) -> Result<AccessKey, Failure> {
+        let may_be_last = may_open || self.node.has_own_keys;
+        self.change_metadata(|records| {
+            let found = find(records, key)?.key;
+            if !may_be_last && stored(records).count() == 1 {
+                return Err(Failure::Refused(format!(
+                    "{} is the last access key. Without keys, everybody who reaches a DynamoDB address may do everything. \
+                     Create another key first, or add --open", found.name
+                )));
+            }
+            records.remove(&format!("{PREFIX}{}", found.id));
+            Ok(found)
+        }).await
+    }
+}
+
+/// A random id for a key: 20 capitals and digits, as AWS's ids have.
+pub fn new_id() -> String {
+    format!(
+        "RKV{}",
+        Alphanumeric
+            .sample_string(&mut rand::rng(), 17)
+            .to_uppercase()
+    )
+}
+
+/// The keys among `records`, with their ids.
+pub fn stored(records: &Records) -> impl Iterator<Item = (&str, Result<SecretKey, Failure>)> {
+    records.iter().filter_map(|(name, record)| {
+        let id = name.strip_prefix(PREFIX)?;
+        // The parser's own error might quote the secret.
+        let unreadable =
+            |_| Failure::Refused(format!("the record of access key {id} is unreadable"));
+        Some((id, serde_json::from_slice(record).map_err(unreadable)))
+    })
+}
+
+/// Parses the grants of a key.
+pub fn grants(allow: &[String]) -> Result<Vec<Grant>, Failure> {
+    allow
+        .iter()
+        .map(|text| text.parse().map_err(Failure::Invalid))
+        .collect()
+}
+
+fn create(records: &mut Records, new: &SecretKey) -> Result<SecretKey, Failure> {
+    for text in [&new.key.name, &new.key.id] {
+        let legal = |b: u8| b.is_ascii_alphanumeric() || b"_-.@".contains(&b);
+        if !(1..=NAME_BYTES_MAX).contains(&text.len()) || !text.bytes().all(legal) {
+            return Err(Failure::Invalid(format!(
+                "{text:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, or any of _-.@"
+            )));
+        }
+        let Ok(old) = find(records, text) else {
+            continue;
+        };
+        let is_same = (&old.key.id, &old.key.name) == (&new.key.id, &new.key.name);
+        if is_same && new.key.created_ms < old.key.created_ms + REPEAT_MS {
+            return Ok(old);
+        }
+        return Err(Failure::Refused(format!(
+            "access key {text} exists, and its secret is not shown again. Delete it, or choose another name"
+        )));
+    }
+    put(records, new)?;
+    Ok(new.clone())
+}
+
+fn find(records: &Records, key: &str) -> Result<SecretKey, Failure> {
+    let mut readable = stored(records).filter_map(|(_, stored)| stored.ok());
+    let found = readable.find(|stored| stored.key.name == key || stored.key.id == key);
+    found.ok_or_else(|| {
+        Failure::NotFound(format!(
+            "there is no access key {key}; see `rangekv ctl key list`"
+        ))
+    })
+}
+
+fn put(records: &mut Records, stored: &SecretKey) -> Result<(), Failure> {
+    grants(&stored.key.allow)?;
+    let record = serde_json::to_vec(stored).map_err(|error| Failure::Invalid(error.to_string()))?;
+    records.insert(format!("{PREFIX}{}", stored.key.id), record.into());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_prompt_repetition_hears_the_secret_again() {
+        let mut records = Records::new();
+        let mut secret = |id: &str, name: &str, created_ms: u64| {
+            let key = AccessKey {
+                id: id.into(),
+                name: name.into(),
+                allow: Vec::new(),
+                created_ms,
+            };
+            let new = SecretKey {
+                key,
+                secret: format!("of {created_ms}"),
+            };
+            create(&mut records, &new).ok().map(|made| made.secret)
+        };
+        assert_eq!(secret("A", "app", 0).unwrap(), "of 0");
+        assert_eq!(secret("A", "app", 1).unwrap(), "of 0");
+        for (id, name, at_ms) in [
+            ("A", "app", REPEAT_MS),
+            ("B", "app", 1),
+            ("A", "b", 1),
+            ("B", "A", 1),
+            ("B", "a]", 1),
+        ] {
+            assert_eq!(secret(id, name, at_ms), None, "{id} {name}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Backups and restores, as operators see them, and the orders of a restore.
+
+use super::failure::Failure;
+use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
+use super::{Cluster, CALL_TIME_MAX};
+use crate::backups;
+use crate::Node;
+use prost::Message;
+use rangekv_backup::closed::{self, CLUSTER};
+use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_router::dispatch::Destination;
+use std::time::Duration;
+
+/// A load has this long. It may wait for a split, or for a new leader.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// A process that follows an archive writes its record more often than this, ms.
+const FOLLOWER_SILENT_MS: u64 = 10_000;
+
+impl Cluster<'_> {
+    /// Has a standby load the newest restore point, and open.
+    pub async fn promote(self) -> Result<Promotion, Failure> {
+        let promote = |records: &mut _| {
+            Ok((
+                closed::promote(records),
+                closed::restores(records).remove(CLUSTER),
+            ))
+        };
+        let waits_for = match self.change_metadata(promote).await? {
+            (_, None) => String::new(),
+            (false, Some(_)) => {
+                let why = "the cluster is being restored without --follow: it opens by itself";
+                return Err(Failure::Refused(why.into()));
+            }
+            (true, Some(standby)) if now_ms(self.node) > standby.noted_ms + FOLLOWER_SILENT_MS => {
+                "`rangekv restore --follow` does not run; start it again, and it finishes the promotion".into()
+            }
+            (true, Some(_)) => "`rangekv restore --follow` loads the last changes".into(),
+        };
+        Ok(Promotion {
+            done: waits_for.is_empty(),
+            waits_for,
+        })
+    }
+
+    /// Carries out an order of a restore.
+    pub async fn restore(self, order: order::Kind) -> Result<Outcome, Failure> {
+        let (node, mut outcome) = (self.node, Outcome::default());
+        if node.shared.cluster_version() < ClusterVersion::BACKUPS {
+            return Err(Failure::Unavailable(
+                "not all nodes are upgraded yet".into(),
+            ));
+        }
+        match order {
+            order::Kind::Load(load) => outcome.loaded = Some(self.load(load).await?),
+            order::Kind::ReadRestores(_) => {
+                let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
+                outcome.restores = closed::restores(&metadata.records);
+            }
+            order::Kind::SetRestore(set) => {
+                let change = |records: &mut _| {
+                    closed::set_restore(records, &set).map_err(Failure::Refused)?;
+                    Ok(closed::restores(records))
+                };
+                outcome.restores = self.change_metadata(change).await?;
+            }
+            order::Kind::CutOver(request) => {
+                let change = |records: &mut _| {
+                    closed::cut_over(records, &request);
+                    Ok(closed::restores(records))
+                };
+                outcome.restores = self.change_metadata(change).await?;
+            }
+            order::Kind::AddUsers(mut added) => {
+                added.users.retain(|name, _| closed::is_user(name));
+                let add = |records: &mut closed::Records| {
+                    records.extend(added.users.clone());
+                    Ok(())
+                };
+                self.change_metadata(add).await?;
+            }
+            order::Kind::KeepCatalog(catalog) => backups::keep_catalog(node, &catalog).await?,
+            order::Kind::ReadCatalog(_) => outcome.catalog = backups::kept_catalog(node).await?,
+            order::Kind::Catalog(command) => {
+                let Some(
+                    kind @ (Kind::ReadTables(_)
+                    | Kind::CreateTable(_)
+                    | Kind::UpdateTable(_)
+                    | Kind::RestoreTable(_)),
+                ) = command.kind
+                else {
+                    return Err(Failure::Invalid("a restore changes only tables".into()));
+                };
+                let reply = node.client.placement_once(kind, CALL_TIME_MAX).await?;
+                (outcome.refusal, outcome.tables) = (reply.error, reply.tables);
+            }
+        }
+        Ok(outcome)
+    }
+
+    async fn load(self, load: Load) -> Result<Loaded, Failure> {
+        let to = Destination::At(load.span.clone().unwrap_or_default().start);
+        let read_only = matches!(
+            load.kind,
+            Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_))
+        );
+        let (client, command) = (&self.node.client, load.encode_to_vec().into());
+        let reply = client.command(to, EvaluatorId::LOAD, read_only, command, LOAD_TIME_MAX);
+        Loaded::decode(reply.await?).map_err(|error| Failure::Unknown(error.to_string()))
+    }
+}
+
+fn now_ms(node: &Node) -> u64 {
+    node.shared.time_ms(clock::now())
+}
+
+/// The backups, as this node has last heard of them; `None` = there never was one.
+pub fn backup_info(node: &Node) -> Option<BackupInfo> {
+    let status = node.backups.status();
+    let age_ms = status.age_ms(now_ms(node))?;
+    let continuous = status.continuous.as_ref();
+    let points = status
+        .newest()
+        .or(continuous.and_then(|it| it.points.as_ref()))?;
+    Some(BackupInfo {
+        target: points.target.clone(),
+        store: continuous.map(|it| it.store),
+        oldest_ms: Some(points.oldest_ms).filter(|ms| *ms != 0),
+        newest_ms: Some(points.newest_ms).filter(|ms| *ms != 0),
+        age_ms,
+        trouble: continuous
+            .map(|it| it.trouble.clone())
+            .filter(|why| !why.is_empty()),
+    })
+}
+
+/// The restores and imports that this node heeds.
+pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
+    let info = |(into, restore): (String, Restore)| RestoreInfo {
+        into,
+        import: restore.import.map(|import| ImportInfo {
+            phase: import.phase().as_str_name().to_lowercase(),
+            keys: import.keys,
+            lag_bytes: import.lag_bytes,
+            lag_ms: import.lag_ms,
+            differences: import.differences,
+            trouble: Some(import.trouble).filter(|why| !why.is_empty()),
+        }),
+        what: restore.what,
+        point_ms: restore.point_ms,
+        is_standby: restore.follows,
+        heard_ms_ago: now_ms(node).saturating_sub(restore.noted_ms),
+    };
+    node.backups
+        .closed
+        .restores()
+        .into_iter()
+        .map(info)
+        .collect()
+}

@@ -1,0 +1,195 @@
+//! Finds the placement driver's leader, and passes requests on that only the leader can answer or carry out.
+//!
+//! The leader is the store that leads range 1. If this store is the leader, it answers itself. Otherwise it marks
+//! the request and passes it on. A store never passes a marked request on. So a request ends even if two stores
+//! take each other for the leader.
+//!
+//! Requests to the leaders of other ranges go through [`crate::client`].
+
+use super::failure::Failure;
+use super::stores::store_name;
+use super::wire::CtlCommand;
+use super::Cluster;
+use crate::client::Target;
+use crate::Node;
+use rangekv_net::dial::client;
+use rangekv_pd::leader::Leader;
+use rangekv_proto::internal::{CtlRequest, PlacementState};
+use rangekv_proto::{RequestError, StoreId};
+use serde::de::DeserializeOwned;
+use std::future::Future;
+use std::time::{Duration, Instant};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+
+/// Metadata of a request that another store has passed on.
+pub const PASSED_ON: &str = "rangekv-passed-on";
+/// Pause before the leader is looked for again.
+const AGAIN: Duration = Duration::from_millis(100);
+/// The leader has this long to answer a question,
+const QUESTION_TIME_MAX: Duration = Duration::from_millis(2_500);
+/// and this long to carry out an order.
+const ORDER_TIME_MAX: Duration = Duration::from_secs(9);
+
+/// Why this store has no answer to what only the placement driver's leader knows.
+#[derive(Debug)]
+pub enum NotHere {
+    /// This store does not lead range 1.
+    Leads(RequestError),
+    /// It does, and the answer is no.
+    Failed(Failure),
+}
+
+impl From<Failure> for NotHere {
+    fn from(failure: Failure) -> Self {
+        NotHere::Failed(failure)
+    }
+}
+
+/// Looks at what the placement driver's leader knows, if this store is the leader.
+pub async fn inspect<T>(
+    node: &Node,
+    look: impl FnOnce(&mut Leader, &PlacementState) -> Result<T, Failure>,
+) -> Result<T, NotHere> {
+    let placement = &node.placement;
+    let seen = placement.inspect(|leader, _, state| look(leader, state));
+    Ok(seen.await.map_err(NotHere::Leads)??)
+}
+
+/// Marks a request to the leader as passed on.
+pub fn passed_on<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let yes = tonic::metadata::MetadataValue::from(1);
+    request.metadata_mut().insert(PASSED_ON, yes);
+    request
+}
+
+impl Cluster<'_> {
+    /// The leader's answer: that of `here` if this store is the leader, else that of `there`, over a
+    /// connection to it. Looks for the leader for as long as `time_budget` lasts, at least once.
+    /// [`Failure::Unavailable`] from `there` says that nothing was done: the leader is asked again.
+    pub async fn forward<T, H, R>(
+        self,
+        time_budget: Duration,
+        here: impl Fn() -> H,
+        there: impl Fn(Channel) -> R,
+    ) -> Result<T, Failure>
+    where
+        H: Future<Output = Result<T, NotHere>>,
+        R: Future<Output = Result<T, Failure>>,
+    {
+        let until = Instant::now() + time_budget;
+        loop {
+            let why = match here().await {
+                Ok(answer) => return Ok(answer),
+                Err(NotHere::Failed(failure)) => return Err(failure),
+                Err(NotHere::Leads(why)) => why,
+            };
+            let problem = match self.other_leader(&why) {
+                Some(leader) if !self.passed_on => match self.reach(leader).await {
+                    Ok(channel) => match there(channel).await {
+                        Err(Failure::Unavailable(why)) => why,
+                        answer => return answer,
+                    },
+                    Err(why) => why,
+                },
+                _ => format!("the placement driver's leader is not known: {why}"),
+            };
+            if self.passed_on || Instant::now() + AGAIN >= until {
+                return Err(Failure::Unavailable(problem));
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// As [`forward`](Self::forward), where the leader is asked by `command`, once.
+    pub(super) async fn of_leader<T, H>(
+        self,
+        command: CtlCommand,
+        here: impl Fn() -> H,
+    ) -> Result<T, Failure>
+    where
+        T: DeserializeOwned,
+        H: Future<Output = Result<T, NotHere>>,
+    {
+        let command = &command;
+        let there = |leader| async move { ask(leader, command).await };
+        self.forward(Duration::ZERO, here, there).await
+    }
+
+    /// The answer of another store to a question about itself.
+    pub(super) async fn ask_store<T: DeserializeOwned>(
+        self,
+        store: StoreId,
+        command: CtlCommand,
+    ) -> Result<T, Failure> {
+        if self.passed_on {
+            return Err(Failure::Unavailable(format!(
+                "another store answers at the address of store {store}"
+            )));
+        }
+        let ask = async {
+            ask(
+                self.reach(store).await.map_err(Failure::Unavailable)?,
+                &command,
+            )
+            .await
+        };
+        let answer = tokio::time::timeout(QUESTION_TIME_MAX, ask).await;
+        answer.unwrap_or_else(|_| {
+            Err(Failure::Unavailable(format!(
+                "no answer within {QUESTION_TIME_MAX:?}"
+            )))
+        })
+    }
+
+    /// Who leads range 1 instead of this store, which does not because of `why`.
+    fn other_leader(self, why: &RequestError) -> Option<StoreId> {
+        let told = match why {
+            RequestError::NotLeader { leader, .. } => *leader,
+            _ => None,
+        };
+        let leader = told.or_else(|| self.node.client.route(Target::Placement)?.leader)?;
+        (leader.store != self.node.identity.store_id()).then_some(leader.store)
+    }
+
+    async fn reach(self, leader: StoreId) -> Result<Channel, String> {
+        let name = store_name(self.node, leader);
+        let address = self.node.book.grpc(leader);
+        let address = address.ok_or_else(|| format!("the address of {name} is unknown"))?;
+        let connected = self.node.book.dialer_of(leader).connect(&address).await;
+        connected.map_err(|status| format!("{name}: {}", status.message()))
+    }
+}
+
+/// The leader's answer to `command`.
+async fn ask<T: DeserializeOwned>(leader: Channel, command: &CtlCommand) -> Result<T, Failure> {
+    let json = serde_json::to_string(command).map_err(|e| Failure::Invalid(e.to_string()))?;
+    let mut request = passed_on(CtlRequest { json });
+    request.set_timeout(if command.changes() {
+        ORDER_TIME_MAX
+    } else {
+        QUESTION_TIME_MAX
+    });
+    let reply = client(leader).ctl(request).await;
+    let reply = reply.map_err(|status| lost(&status, command))?.into_inner();
+    if !reply.error.is_empty() {
+        return Err(if reply.outcome_unknown {
+            Failure::Unknown(reply.error)
+        } else {
+            Failure::Refused(reply.error)
+        });
+    }
+    serde_json::from_str(&reply.json)
+        .map_err(|e| Failure::Unknown(format!("the leader's answer is not understood: {e}")))
+}
+
+/// What it means that no answer came to `command`: an order may have been carried out all the same.
+fn lost(status: &Status, command: &CtlCommand) -> Failure {
+    let why = format!("the placement driver's leader: {}", status.message());
+    if command.changes() && status.code() != Code::Unavailable {
+        Failure::Unknown(why)
+    } else {
+        Failure::Unavailable(why)
+    }
+}

@@ -1,0 +1,190 @@
+//! The load of the last hours: keeps this node's copy of the [history](crate::activity::history), and shows it.
+
+use super::names::Names;
+use super::wire::CtlCommand;
+use super::Cluster;
+use crate::activity::history::{Answered, Column, Heat, History, RangeEvent};
+use crate::Node;
+use futures::future::join_all;
+use rangekv_proto::StoreId;
+use rangekv_router_redis::metrics::LATENCY_BOUNDS_US;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const RECORD_EVERY: Duration = Duration::from_secs(1);
+
+/// A process that has just started asks so often for the history of the others.
+const TAKEOVER_TRIES: u32 = 20;
+
+/// All nodes have ended a column so long after this one.
+const ENDED_AFTER: Duration = Duration::from_millis(1_200);
+
+/// The history, for people.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Timeline {
+    /// What each row of the heat map is, by its first key in hex.
+    pub bands: BTreeMap<String, String>,
+    /// Oldest first. The last one may still grow.
+    pub periods: Vec<Period>,
+}
+
+/// What the whole cluster has done in a stretch of time.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Period {
+    /// Since the Unix epoch.
+    pub start_ms: u64,
+    pub length_ms: u64,
+    /// Requests that the Redis and DynamoDB doors have answered.
+    pub requests: u64,
+    /// Those that got an error.
+    pub errors: u64,
+    /// Half of them were answered within this time, blocking commands left out; `None` = there were none.
+    pub p50_us: Option<u64>,
+    /// The same for 99 in a hundred.
+    pub p99_us: Option<u64>,
+    /// Reads, writes, bytes, and µs of waits for locks, by band.
+    pub heat: BTreeMap<String, Heat>,
+    /// The ids of ranges, 32 at most of each kind.
+    pub events: BTreeMap<RangeEvent, BTreeSet<u64>>,
+}
+
+/// The upper bound of the bucket that has the answer at `percent`. The last bucket has none, and gets that of the one before it.
+fn percentile_us(latencies: &[u64], percent: u64) -> Option<u64> {
+    let (rank, mut seen) = (
+        (latencies.iter().sum::<u64>() * percent)
+            .div_ceil(100)
+            .max(1),
+        0,
+    );
+    let bucket = latencies.iter().position(|count| {
+        seen += count;
+        seen >= rank
+    })?;
+    Some(LATENCY_BOUNDS_US[bucket.min(LATENCY_BOUNDS_US.len() - 1)])
+}
+
+impl From<Column> for Period {
+    fn from(
+        Column {
+            start_ms,
+            length_ms,
+            answered:
+                Answered {
+                    requests,
+                    errors,
+                    latencies,
+                },
+            heat,
+            events,
+        }: Column,
+    ) -> Period {
+        let [p50_us, p99_us] = [50, 99].map(|percent| percentile_us(&latencies, percent));
+        Period {
+            start_ms,
+            length_ms,
+            requests,
+            errors,
+            p50_us,
+            p99_us,
+            heat,
+            events,
+        }
+    }
+}
+
+impl Cluster<'_> {
+    /// The periods that begin at `since_ms` or later. It needs no other node, except for the names of tables.
+    pub async fn timeline(self, since_ms: u64) -> Timeline {
+        let columns = Vec::from_iter(
+            self.node
+                .activity
+                .history
+                .lock()
+                .columns
+                .range(since_ms..)
+                .map(|it| it.1.clone()),
+        );
+        let names = Names::read(self.node).await;
+        let bands = BTreeSet::from_iter(columns.iter().flat_map(|it| it.heat.keys()));
+        let bands = bands
+            .into_iter()
+            .map(|band| (band.clone(), names.band(band)))
+            .collect();
+        Timeline {
+            bands,
+            periods: columns.into_iter().map(Period::from).collect(),
+        }
+    }
+}
+
+/// Records this store's work, and fetches that of the others, until the process ends. `answered` reads the doors' counters.
+pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
+    let mut tries_left = TAKEOVER_TRIES;
+    loop {
+        if node
+            .activity
+            .record(&node, node.shared.time_ms(clock::now()), &answered)
+        {
+            tokio::spawn(fetch(node.clone()));
+        }
+        if tries_left > 0 {
+            tries_left = if take_over(&node).await {
+                0
+            } else {
+                tries_left - 1
+            };
+        }
+        tokio::time::sleep(RECORD_EVERY).await;
+    }
+}
+
+fn connected(node: &Node) -> Vec<StoreId> {
+    let mut others = node.book.others(node.identity.store_id());
+    others.retain(|store| node.stores.transport.is_connected(*store));
+    others
+}
+
+/// Takes the longest history of the other stores, if this one's is shorter. Returns whether it has.
+async fn take_over(node: &Node) -> bool {
+    let ask = |store| Cluster::of(node).ask_store::<History>(store, CtlCommand::NodeHistory);
+    let all = join_all(connected(node).into_iter().map(ask)).await;
+    let mut own = node.activity.history.lock();
+    let longest = all.into_iter().flatten().max_by_key(|it| it.columns.len());
+    let longer = longest.filter(|it| it.columns.len() > own.columns.len());
+    longer.map(|it| *own = it).is_some()
+}
+
+/// Adds the new columns of all stores to the history.
+async fn fetch(node: Arc<Node>) {
+    tokio::time::sleep(ENDED_AFTER).await;
+    let (cluster, history, me) = (
+        Cluster::of(&node),
+        &node.activity.history,
+        node.identity.store_id(),
+    );
+    let others = connected(&node);
+    let added_ms = history.lock().added_ms.clone();
+    let after_ms = |store: u64| added_ms.get(&store).copied().unwrap_or(0);
+    let ask = |store: &StoreId| {
+        cluster.ask_store::<Vec<Column>>(
+            *store,
+            CtlCommand::NodeColumns {
+                after_ms: after_ms(store.0),
+            },
+        )
+    };
+    // A store that does not answer keeps its columns for the next time.
+    let answers = join_all(others.iter().map(ask))
+        .await
+        .into_iter()
+        .map(Result::unwrap_or_default);
+    let own = node.activity.columns(after_ms(me.0));
+    let mut history = history.lock();
+    for (store, columns) in others.into_iter().zip(answers).chain([(me, own)]) {
+        columns
+            .into_iter()
+            .for_each(|column| history.add(store.0, column));
+    }
+}

@@ -1,0 +1,502 @@
+//! The whole cluster at once, and one range in detail.
+//!
+//! The placement driver's leader sees most. Without a leader, a store shows what it knows itself: what it last
+//! heard of the placement driver, and its own connections.
+
+use super::backups::{backup_info, restore_infos};
+use super::failure::Failure;
+use super::forward::inspect;
+use super::groups::{leader_status, replica_status};
+use super::placement::{info, schedulers};
+use super::ranges::no_range;
+use super::settings::settings;
+use super::stores::{role_name, role_named};
+use super::wire::{
+    CatchUpInfo, CtlCommand, HeldBack, MovesInfo, Overview, RaftState, RangeDetail, RangeInfo,
+    ReplicaDetail, ReplicaInfo, ReplicaState, Status, StoreInfo,
+};
+use super::Cluster;
+use crate::hex::{hex, unhex};
+use crate::client::Target;
+use crate::Node;
+use rangekv_pd::affinity::Load;
+use rangekv_pd::config::Config;
+use rangekv_pd::leader::{Leader, RangeStatus, StoreStatus};
+use rangekv_pd::schedule::split_ranges::SplitVeto;
+use rangekv_pd::state::{StoreRole, StoreState};
+use rangekv_pd::version;
+use rangekv_pd::view::ClusterView;
+use rangekv_proto::internal::{PlacementState, ReplicaStatus, StoreRecord};
+use rangekv_proto::{
+    Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
+    PLACEMENT_RANGE,
+};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// A range without a leader is shown as it was last heard of, after this long.
+const LEADER_TIME_BUDGET: Duration = Duration::from_millis(500);
+
+/// A removed store stays in the status for this long.
+const REMOVED_SHOWN_MS: u64 = 10 * 60_000;
+
+/// What is known of one range.
+struct KnownRange {
+    descriptor: RangeDescriptor,
+    leader: Option<LeaderHint>,
+    status: RangeStatus,
+}
+
+/// What is known of one store.
+struct Seen {
+    record: StoreRecord,
+    live: bool,
+    status: Option<StoreStatus>,
+    /// Voters on it that lag.
+    behind: u64,
+    catching_up: Option<CatchUpInfo>,
+}
+
+impl Cluster<'_> {
+    /// All that there is to see.
+    pub async fn overview(self) -> Result<Overview, Failure> {
+        self.look(CtlCommand::Overview, without_old_stores).await
+    }
+
+    /// The cluster at a glance.
+    pub async fn status(self) -> Result<Status, Failure> {
+        self.look(CtlCommand::Status, |overview| {
+            without_old_stores(overview).status
+        })
+        .await
+    }
+
+    /// All stores, by id, also those that were removed long ago.
+    pub async fn stores(self) -> Result<Vec<StoreInfo>, Failure> {
+        self.look(CtlCommand::StoreList, |overview| overview.status.stores)
+            .await
+    }
+
+    /// All ranges, in key order.
+    pub async fn ranges(self) -> Result<Vec<RangeInfo>, Failure> {
+        self.look(CtlCommand::RangeList, |overview| overview.ranges)
+            .await
+    }
+
+    /// A part of what the placement driver's leader sees; without a leader, of what this store sees.
+    async fn look<T: DeserializeOwned>(
+        self,
+        command: CtlCommand,
+        part: fn(Overview) -> T,
+    ) -> Result<T, Failure> {
+        let node = self.node;
+        let here = || {
+            inspect(node, move |leader, state| {
+                Ok(part(of_leader(node, leader, state)))
+            })
+        };
+        match self.of_leader(command, here).await {
+            Err(Failure::Unavailable(why)) => {
+                tracing::debug!(why, "the placement driver's leader does not answer");
+                Ok(part(of_node(node)))
+            }
+            answer => answer,
+        }
+    }
+
+    /// A range, with what each of its replicas says of itself.
+    pub async fn range(self, range: RangeId) -> Result<RangeDetail, Failure> {
+        let node = self.node;
+        let route = node
+            .client
+            .route(Target::Range(range))
+            .ok_or_else(|| no_range(range))?;
+        // What the leader says is newer than what was last heard.
+        let descriptor = match leader_status(node, range, LEADER_TIME_BUDGET).await {
+            Ok((_, descriptor)) => descriptor,
+            Err(_) => route.range.clone(),
+        };
+        let ask = |replica: &Replica| {
+            let (id, store) = (replica.id.0, replica.store);
+            async move {
+                let state = match replica_status(node, range, store).await {
+                    Ok(status) => ReplicaState::Raft(raft_state(&status)),
+                    Err(error) => ReplicaState::Error(error.to_string()),
+                };
+                ReplicaDetail {
+                    id,
+                    store: store.0,
+                    state,
+                }
+            }
+        };
+        let replicas = futures::future::join_all(descriptor.replicas.iter().map(ask)).await;
+        let mut info = range_info(&descriptor, route.leader, |_| false);
+        let led = replicas.iter().find_map(|r| match &r.state {
+            ReplicaState::Raft(raft) if raft.role == "leader" => Some((r.store, raft)),
+            _ => None,
+        });
+        if let Some((store, raft)) = led {
+            (info.leader, info.term, info.size_bytes) = (Some(store), raft.term, raft.size_bytes);
+        }
+        Ok(RangeDetail {
+            range: info,
+            replicas,
+        })
+    }
+}
+
+/// Leaves out the stores that were removed a while ago, unless a range still names them.
+fn without_old_stores(mut overview: Overview) -> Overview {
+    let is_old = |store: &StoreInfo| store.removed_ms_ago > Some(REMOVED_SHOWN_MS);
+    let stores = &mut overview.status.stores;
+    stores.retain(|store| store.replicas > 0 || !is_old(store));
+    overview
+}
+
+/// As the placement driver's leader sees it.
+pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) -> Overview {
+    let (now, config) = (now_ms(), Config::of(state));
+    let behind = leader.voters_behind();
+    let stores = state.stores.iter().map(|record| {
+        let store = StoreId(record.store);
+        let mut status = leader.store(store).cloned();
+        if let (Some(status), Some(slow)) = (&mut status, leader.slowness(store)) {
+            let why = format!("it is slow, so it leads no data: {}", slow.why);
+            status.troubles.push(why);
+        }
+        Seen {
+            behind: behind.get(&store).copied().unwrap_or(0),
+            catching_up: leader.catching_up(store).map(|progress| CatchUpInfo {
+                left_entries: progress.left_entries,
+                left_ms: progress.left_ms,
+            }),
+            record: record.clone(),
+            live: leader.is_live(now, store, &config),
+            status,
+        }
+    });
+    let ranges = leader.routes().iter().map(|route| {
+        let status = leader.range(route.range.id).cloned().unwrap_or_default();
+        KnownRange {
+            descriptor: route.range.clone(),
+            leader: route.leader.filter(|_| status.led),
+            status,
+        }
+    });
+    let (stores, ranges) = (stores.collect(), ranges.collect());
+    let mut overview = assemble(stores, ranges, &config);
+    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
+    overview.status.cluster = format!("{:016x}", state.cluster);
+    overview.status.cluster_version = version::of(state).0;
+    overview.status.version_held_back = leader
+        .held_back(state)
+        .into_iter()
+        .map(|held| HeldBack {
+            store: held.store.0,
+            why: held.why,
+        })
+        .collect();
+    overview.status.catalog_version = state.catalog_version;
+    // The leaders have said which replicas lag.
+    overview.status.ranges_under_replicated = leader.under_replicated(now, state).len() as u64;
+    overview.status.placement_leader = Some(node.identity.store);
+    overview.status.moves = leader.moves().map(|moves| MovesInfo {
+        copied_bytes: moves.copied_bytes,
+        left_bytes: moves.left_bytes,
+        left_ms: moves.left_ms,
+    });
+    let view = leader.view(now, state);
+    add_transactions(&mut overview, &view);
+    overview.status.zone_warnings = view.zone_warnings();
+    overview.settings = settings(state, &node.metadata.latest());
+    overview.schedulers = schedulers(leader);
+    let operators = leader.history().chain(leader.operators());
+    overview.operators = operators.map(info).collect();
+    overview
+}
+
+/// Adds the requests on several keys, and what follows from them. Both have the ranges in key order.
+fn add_transactions(overview: &mut Overview, view: &ClusterView) {
+    let share = Load::of_cluster(view).cross_range_share();
+    overview.status.cross_range_per_10_000 = (share * 10_000.0).ceil() as u64;
+    for (info, range) in overview.ranges.iter_mut().zip(&view.ranges) {
+        (info.multi_key, info.cross_range) = (range.multi_key_qps(), range.transactions.parts);
+        info.split_bytes = view.split_bytes(range);
+        info.not_split = SplitVeto::of(view, range).map(|why| why.text(view, range));
+    }
+}
+
+/// As this store sees it: what it last heard of the placement driver, and its own connections.
+fn of_node(node: &Node) -> Overview {
+    let me = node.identity.store_id();
+    let heard = node.heartbeats.state.lock();
+    let stores = heard.stores().iter().map(|record| {
+        let store = StoreId(record.store);
+        Seen {
+            record: record.clone(),
+            live: store == me || node.stores.transport.is_connected(store),
+            status: None,
+            behind: 0,
+            catching_up: None,
+        }
+    });
+    let stores = stores.collect();
+    let ranges = node.client.routes().into_iter().map(|route| KnownRange {
+        descriptor: route.range.clone(),
+        leader: route.leader.filter(|hint| hint.term > 0),
+        status: RangeStatus::default(),
+    });
+    let mut overview = assemble(stores, ranges.collect(), heard.config());
+    (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
+    overview.status.cluster = format!("{:016x}", node.identity.cluster);
+    overview.status.cluster_version = node.shared.cluster_version().0;
+    overview.status.catalog_version = heard.catalog_version();
+    overview
+}
+
+fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Overview {
+    let is_live = |store: StoreId| stores.iter().any(|s| s.live && s.record.store == store.0);
+    let present = stores
+        .iter()
+        .filter(|s| StoreState::of(&s.record) != StoreState::Removed)
+        .filter(|s| StoreRole::of(&s.record) == StoreRole::Store);
+    let wanted = config.replication_factor.replicas(present.count());
+    let under_replicated = |known: &&KnownRange| {
+        let voters = known.descriptor.replicas.iter();
+        let live = voters.filter(|r| r.role == ReplicaRole::Voter && is_live(r.store));
+        live.count() < wanted
+    };
+    let leaderless = |known: &&KnownRange| !known.leader.is_some_and(|hint| is_live(hint.store));
+    let info = |seen: &Seen| store_info(seen, &ranges);
+    Overview {
+        status: Status {
+            cluster: String::new(),
+            cluster_version: 0,
+            version_held_back: Vec::new(),
+            catalog_version: 0,
+            placement_leader: None,
+            moves: None,
+            backup: None,
+            restores: Vec::new(),
+            zone_warnings: Vec::new(),
+            ranges: ranges.len() as u64,
+            ranges_without_leader: ranges.iter().filter(leaderless).count() as u64,
+            ranges_under_replicated: ranges
+                .iter()
+                .filter(|known| known.descriptor.id != PLACEMENT_RANGE)
+                .filter(under_replicated)
+                .count() as u64,
+            cross_range_per_10_000: 0,
+            stores: stores.iter().map(info).collect(),
+        },
+        ranges: ranges.iter().map(KnownRange::info).collect(),
+        operators: Vec::new(),
+        schedulers: Vec::new(),
+        settings: Vec::new(),
+    }
+}
+
+fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
+    let Seen {
+        record,
+        live,
+        status,
+        behind,
+        catching_up,
+    } = seen;
+    let id = StoreId(record.store);
+    let state = match (StoreState::of(record), live) {
+        (StoreState::Removed, _) => "removed",
+        (_, false) => "down",
+        (StoreState::Draining, true) => "draining",
+        (StoreState::Up, true) => "up",
+    };
+    let leads = |known: &&KnownRange| known.leader.is_some_and(|hint| hint.store == id);
+    let holds = |known: &&KnownRange| known.descriptor.replica_on(id).is_some();
+    let figures = status.clone().unwrap_or_default();
+    StoreInfo {
+        id: id.0,
+        name: record.name.clone(),
+        state: state.into(),
+        role: StoreRole::of(record).name().into(),
+        zone: record.zone.clone(),
+        grpc_address: record.grpc_address.clone(),
+        redis_address: record.redis_address.clone(),
+        http_address: record.http_address.clone(),
+        leaders: ranges.iter().filter(leads).count() as u64,
+        replicas: ranges.iter().filter(holds).count() as u64,
+        disk_used_bytes: figures.disk_used_bytes,
+        disk_free_bytes: figures.disk_free_bytes,
+        uptime_ms: figures.uptime_ms,
+        clock_ahead_ms: figures.clock_ahead_ms,
+        troubles: figures.troubles,
+        replicas_behind: *behind,
+        catching_up: *catching_up,
+        removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
+            .then(|| wall_ms().saturating_sub(record.removed_ms)),
+        heartbeat_age_ms: status.as_ref().map(|s| now_ms().saturating_sub(s.heard_ms)),
+    }
+}
+
+impl KnownRange {
+    fn info(&self) -> RangeInfo {
+        RangeInfo {
+            size_bytes: self.status.size_bytes,
+            keys: self.status.keys,
+            reads: self.status.reads,
+            writes: self.status.writes,
+            ..range_info(&self.descriptor, self.leader, |replica| {
+                self.status.lagging.contains(&replica.id)
+            })
+        }
+    }
+}
+
+/// A range without figures.
+pub fn range_info(
+    descriptor: &RangeDescriptor,
+    leader: Option<LeaderHint>,
+    lagging: impl Fn(&Replica) -> bool,
+) -> RangeInfo {
+    let replica = |r: &Replica| ReplicaInfo {
+        id: r.id.0,
+        store: r.store.0,
+        role: role_name(r.role).into(),
+        lagging: lagging(r),
+    };
+    RangeInfo {
+        id: descriptor.id.0,
+        start: hex(&descriptor.start),
+        end: hex(&descriptor.end),
+        conf_version: descriptor.epoch.conf_version,
+        version: descriptor.epoch.version,
+        leader: leader.map(|hint| hint.store.0),
+        term: leader.map_or(0, |hint| hint.term),
+        replicas: descriptor.replicas.iter().map(replica).collect(),
+        size_bytes: 0,
+        keys: 0,
+        reads: 0,
+        writes: 0,
+        multi_key: 0,
+        cross_range: 0,
+        split_bytes: 0,
+        not_split: None,
+    }
+}
+
+/// The reverse of [`range_info`]: the range's bounds and members, and its leader if that is known. `None` = it
+/// comes from a store of another version.
+pub(super) fn route_of(info: &RangeInfo) -> Option<Route> {
+    let replica = |r: &ReplicaInfo| {
+        Some(Replica {
+            id: ReplicaId(r.id),
+            store: StoreId(r.store),
+            role: role_named(&r.role)?,
+        })
+    };
+    let range = RangeDescriptor {
+        id: RangeId(info.id),
+        start: unhex(&info.start)?.into(),
+        end: unhex(&info.end)?.into(),
+        epoch: Epoch {
+            conf_version: info.conf_version,
+            version: info.version,
+        },
+        replicas: info.replicas.iter().map(replica).collect::<Option<_>>()?,
+    };
+    let leader = info.leader.map(|store| LeaderHint {
+        store: StoreId(store),
+        term: info.term,
+    });
+    Some(Route { range, leader })
+}
+
+fn raft_state(status: &ReplicaStatus) -> RaftState {
+    RaftState {
+        role: match status.role.as_str() {
+            "Leader" => "leader",
+            "Follower" => "follower",
+            "Candidate" => "candidate",
+            "PreCandidate" => "pre-candidate",
+            other => other,
+        }
+        .into(),
+        term: status.term,
+        committed: status.committed,
+        applied: status.applied,
+        last_index: status.last_index,
+        truncated: status.truncated,
+        pending_conf_change: status.pending_conf_change,
+        lease_remaining_ms: status.lease_remaining_ms,
+        size_bytes: status.size_bytes,
+        locked: status.locked_units,
+        oldest_lock_ms: status.oldest_lock_ms,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_store_leaves_the_status_after_a_while() {
+        let store = |store, state: StoreState, removed_ms| Seen {
+            record: StoreRecord {
+                store,
+                state: state as u32,
+                removed_ms,
+                ..StoreRecord::default()
+            },
+            live: false,
+            status: None,
+            behind: 0,
+            catching_up: None,
+        };
+        let stores = vec![
+            store(1, StoreState::Up, 0),
+            store(2, StoreState::Removed, wall_ms()),
+            store(3, StoreState::Removed, wall_ms() - 2 * REMOVED_SHOWN_MS),
+        ];
+        let shown = without_old_stores(assemble(stores, Vec::new(), &Config::default()));
+        let shown: Vec<u64> = shown.status.stores.iter().map(|store| store.id).collect();
+        assert_eq!(shown, [1, 2]);
+    }
+
+    #[test]
+    fn a_range_survives_its_way_through_an_answer() {
+        let roles = ["voter", "learner", "incoming-voter", "demoting-voter"];
+        let replicas = (1..).zip(roles).map(|(n, role)| Replica {
+            id: ReplicaId(10 + n),
+            store: StoreId(n),
+            role: role_named(role).unwrap(),
+        });
+        let range = RangeDescriptor {
+            id: RangeId(7),
+            start: vec![0x20, 0xff].into(),
+            end: bytes::Bytes::new(),
+            epoch: Epoch {
+                conf_version: 3,
+                version: 4,
+            },
+            replicas: replicas.collect(),
+        };
+        let hint = LeaderHint {
+            store: StoreId(2),
+            term: 6,
+        };
+        for leader in [None, Some(hint)] {
+            let info = range_info(&range, leader, |_| false);
+            assert_eq!(
+                route_of(&info),
+                Some(Route {
+                    range: range.clone(),
+                    leader
+                })
+            );
+        }
+        let mut newer = range_info(&range, None, |_| false);
+        newer.replicas[0].role = "witness".into();
+        assert_eq!(route_of(&newer), None);
+    }
+}

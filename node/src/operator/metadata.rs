@@ -1,0 +1,56 @@
+//! Changes of the cluster's [metadata](crate::metadata).
+
+use super::failure::Failure;
+use super::{Cluster, CALL_TIME_MAX, LOOK};
+use bytes::Bytes;
+use rangekv_proto::internal::MetadataSet;
+use rangekv_router_redis::users;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+impl Cluster<'_> {
+    /// Undoes all changes of Redis's user `default`, for operators who have locked themselves out.
+    pub async fn reset_default_user(&self) -> Result<(), Failure> {
+        let name = users::record_name(users::DEFAULT);
+        self.change_metadata(|records| Ok(records.remove(&name)))
+            .await
+            .map(drop)
+    }
+
+    /// Changes the metadata by `edit`, which is called again if another change came first. Returns when all nodes
+    /// that answer within a second use the result. If `edit` fails, nothing is changed.
+    pub async fn change_metadata<T>(
+        &self,
+        mut edit: impl FnMut(&mut BTreeMap<String, Bytes>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let (node, metadata) = (self.node, &self.node.metadata);
+        let began = Instant::now();
+        let edited = loop {
+            let old = metadata.read(node, CALL_TIME_MAX).await?;
+            let mut new = MetadataSet {
+                revision: old.revision + 1,
+                records: old.records.clone(),
+            };
+            let edited = edit(&mut new.records)?;
+            if new.records == old.records
+                || metadata
+                    .write(node, old.revision, new, CALL_TIME_MAX)
+                    .await?
+            {
+                break edited;
+            }
+            if began.elapsed() > CALL_TIME_MAX {
+                let why = "too many clients change users, keys and settings at the same time";
+                return Err(Failure::Unavailable(why.into()));
+            }
+        };
+        while !metadata.spread(node).await {
+            if began.elapsed() > CALL_TIME_MAX {
+                let why = "the change is stored, but no majority of the stores has confirmed it";
+                return Err(Failure::Unknown(why.into()));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(edited)
+    }
+}

@@ -1,0 +1,81 @@
+//! Everything that people and programs can ask of a cluster, or order it to do, through any door.
+//!
+//! A door makes a [`Cluster`] from its own store, and calls its methods. The answers are the types of [`wire`].
+//! Any store can be asked: [`forward`] passes a request on if only the placement driver's leader can answer it.
+//!
+//! - To ask: [`look`] shows the whole cluster, [`placement`] what the placement driver does and why,
+//!   [`groups`] one range as its replicas see it, [`catalog`] the table of all ranges and its version,
+//!   [`history`] the load of the last hours, [`hot_keys`] the keys that cause it, [`report`] a node's log and metrics.
+//! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
+//!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
+//!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
+//!
+//! A [`Failure`] says why something was not done, and what would help.
+
+pub mod failure;
+pub mod wire;
+
+pub mod forward;
+
+pub mod access_keys;
+pub mod backups;
+pub mod catalog;
+pub mod groups;
+pub mod history;
+pub mod hot_keys;
+pub mod look;
+mod names;
+pub mod placement;
+pub mod report;
+
+mod direct;
+pub mod members;
+mod metadata;
+pub mod ranges;
+pub mod settings;
+pub mod stores;
+pub mod versioned;
+
+use crate::Node;
+use failure::Failure;
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::PlacementState;
+use std::time::Duration;
+
+/// A call to a range's leader takes no longer.
+pub const CALL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// How often a change is looked for that is under way.
+pub const LOOK: Duration = Duration::from_millis(50);
+
+/// The cluster, as operators reach it through one of its stores.
+#[derive(Clone, Copy)]
+pub struct Cluster<'a> {
+    node: &'a Node,
+    /// Another store has passed the request on to this one, which does not pass it on again.
+    passed_on: bool,
+}
+
+impl<'a> Cluster<'a> {
+    /// For a request that has come to `node` from outside the cluster.
+    pub fn of(node: &'a Node) -> Self {
+        Cluster {
+            node,
+            passed_on: false,
+        }
+    }
+
+    /// For a request that another store may have passed on to `node`.
+    pub fn asked_by(node: &'a Node, passed_on: bool) -> Self {
+        Cluster { node, passed_on }
+    }
+}
+
+/// The placement state after `kind`.
+pub async fn placement_state(node: &Node, kind: Kind) -> Result<PlacementState, Failure> {
+    let reply = node.client.placement(kind, CALL_TIME_MAX).await?;
+    match reply.state {
+        Some(state) if reply.error.is_empty() => Ok(state),
+        _ => Err(Failure::Refused(reply.error)),
+    }
+}

@@ -1,0 +1,81 @@
+//! What people call the keys of records, and the rows of the heat map.
+
+use crate::hex::unhex;
+use crate::Node;
+use rangekv_model_dynamo::keys as items;
+use rangekv_model_redis::layout::keys;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
+use rangekv_proto::internal::TableRecord;
+use rangekv_router_dynamo::json::item_json;
+use rangekv_router_dynamo::table::layout;
+use std::time::Duration;
+
+/// Tables are shown by number if the catalog does not answer within this time.
+const CATALOG_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The catalog of tables.
+pub(super) struct Names(Vec<TableRecord>);
+
+impl Names {
+    pub async fn read(node: &Node) -> Names {
+        let read = node
+            .client
+            .placement(Kind::ReadTables(ReadTables {}), CATALOG_TIME_MAX);
+        Names(read.await.map_or(Vec::new(), |reply| reply.tables))
+    }
+
+    fn table(&self, id: u32) -> String {
+        let name = |table: &TableRecord| match table.indexes.iter().find(|it| it.id == id) {
+            Some(index) => Some(format!("index {} of table {}", index.name, table.name)),
+            None => (table.id == id).then(|| format!("table {}", table.name)),
+        };
+        match id {
+            items::TOKENS => "tokens of transactions".into(),
+            _ => self
+                .0
+                .iter()
+                .find_map(name)
+                .unwrap_or_else(|| format!("table #{id}")),
+        }
+    }
+
+    /// The name of a [band](crate::activity::history::band_of).
+    pub fn band(&self, band: &str) -> String {
+        match unhex(band).unwrap_or_default()[..] {
+            [_, high] => format!(
+                "Redis slots {} to {}",
+                u32::from(high) << 8,
+                u32::from(high) << 8 | 0xFF
+            ),
+            [_, a, b, c, d, hash] => format!(
+                "{}, quarter {}",
+                self.table(u32::from_be_bytes([a, b, c, d])),
+                1 + (hash >> 6)
+            ),
+            _ => band.to_owned(),
+        }
+    }
+
+    /// Where a unit lies, such as `database 0`, and its key there. Keys that no client has made have none.
+    pub fn unit(&self, unit: &[u8]) -> (String, Option<String>) {
+        if let Some((_, db)) = keys::slot_and_database(unit) {
+            let shown = |key: &[u8]| match std::str::from_utf8(key) {
+                Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+                _ => key.escape_ascii().to_string(),
+            };
+            let cut_off = || format!("{}…", shown(&unit[keys::database_start(0, 0).len()..]));
+            return (
+                format!("database {db}"),
+                Some(keys::decode(unit).map_or_else(cut_off, |it| shown(&it.2))),
+            );
+        }
+        let id = items::table_of(unit).unwrap_or_default();
+        let schema = self
+            .0
+            .iter()
+            .find(|it| it.id == id)
+            .and_then(|it| layout(it).ok());
+        let key = schema.and_then(|(schema, _)| items::decode(schema.attributes(), unit));
+        (self.table(id), key.map(|it| item_json(&it).to_string()))
+    }
+}

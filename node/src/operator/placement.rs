@@ -1,0 +1,251 @@
+//! Shows what the placement driver does to ranges, and why it does no more. Orders changes of a range's members.
+
+use super::failure::Failure;
+use super::forward::{inspect, NotHere};
+use super::ranges::reported;
+use super::wire::{CtlCommand, ManualChange, OperatorInfo, OperatorStep, SchedulerInfo, WhyInfo};
+use super::Cluster;
+use crate::Node;
+use rangekv_pd::leader::{Leader, SchedulerStatus};
+use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
+use rangekv_pd::schedule::Reason;
+use rangekv_proto::internal::PlacementState;
+use rangekv_proto::{RangeId, StoreId};
+
+impl Cluster<'_> {
+    /// Has the placement driver change the members of a range. If a person has ordered a change of the
+    /// range already, and it is under way, the answer is that one.
+    pub async fn order(
+        self,
+        range: RangeId,
+        change: ManualChange,
+    ) -> Result<OperatorInfo, Failure> {
+        let command = CtlCommand::RangeChange {
+            range: range.0,
+            change,
+        };
+        self.of_leader(command, || order(self.node, range, change))
+            .await
+    }
+
+    /// An operator of the leader's present term, under way or ended.
+    pub async fn operator(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
+        let here = || inspect(self.node, |leader, _| Ok(found(leader, OperatorId(id))));
+        self.of_leader(CtlCommand::OperatorShow { id }, here).await
+    }
+
+    /// Operators that are under way.
+    pub async fn operators(self) -> Result<Vec<OperatorInfo>, Failure> {
+        let here = || {
+            inspect(self.node, |leader, _| {
+                Ok(leader.operators().map(info).collect())
+            })
+        };
+        self.of_leader(CtlCommand::OperatorList, here).await
+    }
+
+    /// Operators that have ended in the leader's present term, the newest last.
+    pub async fn history(self) -> Result<Vec<OperatorInfo>, Failure> {
+        let here = || {
+            inspect(self.node, |leader, _| {
+                Ok(leader.history().map(info).collect())
+            })
+        };
+        self.of_leader(CtlCommand::OperatorHistory, here).await
+    }
+
+    /// Stops an operator.
+    pub async fn cancel(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
+        let here = || inspect(self.node, |leader, _| cancel(leader, OperatorId(id)));
+        self.of_leader(CtlCommand::OperatorCancel { id }, here)
+            .await
+    }
+
+    /// What the schedulers said in their last round, in order of urgency.
+    pub async fn schedulers(self) -> Result<Vec<SchedulerInfo>, Failure> {
+        let here = || inspect(self.node, |leader, _| Ok(schedulers(leader)));
+        self.of_leader(CtlCommand::SchedulerList, here).await
+    }
+
+    /// What keeps a range where it is.
+    pub async fn why(self, range: RangeId) -> Result<Vec<WhyInfo>, Failure> {
+        let here = || {
+            inspect(self.node, |leader, state| {
+                reported(leader, range)?;
+                let reason = |reason: Reason| WhyInfo {
+                    scheduler: reason.scheduler.name().into(),
+                    about_range: reason.range == Some(range),
+                    text: reason.text,
+                };
+                let reasons = leader.why(now_ms(), state, range).into_iter();
+                Ok(reasons.map(reason).collect())
+            })
+        };
+        self.of_leader(CtlCommand::RangeWhy { range: range.0 }, here)
+            .await
+    }
+}
+
+async fn order(
+    node: &Node,
+    range: RangeId,
+    change: ManualChange,
+) -> Result<OperatorInfo, NotHere> {
+    inspect(node, |leader, state| {
+        begin(leader, state, now_ms(), operator(range, change))
+    })
+    .await
+}
+
+/// Begins a change of members, or finds the one that is under way.
+fn begin(
+    leader: &mut Leader,
+    state: &PlacementState,
+    now_ms: u64,
+    wanted: ManualOperator,
+) -> Result<OperatorInfo, Failure> {
+    if let Some(busy) = by_hand(leader, wanted.range()) {
+        // A split or a transfer says nothing of this change, and is soon over.
+        return match busy.goal {
+            Goal::Place { .. } => Ok(info(busy)),
+            _ => Err(Failure::Unavailable(under_way(busy))),
+        };
+    }
+    reported(leader, wanted.range())?;
+    // A leader that has just taken over will know more soon.
+    let failure = if leader.is_ready(state) {
+        Failure::Refused
+    } else {
+        Failure::Unavailable
+    };
+    let id = leader.submit(now_ms, state, wanted).map_err(failure)?;
+    let begun = found(leader, id);
+    begun.ok_or_else(|| Failure::Unknown(format!("operator {id} is not known")))
+}
+
+/// The operator that a person has ordered for `range` and that is under way.
+pub(super) fn by_hand(leader: &Leader, range: RangeId) -> Option<&Operator> {
+    let mut operators = leader.operators();
+    operators.find(|o| o.range == range && o.scheduler == Scheduler::Manual)
+}
+
+/// Why another operator can't begin.
+pub(super) fn under_way(busy: &Operator) -> String {
+    format!(
+        "operator {} ({}) is under way for range {}: {}",
+        busy.id,
+        busy.goal,
+        busy.range,
+        busy.waits_for()
+    )
+}
+
+fn cancel(leader: &mut Leader, id: OperatorId) -> Result<Option<OperatorInfo>, Failure> {
+    match leader.cancel(now_ms(), id) {
+        Ok(()) => Ok(found(leader, id)),
+        Err(why) => match found(leader, id) {
+            // It is as if it had been stopped.
+            Some(ended) if ended.state == "cancelled" => Ok(Some(ended)),
+            _ => Err(Failure::Refused(why)),
+        },
+    }
+}
+
+/// What the schedulers said in their last round, in order of urgency.
+pub(super) fn schedulers(leader: &Leader) -> Vec<SchedulerInfo> {
+    let info = |status: SchedulerStatus| SchedulerInfo {
+        name: status.scheduler.name().into(),
+        enabled: status.enabled,
+        reasons: status.reasons.into_iter().map(|r| r.text).collect(),
+    };
+    leader.scheduler_status().into_iter().map(info).collect()
+}
+
+fn found(leader: &Leader, id: OperatorId) -> Option<OperatorInfo> {
+    let mut all = leader.operators().chain(leader.history());
+    all.find(|o| o.id == id).map(info)
+}
+
+fn operator(range: RangeId, change: ManualChange) -> ManualOperator {
+    match change {
+        ManualChange::Add { store, voter } => ManualOperator::AddReplica {
+            range,
+            store: StoreId(store),
+            voter,
+        },
+        ManualChange::Promote { store } => ManualOperator::Promote {
+            range,
+            store: StoreId(store),
+        },
+        ManualChange::Demote { store } => ManualOperator::Demote {
+            range,
+            store: StoreId(store),
+        },
+        ManualChange::Remove { store } => ManualOperator::RemoveReplica {
+            range,
+            store: StoreId(store),
+        },
+        ManualChange::Move { from, to } => ManualOperator::MoveReplica {
+            range,
+            from: StoreId(from),
+            to: StoreId(to),
+        },
+    }
+}
+
+/// An operator, for people.
+pub fn info(operator: &Operator) -> OperatorInfo {
+    let since = |ms: u64| now_ms().saturating_sub(ms);
+    let (state, detail) = match &operator.progress {
+        Progress::Running(_) => ("running", operator.waits_for()),
+        Progress::Done => ("done", String::new()),
+        Progress::Failed(why) => ("failed", why.clone()),
+        Progress::TimedOut(what) => ("timed-out", what.clone()),
+        Progress::Cancelled(why) => ("cancelled", why.clone()),
+        Progress::StoppedByHand => ("cancelled", rangekv_pd::leader::STOPPED_BY_HAND.into()),
+    };
+    let step = |step: &rangekv_pd::operator::StepTaken| OperatorStep {
+        step: step.step.to_string(),
+        sent: step.sent,
+        age_ms: since(step.ordered_ms),
+        done: step.done_ms.is_some(),
+        error: step.error.clone(),
+    };
+    OperatorInfo {
+        id: operator.id.0,
+        range: operator.range.0,
+        goal: operator.goal.to_string(),
+        scheduler: operator.scheduler.name().into(),
+        reason: operator.reason.clone(),
+        state: state.into(),
+        detail,
+        steps: operator.steps.iter().map(step).collect(),
+        age_ms: since(operator.created_ms),
+        ended_ms_ago: operator.finished_ms.map(since),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::ranges::tests::{cluster, heard_of};
+
+    #[test]
+    fn a_change_of_members_is_begun_once_and_after_a_split() {
+        let (mut leader, state) = cluster();
+        let range = RangeId(2);
+        let key = bytes::Bytes::from_static(b"g");
+        let split = ManualOperator::Split { range, key };
+        let split = leader.submit(0, &state, split).unwrap();
+        let change = ManualChange::Demote { store: 3 };
+        let early = begin(&mut leader, &state, 0, operator(range, change));
+        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        leader.cancel(0, split).unwrap();
+        let begun = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
+        let again = begin(&mut leader, &state, 0, operator(range, change)).unwrap();
+        assert_eq!(again.id, begun.id);
+        let (mut leader, state) = heard_of(2..=4);
+        let early = begin(&mut leader, &state, 0, operator(range, change));
+        assert!(matches!(early, Err(Failure::Unavailable(_))));
+    }
+}

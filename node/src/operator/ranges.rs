@@ -1,0 +1,570 @@
+//! Splits and merges of ranges, and transfers of their leadership, that people and programs order.
+//!
+//! The placement driver's leader takes each on as an operator, as it does with what its own schedulers want,
+//! and the range's leader carries it out ([`crate::placement::orders`]). A call lasts until the range is
+//! seen to be as ordered. So a split or a transfer that is done already is answered as done, and one that is
+//! ordered again while it is under way is not begun twice.
+//!
+//! While the placement driver has no leader, merges and transfers are still carried out ([`super::direct`]).
+
+use super::failure::Failure;
+use super::forward::{inspect, NotHere};
+use super::groups::known_leader;
+use super::look::{range_info, route_of};
+use super::placement::{self, by_hand};
+use super::stores::store_name;
+use super::wire::{CtlCommand, RangeInfo, SplitDone, TransferDone};
+use super::{direct, Cluster, CALL_TIME_MAX, LOOK};
+use crate::hex::hex;
+use crate::client::Target;
+use crate::Node;
+use bytes::Bytes;
+use rangekv_model_redis::layout::keys;
+use rangekv_pd::leader::{Leader, STOPPED_BY_HAND};
+use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
+use rangekv_proto::internal::PlacementState;
+use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEMENT_RANGE};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// A merge may take a transfer first, and each step waits for a heartbeat.
+const MERGE_TIME_MAX: Duration = Duration::from_secs(8);
+
+/// Where a cut is made if it is asked for at `key`: the records of one user key stay together.
+pub fn cut_at(key: &[u8]) -> Vec<u8> {
+    keys::user_key_prefix(key).unwrap_or(key).to_vec()
+}
+
+impl Cluster<'_> {
+    /// Cuts the range that holds `key` in two before it; `range`, if given, must be that range.
+    pub async fn split(self, range: Option<RangeId>, key: &[u8]) -> Result<SplitDone, Failure> {
+        let key = &Bytes::from(cut_at(key));
+        let command = CtlCommand::RangeSplit {
+            range: range.map(|range| range.0),
+            key: hex(key),
+        };
+        let outlook = |leader: &Leader, state: &PlacementState| split(leader, state, range, key);
+        let here = || see_to(self.node, CALL_TIME_MAX, &outlook);
+        let done: SplitDone = self.of_leader(command, here).await?;
+        self.learn([&done.left, &done.right]);
+        Ok(done)
+    }
+
+    /// Merges a range with its right neighbour, which must lie on the same stores; the range as it is then.
+    pub async fn merge(self, left: RangeId) -> Result<RangeInfo, Failure> {
+        let command = CtlCommand::RangeMerge { range: left.0 };
+        // Which ranges are meant is decided once: after a merge, the range has another neighbour.
+        let meant = direct::neighbours(self.node, left);
+        let merged = match self.of_leader(command, || merge(self.node, left)).await {
+            Err(Failure::Unavailable(why)) if !self.passed_on => {
+                tracing::info!(%left, why, "merging without the placement driver");
+                let (left, right) = meant?;
+                let merged = direct::merge(self.node, &left, &right).await?;
+                let leader = known_leader(self.node, left.id);
+                range_info(&merged, leader, |_| false)
+            }
+            answer => answer?,
+        };
+        self.learn([&merged]);
+        Ok(merged)
+    }
+
+    /// Makes `store` the leader of `range`.
+    pub async fn transfer_leader(
+        self,
+        range: RangeId,
+        store: StoreId,
+    ) -> Result<TransferDone, Failure> {
+        let command = CtlCommand::RangeTransferLeader {
+            range: range.0,
+            store: store_name(self.node, store),
+        };
+        let outlook = |leader: &Leader, state: &PlacementState| {
+            let name = store_name(self.node, store);
+            transfer(leader, state, range, (store, &name[..]))
+        };
+        let here = || see_to(self.node, CALL_TIME_MAX, &outlook);
+        let done = match self.of_leader(command, here).await {
+            Err(Failure::Unavailable(why)) if !self.passed_on => {
+                tracing::info!(%range, why, "transferring a leader without the placement driver");
+                TransferDone {
+                    range: range.0,
+                    leader: store.0,
+                    term: direct::transfer_leader(self.node, range, store).await?,
+                }
+            }
+            answer => answer?,
+        };
+        // So that what comes here next goes to the new leader at once.
+        if let Some(route) = self.node.client.route(Target::Range(range)) {
+            let term = done.term;
+            let leader = Some(LeaderHint { store, term });
+            let range = route.range.clone();
+            self.node.cache.apply_routes([Route { range, leader }]);
+        }
+        Ok(done)
+    }
+
+    /// Has this store's next requests go by the new bounds. The other stores hear of them with their next
+    /// heartbeats.
+    fn learn<const N: usize>(self, ranges: [&RangeInfo; N]) {
+        let routes = ranges.into_iter().filter_map(route_of);
+        self.node.cache.apply_routes(routes);
+    }
+}
+
+/// How an order stands with what the placement driver's leader knows.
+enum Outlook<T> {
+    /// The range is as ordered.
+    Met(T),
+    /// The placement driver is to do this.
+    Order(ManualOperator),
+    /// Something must pass first; the failure if it does not pass in time.
+    Later(Failure),
+}
+
+/// Has the placement driver, whose leader this store is, do what `outlook` says, and waits until that is met.
+async fn see_to<T>(
+    node: &Node,
+    time_budget: Duration,
+    outlook: impl Fn(&Leader, &PlacementState) -> Result<Outlook<T>, Failure>,
+) -> Result<T, NotHere> {
+    let until = Instant::now() + time_budget;
+    let mut begun: Option<OperatorId> = None;
+    loop {
+        let seen = inspect(node, |leader, state| {
+            let wanted = match outlook(leader, state)? {
+                Outlook::Order(wanted) => wanted,
+                other => return Ok(other),
+            };
+            begun = begun.or_else(|| under_way(leader, &wanted));
+            let later = match begun {
+                Some(id) => match follow(leader, id, &wanted)? {
+                    Some(what) => Failure::Unknown(what),
+                    None => {
+                        begun = None;
+                        Failure::Refused("something more urgent comes first".into())
+                    }
+                },
+                None => match in_the_way(leader, &wanted) {
+                    Some(busy) => Failure::Refused(placement::under_way(busy)),
+                    None => {
+                        let id = leader.submit(now_ms(), state, wanted);
+                        begun = Some(id.map_err(Failure::Refused)?);
+                        Failure::Unknown("it is ordered".into())
+                    }
+                },
+            };
+            Ok(Outlook::Later(later))
+        });
+        match seen.await? {
+            Outlook::Met(done) => return Ok(done),
+            Outlook::Later(failure) if Instant::now() >= until => return Err(failure.into()),
+            _ => tokio::time::sleep(LOOK).await,
+        }
+    }
+}
+
+/// The operator that does what is `wanted` already, because somebody has ordered the same before.
+fn under_way(leader: &Leader, wanted: &ManualOperator) -> Option<OperatorId> {
+    let mut operators = leader
+        .operators()
+        .filter(|o| o.scheduler == Scheduler::Manual);
+    let same = operators.find(|o| match (wanted, &o.goal) {
+        (ManualOperator::Split { range, key }, Goal::Split(at)) => o.range == *range && at == key,
+        (ManualOperator::TransferLeader { range, to }, Goal::Lead(store)) => {
+            o.range == *range && store == to
+        }
+        (ManualOperator::Merge { left, right }, _) => {
+            leader.merging() == Some((*left, *right)) && [left, right].contains(&&o.range)
+        }
+        _ => false,
+    });
+    same.map(|o| o.id)
+}
+
+/// The operator because of which the placement driver can't take on `wanted` now: another one of a person, or,
+/// for a merge, any of the two ranges.
+fn in_the_way<'a>(leader: &'a Leader, wanted: &ManualOperator) -> Option<&'a Operator> {
+    match wanted {
+        ManualOperator::Merge { left, right } => {
+            let mut operators = leader.operators();
+            operators.find(|o| o.range == *left || o.range == *right)
+        }
+        _ => by_hand(leader, wanted.range()),
+    }
+}
+
+/// What an operator waits for; `None` if it gave way to another one, and is to be ordered again. An error if
+/// it failed, or a person stopped it.
+///
+/// A merge takes several operators. The placement driver begins the next one by itself, also if one has failed.
+fn follow(
+    leader: &Leader,
+    id: OperatorId,
+    wanted: &ManualOperator,
+) -> Result<Option<String>, Failure> {
+    let mut all = leader.operators().chain(leader.history());
+    let Some(operator) = all.find(|o| o.id == id) else {
+        return Ok(None);
+    };
+    let continues = match wanted {
+        ManualOperator::Merge { left, right } => leader.merging() == Some((*left, *right)),
+        _ => false,
+    };
+    let ended = |why: &str| format!("operator {id} ({}) ended: {why}", operator.goal);
+    match &operator.progress {
+        Progress::Running(_) => Ok(Some(format!("it goes on: {}", operator.waits_for()))),
+        Progress::Done if continues => Ok(Some("it goes on: its next step has not begun".into())),
+        Progress::Done => Ok(Some("it is done, but not reported yet".into())),
+        Progress::Failed(why) | Progress::TimedOut(why) | Progress::Cancelled(why) if continues => {
+            Ok(Some(format!("it is tried again: {why}")))
+        }
+        Progress::Cancelled(_) => Ok(None),
+        Progress::StoppedByHand => Err(Failure::Refused(ended(STOPPED_BY_HAND))),
+        Progress::Failed(why) | Progress::TimedOut(why) => Err(Failure::Refused(ended(why))),
+    }
+}
+
+/// The two ranges that meet at `key`, or what makes them.
+fn split(
+    leader: &Leader,
+    state: &PlacementState,
+    range: Option<RangeId>,
+    key: &Bytes,
+) -> Result<Outlook<SplitDone>, Failure> {
+    let unknown = || Failure::Unavailable("the range that holds the key is not known".into());
+    let routes: Vec<&Route> = leader.routes().iter().collect();
+    let Some(at) = routes.iter().position(|r| r.range.contains(key)) else {
+        return Ok(Outlook::Later(unknown()));
+    };
+    let holder = &routes[at].range;
+    if holder.start == *key && at > 0 {
+        let left = routes[at - 1];
+        if left.range.end == *key && range.is_none_or(|asked| asked == left.range.id) {
+            return Ok(Outlook::Met(SplitDone {
+                left: info(left),
+                right: info(routes[at]),
+            }));
+        }
+    }
+    if !leader.is_ready(state) {
+        return Ok(Outlook::Later(unknown()));
+    }
+    if let Some(asked) = range.filter(|asked| *asked != holder.id) {
+        return Err(Failure::Invalid(format!(
+            "the key lies in range {}, not in range {asked}",
+            holder.id
+        )));
+    }
+    Ok(unless_joint(
+        holder,
+        ManualOperator::Split {
+            range: holder.id,
+            key: key.clone(),
+        },
+    ))
+}
+
+/// `store` as the leader of `range`, or what makes it so.
+fn transfer(
+    leader: &Leader,
+    state: &PlacementState,
+    range: RangeId,
+    (store, name): (StoreId, &str),
+) -> Result<Outlook<TransferDone>, Failure> {
+    check_ready(leader, state)?;
+    let route = reported(leader, range)?;
+    if route.range.replica_on(store).is_none() {
+        return Err(Failure::Refused(format!(
+            "store {name} has no replica of range {range}"
+        )));
+    }
+    let is_led = leader.range(range).is_some_and(|status| status.led);
+    match route.leader {
+        Some(hint) if is_led && hint.store == store => Ok(Outlook::Met(TransferDone {
+            range: range.0,
+            leader: store.0,
+            term: hint.term,
+        })),
+        _ => Ok(unless_joint(
+            &route.range,
+            ManualOperator::TransferLeader { range, to: store },
+        )),
+    }
+}
+
+async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
+    let find = |leader: &mut Leader, state: &PlacementState| {
+        check_ready(leader, state)?;
+        let left = &reported(leader, left)?.range;
+        let right = leader.routes().lookup(&left.end);
+        let right = right_neighbour(left, right.map(|route| &route.range))?;
+        if left.id == PLACEMENT_RANGE {
+            return Err(Failure::Refused("range 1 is never merged".into()));
+        }
+        check_same_stores(left, right)?;
+        Ok(right.clone())
+    };
+    let right = inspect(node, find).await?;
+    let outlook = |leader: &Leader, _: &PlacementState| -> Result<Outlook<RangeInfo>, Failure> {
+        let route = reported(leader, left)?;
+        let absorbed = leader.routes().get(right.id).is_none();
+        if absorbed && route.range.end == right.end {
+            return Ok(Outlook::Met(info(route)));
+        }
+        Ok(unless_joint(
+            &route.range,
+            ManualOperator::Merge {
+                left,
+                right: right.id,
+            },
+        ))
+    };
+    match see_to(node, MERGE_TIME_MAX, outlook).await {
+        // Ordered once more, it would merge the range with its next neighbour.
+        Err(NotHere::Leads(why)) => Err(Failure::Unknown(format!(
+            "the placement driver's leader has moved, and the ranges may have been merged: {why}"
+        ))
+        .into()),
+        seen => seen,
+    }
+}
+
+/// The route of `range`. A leader is ready when a majority of the stores has reported, and another store may lead the
+/// range. So there is no such range only if the known ones leave no gap.
+pub(super) fn reported(leader: &Leader, range: RangeId) -> Result<&Route, Failure> {
+    let routes = leader.routes();
+    routes.get(range).ok_or_else(|| {
+        if routes.cover_all_keys() {
+            return no_range(range);
+        }
+        Failure::Unavailable(format!(
+            "the placement driver's leader has not heard of range {range} yet"
+        ))
+    })
+}
+
+/// `next`, if it begins where `left` ends.
+pub(super) fn right_neighbour<'a>(
+    left: &RangeDescriptor,
+    next: Option<&'a RangeDescriptor>,
+) -> Result<&'a RangeDescriptor, Failure> {
+    let id = left.id;
+    if left.end.is_empty() {
+        let why = format!("range {id} ends where the keyspace ends");
+        return Err(Failure::Invalid(why));
+    }
+    next.filter(|next| next.start == left.end).ok_or_else(|| {
+        Failure::Unavailable(format!(
+            "the right neighbour of range {id} is not known yet"
+        ))
+    })
+}
+
+/// A leader that has just taken over does not know all ranges yet.
+fn check_ready(leader: &Leader, state: &PlacementState) -> Result<(), Failure> {
+    if leader.is_ready(state) {
+        return Ok(());
+    }
+    Err(Failure::Unavailable(
+        "the placement driver's leader has not heard of all ranges yet".into(),
+    ))
+}
+
+fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> Outlook<T> {
+    if range.is_joint() {
+        let why = format!("a membership change of range {} is half done", range.id);
+        return Outlook::Later(Failure::Refused(why));
+    }
+    Outlook::Order(wanted)
+}
+
+/// Ranges merge where they are.
+pub(super) fn check_same_stores(
+    left: &RangeDescriptor,
+    right: &RangeDescriptor,
+) -> Result<(), Failure> {
+    let stores = |range: &RangeDescriptor| -> BTreeSet<StoreId> {
+        range.replicas.iter().map(|replica| replica.store).collect()
+    };
+    if stores(left) == stores(right) {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "ranges {} and {} lie on different stores; move replicas until they lie on the same",
+        left.id, right.id
+    )))
+}
+
+fn info(route: &Route) -> RangeInfo {
+    range_info(&route.range, route.leader, |_| false)
+}
+
+/// A range that this store has not heard of may be one that was split off a moment ago.
+pub fn no_range(range: RangeId) -> Failure {
+    Failure::NotFound(format!(
+        "there is no range {range}; `rangekv ctl range list` lists them"
+    ))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use rangekv_proto::internal::{Heartbeat, RangeReport, StoreRecord};
+    use rangekv_proto::{Epoch, Replica, ReplicaId, ReplicaRole};
+
+    /// Stores 1 to 4. Ranges 2 and 3 meet at `m`, and lie on the first three; store 1 leads them in term 6.
+    pub fn cluster() -> (Leader, PlacementState) {
+        heard_of(1..=4)
+    }
+
+    /// The same cluster, of which only these stores have reported.
+    pub fn heard_of(reporting: std::ops::RangeInclusive<u64>) -> (Leader, PlacementState) {
+        let stores = (1..=4).map(|store| StoreRecord {
+            store,
+            incarnation: store,
+            ..StoreRecord::default()
+        });
+        let state = PlacementState {
+            stores: stores.collect(),
+            ..PlacementState::default()
+        };
+        let range = |id: u64, start: &str, end: &str| RangeDescriptor {
+            id: RangeId(id),
+            start: Bytes::copy_from_slice(start.as_bytes()),
+            end: Bytes::copy_from_slice(end.as_bytes()),
+            epoch: Epoch {
+                conf_version: 1,
+                version: 1,
+            },
+            replicas: (1..=3)
+                .map(|store| Replica {
+                    id: ReplicaId(id * 10 + store),
+                    store: StoreId(store),
+                    role: ReplicaRole::Voter,
+                })
+                .collect(),
+        };
+        let report = |range: RangeDescriptor| RangeReport {
+            range: Some((&range).into()),
+            leader_store: 1,
+            term: 6,
+            ..RangeReport::default()
+        };
+        let mut leader = Leader::default();
+        for store in reporting {
+            let led = [range(2, "", "m"), range(3, "m", "")].map(report);
+            let heartbeat = Heartbeat {
+                store,
+                incarnation: store,
+                full: true,
+                ranges: if store == 1 { led.into() } else { Vec::new() },
+                supports: rangekv_proto::ClusterVersion::CURRENT.0,
+                ..Heartbeat::default()
+            };
+            leader.heartbeat(0, 7, &heartbeat, &state);
+        }
+        (leader, state)
+    }
+
+    #[test]
+    fn a_cut_is_ordered_once_and_then_found() {
+        let (leader, state) = cluster();
+        let cut = |range: Option<u64>, key: &'static str| {
+            let key = Bytes::from_static(key.as_bytes());
+            split(&leader, &state, range.map(RangeId), &key)
+        };
+        for range in [None, Some(3)] {
+            let Ok(Outlook::Order(wanted)) = cut(range, "q") else {
+                panic!("not ordered: {range:?}");
+            };
+            let key = Bytes::from_static(b"q");
+            let range = RangeId(3);
+            assert_eq!(wanted, ManualOperator::Split { range, key });
+        }
+        let Ok(Outlook::Met(done)) = cut(Some(2), "m") else {
+            panic!("not found");
+        };
+        assert_eq!((done.left.id, done.right.id), (2, 3));
+        assert!(matches!(cut(Some(2), "q"), Err(Failure::Invalid(_))));
+        let nothing = (Leader::default(), &state);
+        let early = split(&nothing.0, nothing.1, None, &Bytes::from_static(b"q"));
+        assert!(matches!(early, Ok(Outlook::Later(Failure::Unavailable(_)))));
+    }
+
+    #[test]
+    fn a_leader_is_moved_to_a_store_that_has_a_replica() {
+        let (leader, state) = cluster();
+        let to = |range, store| transfer(&leader, &state, RangeId(range), (StoreId(store), "n"));
+        assert!(matches!(to(2, 1), Ok(Outlook::Met(done)) if done.term == 6));
+        assert!(matches!(to(2, 3), Ok(Outlook::Order(_))));
+        assert!(matches!(to(2, 4), Err(Failure::Refused(_))));
+        assert!(matches!(to(9, 1), Err(Failure::NotFound(_))));
+        // The ranges' leaders are asked themselves then.
+        let early = transfer(&Leader::default(), &state, RangeId(2), (StoreId(3), "n"));
+        assert!(matches!(early, Err(Failure::Unavailable(_))));
+    }
+
+    #[test]
+    fn a_range_whose_leader_has_yet_to_report_is_not_denied() {
+        let (leader, state) = heard_of(2..=4);
+        assert!(leader.is_ready(&state));
+        let early = transfer(&leader, &state, RangeId(2), (StoreId(3), "n"));
+        assert!(matches!(early, Err(Failure::Unavailable(_))));
+        let (leader, _) = cluster();
+        let range = |id| &reported(&leader, RangeId(id)).unwrap().range;
+        let neighbour = |id| right_neighbour(range(id), None);
+        assert!(matches!(neighbour(2), Err(Failure::Unavailable(_))));
+        assert!(matches!(neighbour(3), Err(Failure::Invalid(_))));
+    }
+
+    #[test]
+    fn what_is_under_way_is_followed_and_not_begun_again() {
+        let (mut leader, state) = cluster();
+        let cut = |key: &'static str| ManualOperator::Split {
+            range: RangeId(3),
+            key: Bytes::from_static(key.as_bytes()),
+        };
+        assert_eq!(under_way(&leader, &cut("q")), None);
+        let id = leader.submit(0, &state, cut("q")).unwrap();
+        assert_eq!(under_way(&leader, &cut("q")), Some(id));
+        assert_eq!(under_way(&leader, &cut("r")), None);
+        assert!(follow(&leader, id, &cut("q")).unwrap().is_some());
+        leader.cancel(0, id).unwrap();
+        let stopped = follow(&leader, id, &cut("q"));
+        assert!(matches!(stopped, Err(Failure::Refused(why)) if why.contains(STOPPED_BY_HAND)));
+    }
+
+    #[test]
+    fn a_merge_goes_on_when_one_of_its_operators_has_failed() {
+        let (mut leader, state) = cluster();
+        let (left, right) = (RangeId(2), RangeId(3));
+        let merge = ManualOperator::Merge { left, right };
+        let id = leader.submit(0, &state, merge.clone()).unwrap();
+        assert_eq!(under_way(&leader, &merge), Some(id));
+        let later = Heartbeat {
+            store: 1,
+            incarnation: 1,
+            supports: rangekv_proto::ClusterVersion::CURRENT.0,
+            ..Heartbeat::default()
+        };
+        leader.heartbeat(25_000, 7, &later, &state);
+        assert_eq!(leader.operators().count(), 0);
+        let waits_for = follow(&leader, id, &merge).unwrap().unwrap();
+        assert!(waits_for.starts_with("it is tried again"), "{waits_for}");
+    }
+
+    #[test]
+    fn a_merge_that_a_person_stops_is_not_tried_again() {
+        let (mut leader, state) = cluster();
+        let (left, right) = (RangeId(2), RangeId(3));
+        let merge = ManualOperator::Merge { left, right };
+        let id = leader.submit(0, &state, merge.clone()).unwrap();
+        leader.cancel(0, id).unwrap();
+        assert!(matches!(
+            follow(&leader, id, &merge),
+            Err(Failure::Refused(_))
+        ));
+    }
+}

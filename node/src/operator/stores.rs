@@ -1,0 +1,214 @@
+//! Stores by the names that operators gave them, or by their numbers; emptying them and taking them out.
+
+use super::failure::Failure;
+use super::forward::{inspect, NotHere};
+use super::look::of_leader;
+use super::wire::{CtlCommand, Drain, Overview, ReplicaInfo, Stopping, StoreDetail, StoreInfo};
+use super::{placement_state, Cluster};
+use crate::Node;
+use rangekv_pd::leader::Leader;
+use rangekv_pd::state::{store_named, StoreState};
+use rangekv_proto::internal::placement_command::{Kind, ReadState, SetStoreState};
+use rangekv_proto::internal::{PlacementState, StoreRecord};
+use rangekv_proto::{ReplicaRole, StoreId};
+
+impl Cluster<'_> {
+    /// The registered store called `name`, or else the one with that number. It must be reached at `address`,
+    /// unless that is empty.
+    pub async fn find(self, name: &str, address: &str) -> Result<StoreId, Failure> {
+        if name.is_empty() {
+            return Err(Failure::Invalid("which store? Its name is missing".into()));
+        }
+        let state = placement_state(self.node, Kind::ReadState(ReadState {})).await?;
+        let store = find_store(&state, name)?;
+        if StoreState::of(store) == StoreState::Removed {
+            return Err(Failure::NotFound(format!(
+                "store {name} was removed from the cluster"
+            )));
+        }
+        if !address.is_empty() && address != store.grpc_address {
+            return Err(Failure::Invalid(format!(
+                "store {} is registered at {}, not at {address}",
+                store.name, store.grpc_address
+            )));
+        }
+        Ok(StoreId(store.store))
+    }
+
+    /// A store by its name or number, and what it holds.
+    pub async fn store(self, store: &str) -> Result<StoreDetail, Failure> {
+        let command = CtlCommand::StoreShow {
+            store: store.into(),
+        };
+        self.of_leader(command, || show(self.node, store)).await
+    }
+
+    /// Has a store emptied, or used again; says how far that is.
+    pub async fn drain(self, store: &str, undo: bool) -> Result<Drain, Failure> {
+        let command = CtlCommand::StoreDrain {
+            store: store.into(),
+            undo,
+        };
+        self.of_leader(command, || drain(self.node, store, undo))
+            .await
+    }
+
+    /// Whether a store may be stopped now without an interruption; `None` = this store.
+    pub async fn can_stop(self, store: Option<&str>) -> Result<Stopping, Failure> {
+        let me = self.node.identity.store.to_string();
+        let store = store.unwrap_or(&me);
+        let command = CtlCommand::StoreCanStop {
+            store: Some(store.into()),
+        };
+        self.of_leader(command, || can_stop(self.node, store)).await
+    }
+
+    /// Takes a store out of the cluster for ever. A store that is up and holds replicas is refused.
+    pub async fn remove(self, store: &str) -> Result<StoreInfo, Failure> {
+        let command = CtlCommand::StoreRemove {
+            store: store.into(),
+        };
+        self.of_leader(command, || remove(self.node, store)).await
+    }
+}
+
+/// What people call `store`.
+pub fn store_name(node: &Node, store: StoreId) -> String {
+    let entry = node.book.get(store).map(|entry| entry.name);
+    entry
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| store.to_string())
+}
+
+/// What a member is called, to people and in JSON.
+pub fn role_name(role: ReplicaRole) -> &'static str {
+    match role {
+        ReplicaRole::Voter => "voter",
+        ReplicaRole::Learner => "learner",
+        ReplicaRole::IncomingVoter => "incoming-voter",
+        ReplicaRole::DemotingVoter => "demoting-voter",
+    }
+}
+
+/// The role that [`role_name`] calls `name`.
+pub fn role_named(name: &str) -> Option<ReplicaRole> {
+    [
+        ReplicaRole::Voter,
+        ReplicaRole::Learner,
+        ReplicaRole::IncomingVoter,
+        ReplicaRole::DemotingVoter,
+    ]
+    .into_iter()
+    .find(|role| role_name(*role) == name)
+}
+
+/// The store called `store`, or else the one with this number, be it removed.
+pub fn find_store<'a>(state: &'a PlacementState, store: &str) -> Result<&'a StoreRecord, Failure> {
+    let by_id = || state.stores.iter().find(|s| s.store.to_string() == store);
+    store_named(state, store).or_else(by_id).ok_or_else(|| {
+        Failure::NotFound(format!(
+            "there is no store {store:?}; `rangekv ctl store list` lists them"
+        ))
+    })
+}
+
+async fn show(node: &Node, store: &str) -> Result<StoreDetail, NotHere> {
+    inspect(node, |leader, state| {
+        let record = find_store(state, store)?;
+        let Overview { status, ranges, .. } = of_leader(node, leader, state);
+        let holds = |replica: &ReplicaInfo| replica.store == record.store;
+        let ranges = ranges.into_iter().filter(|r| r.replicas.iter().any(holds));
+        let draining = StoreState::of(record) == StoreState::Draining;
+        Ok(StoreDetail {
+            store: of_status(status.stores, record)?,
+            moves: status.moves,
+            drain: draining.then(|| progress(leader, record, state)),
+            ranges: ranges.collect(),
+        })
+    })
+    .await
+}
+
+async fn can_stop(node: &Node, store: &str) -> Result<Stopping, NotHere> {
+    inspect(node, |leader, state| {
+        let record = find_store(state, store)?;
+        let id = StoreId(record.store);
+        let obstacles = leader.obstacles_to_stop(now_ms(), id, state);
+        Ok(Stopping {
+            store: record.store,
+            name: record.name.clone(),
+            done: obstacles.is_empty(),
+            waits_for: obstacles.join("; "),
+        })
+    })
+    .await
+}
+
+async fn drain(node: &Node, store: &str, undo: bool) -> Result<Drain, NotHere> {
+    let record = inspect(node, |_, state| find_store(state, store).cloned()).await?;
+    let wanted = if undo {
+        StoreState::Up
+    } else {
+        StoreState::Draining
+    };
+    set_state(node, &record, wanted).await?;
+    inspect(node, |leader, state| {
+        Ok(progress(leader, find_store(state, store)?, state))
+    })
+    .await
+}
+
+async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotHere> {
+    let record = inspect(node, |leader, state| {
+        let record = find_store(state, store)?;
+        if StoreState::of(record) != StoreState::Removed {
+            let check = leader.check_removal(now_ms(), StoreId(record.store), state);
+            check.map_err(Failure::Refused)?;
+        }
+        Ok(record.clone())
+    })
+    .await?;
+    set_state(node, &record, StoreState::Removed).await?;
+    inspect(node, |leader, state| {
+        of_status(of_leader(node, leader, state).status.stores, &record)
+    })
+    .await
+}
+
+async fn set_state(node: &Node, store: &StoreRecord, state: StoreState) -> Result<(), Failure> {
+    if StoreState::of(store) != state {
+        let set = SetStoreState {
+            store: store.store,
+            state: state as u32,
+        };
+        placement_state(node, Kind::SetStoreState(set)).await?;
+    }
+    Ok(())
+}
+
+fn of_status(stores: Vec<StoreInfo>, record: &StoreRecord) -> Result<StoreInfo, Failure> {
+    let info = stores.into_iter().find(|info| info.id == record.store);
+    info.ok_or_else(|| Failure::NotFound(format!("there is no store {}", record.store)))
+}
+
+fn progress(leader: &Leader, record: &StoreRecord, state: &PlacementState) -> Drain {
+    let drains = leader.drain_progress(state);
+    let drain = drains.iter().find(|d| d.store.0 == record.store);
+    let (leaders, replicas, at_first, done) = drain.map_or((0, 0, 0, true), |d| {
+        (d.leaders, d.replicas, d.replicas_at_first, d.done)
+    });
+    Drain {
+        store: record.store,
+        name: record.name.clone(),
+        draining: drain.is_some(),
+        leaders,
+        replicas,
+        replicas_at_first: at_first,
+        done,
+        waits_for: if done {
+            String::new()
+        } else {
+            format!("{replicas} of {at_first} replicas and {leaders} leaders are left")
+        },
+    }
+}

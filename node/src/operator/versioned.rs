@@ -1,0 +1,128 @@
+//! Changes of ranges that a client has decided by a version of the catalog. A change uses its version up. If several
+//! clients decide by the same version, the first change is made, and the other clients are told that the version has
+//! passed.
+//!
+//! These functions run on the placement driver's leader. They return a table of ranges that shows the change.
+
+use super::catalog::{Catalog, Entry, Table};
+use super::failure::Failure;
+use super::forward::NotHere;
+use super::members::{MembershipChange, Pursuit};
+use super::ranges::cut_at;
+use super::Cluster;
+use crate::hex::hex;
+use crate::Node;
+use rangekv_proto::{RangeId, PLACEMENT_RANGE};
+use std::time::Duration;
+
+/// A call waits so long for a replica to move, and then says that the move goes on.
+const MOVE_TIME_BUDGET: Duration = Duration::from_secs(60);
+
+/// Cuts range `id` in two before `key`; the table, and the ids of the left and the right range.
+pub async fn split(
+    node: &Node,
+    catalog: &Catalog,
+    version: u64,
+    id: RangeId,
+    key: &[u8],
+) -> Result<(Table, RangeId, RangeId), NotHere> {
+    let key = cut_at(key);
+    let check = |table: &Table| {
+        let range = &table.range(id)?.range;
+        if range.contains(&key) && key != range.start {
+            return Ok(());
+        }
+        Err(Failure::Invalid(format!(
+            "the key 0x{} does not lie strictly inside route {id}",
+            hex(&key)
+        )))
+    };
+    catalog.claim(node, version, check).await?;
+    let done = Cluster::of(node).split(Some(id), &key).await?;
+    let (left, right) = (RangeId(done.left.id), RangeId(done.right.id));
+    let done = |table: &Table| {
+        let end = table.range(left).map(|left| left.range.end.clone());
+        let start = table.range(right).map(|right| right.range.start.clone());
+        end.is_ok_and(|end| start == Ok(end))
+    };
+    let table = catalog.table_that(node, done).await?;
+    Ok((table, left, right))
+}
+
+/// Merges range `id` with its right neighbour.
+pub async fn merge(
+    node: &Node,
+    catalog: &Catalog,
+    version: u64,
+    id: RangeId,
+) -> Result<Table, NotHere> {
+    let check = |table: &Table| {
+        let left = &table.range(id)?.range;
+        match table.entries.iter().find(|e| e.range.start == left.end) {
+            Some(right) if !left.end.is_empty() => Ok(right.range.clone()),
+            _ => Err(Failure::Invalid(format!(
+                "route {id} ends where the keyspace ends"
+            ))),
+        }
+    };
+    let right = catalog.claim(node, version, check).await?;
+    Cluster::of(node).merge(id).await?;
+    let done = |table: &Table| {
+        let merged = table.range(id).map(|merged| merged.range.end.clone());
+        table.range(right.id).is_err() && merged.is_ok_and(|end| end == right.end)
+    };
+    catalog.table_that(node, done).await
+}
+
+/// Replaces the replica of range `id` on the store `from` by one on `to`; both are names or numbers.
+pub async fn move_replica(
+    node: &Node,
+    catalog: &Catalog,
+    version: u64,
+    id: RangeId,
+    (from, to): (&str, &str),
+) -> Result<Table, NotHere> {
+    let cluster = Cluster::of(node);
+    catalog.table(node).await?.range(id)?;
+    let from = cluster.find(from, "").await?;
+    let to = cluster.find(to, "").await?;
+    let check = |table: &Table| table.range(id).map(drop);
+    catalog.claim(node, version, check).await?;
+    let wanted_change = MembershipChange::Moved(from, to);
+    let moved = match cluster.pursue(id, wanted_change, MOVE_TIME_BUDGET).await? {
+        Pursuit::Met(moved) => moved,
+        Pursuit::UnderWay(what) => {
+            let why = format!("the move goes on: {what}; ListRoutes shows when it is done");
+            return Err(Failure::Unknown(why).into());
+        }
+    };
+    let done = |table: &Table| {
+        let known = table.range(id).map(|entry| entry.range.epoch.conf_version);
+        known.is_ok_and(|known| known >= moved.epoch.conf_version)
+    };
+    catalog.table_that(node, done).await
+}
+
+/// Makes the store `to`, a name or number, the leader of range `id`; the range as it is then. A leader says
+/// nothing of bounds and members, so no version is used up. `None` = range 1 has a new leader, which tells of
+/// the ranges from now on.
+pub async fn transfer_leader(
+    node: &Node,
+    catalog: &Catalog,
+    id: RangeId,
+    to: &str,
+) -> Result<Option<Entry>, NotHere> {
+    catalog.table(node).await?.range(id)?;
+    let store = Cluster::of(node).find(to, "").await?;
+    Cluster::of(node).transfer_leader(id, store).await?;
+    if id == PLACEMENT_RANGE {
+        let table = catalog.table(node).await;
+        return Ok(table.ok().and_then(|t| t.range(id).ok().cloned()));
+    }
+    let leads = |table: &Table| {
+        let leader = table.range(id).map(|entry| entry.leader);
+        leader.is_ok_and(|leader| leader.is_some_and(|hint| hint.store == store))
+    };
+    let table = catalog.table_that(node, leads).await?;
+    Ok(Some(table.range(id)?.clone()))
+}

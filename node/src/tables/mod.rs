@@ -1,0 +1,214 @@
+//! The way from the door to the cluster's ranges and its catalog.
+
+use super::catalog::Catalog;
+use super::count::Counts;
+use super::memory_budget;
+use crate::backups;
+use crate::client::Target;
+use crate::request_memory as request;
+use crate::Node;
+use crate::transactions;
+use bytes::Bytes;
+use rand::Rng;
+use rangekv_model_dynamo::command::{Ended, Reply};
+use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId};
+use rangekv_router::retry::DoorError;
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::Failure;
+use rangekv_router_dynamo::backend::{self, Backend, CrossRangeItems, Destination};
+use rangekv_router_dynamo::error::DynamoError;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A request has its answer within this time.
+pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+/// Between two steps of work in the background, so that it takes nobody's place.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// See the module's documentation.
+#[derive(Clone)]
+pub struct Ranges {
+    pub node: Arc<Node>,
+    catalog: Arc<Catalog>,
+    pub(super) counts: Arc<Counts>,
+    cross_range_items: Arc<CrossRangeItems>,
+}
+
+impl Ranges {
+    /// The cluster, as this node reaches it.
+    pub fn new(node: Arc<Node>) -> Ranges {
+        Ranges {
+            node,
+            catalog: Arc::default(),
+            counts: Arc::default(),
+            cross_range_items: Arc::default(),
+        }
+    }
+}
+
+impl Backend for Ranges {
+    async fn encoded_command(
+        &self,
+        place: Destination,
+        read_only: bool,
+        command: Bytes,
+    ) -> Result<Bytes, DynamoError> {
+        let evaluator = EvaluatorId::DYNAMO;
+        let call = self
+            .node
+            .client
+            .command(place, evaluator, read_only, command, REQUEST_TIME_MAX);
+        Ok(call.await?)
+    }
+
+    fn decode(&self, reply: &[u8], read_only: bool) -> Result<Reply, DynamoError> {
+        let decoded = backend::decode(reply)?;
+        if !memory_budget::reserve_for_items(&decoded, reply.len()) {
+            return Err(no_memory_for(&decoded, read_only).into());
+        }
+        Ok(decoded)
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), DynamoError> {
+        let fits = bytes < request::FREE_BYTES || request::reserve(bytes);
+        fits.then_some(()).ok_or_else(memory_budget::no_memory)
+    }
+
+    async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
+        let read_only = work.is_read_only();
+        let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
+        let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
+        let decoded = long.and_then(|reply| Reply::decode(reply));
+        match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
+            Some(decoded) => Err(Failure::Door(no_memory_for(&decoded, read_only))),
+            None => Ok(reply),
+        }
+    }
+
+    fn cross_range_items(&self) -> &CrossRangeItems {
+        &self.cross_range_items
+    }
+
+    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
+        let route = self.node.client.route(Target::Key(key))?;
+        Some(route.range.id)
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
+        self.catalog.table(&self.node.client, name).await
+    }
+
+    async fn tables(&self) -> Result<Vec<TableRecord>, DynamoError> {
+        self.catalog.read(&self.node.client).await
+    }
+
+    async fn change(&self, kind: Kind) -> Result<Result<TableRecord, String>, DynamoError> {
+        self.catalog.change(&self.node.client, kind).await
+    }
+
+    fn table_size(&self, table: &TableRecord, id: u32) -> (u64, u64) {
+        self.counts.of(self, table, id)
+    }
+
+    async fn stored_points(&self) -> Result<Option<StoredPoints>, DynamoError> {
+        let status = backups::read_status(&self.node).await?;
+        Ok(status.continuous.and_then(|backup| backup.points))
+    }
+
+    async fn restore_point(&self) -> Result<Option<u64>, DynamoError> {
+        Ok(backups::restore_point(&self.node).await?)
+    }
+
+    async fn table_backups(&self) -> Result<Vec<TableBackup>, DynamoError> {
+        Ok(backups::table_backups(&self.node).await?)
+    }
+
+    async fn replace_table_backup(
+        &self,
+        old: Option<&TableBackup>,
+        new: &TableBackup,
+    ) -> Result<bool, DynamoError> {
+        Ok(backups::replace_table_backup(&self.node.client, old, Some(new)).await?)
+    }
+
+    fn has_bucket(&self, name: &str) -> bool {
+        self.node.backups.buckets.contains_key(name)
+    }
+
+    async fn transfers(&self) -> Result<Vec<TableTransfer>, DynamoError> {
+        Ok(backups::transfers(&self.node).await?)
+    }
+
+    async fn replace_transfer(
+        &self,
+        old: Option<&TableTransfer>,
+        new: Option<&TableTransfer>,
+    ) -> Result<bool, DynamoError> {
+        Ok(backups::replace_transfer(&self.node.client, old, new).await?)
+    }
+
+    async fn pause(&self) {
+        tokio::time::sleep(PAUSE).await;
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.node.shared.cluster_version()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.node.shared.time_ms(clock::now())
+    }
+
+    fn uuid(&self) -> String {
+        uuid()
+    }
+}
+
+/// The error for a reply that has arrived, but whose items find no memory. The reply says whether anything was written.
+fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
+    let has_written = match reply {
+        _ if read_only => false,
+        Reply::Ended(all) => all.iter().any(|one| matches!(one, Ended::Done(_))),
+        Reply::Cancelled(_) | Reply::Failed(_) => false,
+        _ => true,
+    };
+    let why = request::NO_MEMORY.into();
+    if has_written {
+        DoorError::ReplyLost(why)
+    } else {
+        DoorError::Busy(why.into())
+    }
+}
+
+/// Version 4 of RFC 9562.
+pub fn uuid() -> String {
+    let bits = uuid::Builder::from_random_bytes(rand::rng().random());
+    let mut text = uuid::Uuid::encode_buffer();
+    bits.as_uuid().hyphenated().encode_lower(&mut text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_without_memory_says_whether_the_write_has_taken_effect() {
+        let (done, failed) = (
+            Ended::Done(Default::default()),
+            Ended::ConditionFailed(None),
+        );
+        let lost = DoorError::ReplyLost(request::NO_MEMORY.into());
+        let busy = DoorError::Busy(request::NO_MEMORY.into());
+        for (reply, read_only, expected) in [
+            (Reply::Ended(vec![done.clone()]), false, &lost),
+            (Reply::Ended(vec![done.clone()]), true, &busy),
+            (Reply::Ended(vec![failed.clone()]), false, &busy),
+            (Reply::Cancelled(vec![done, failed]), false, &busy),
+        ] {
+            assert_eq!(no_memory_for(&reply, read_only), *expected, "{reply:?}");
+        }
+    }
+}

@@ -8,7 +8,7 @@
 #   ./x test --slice NAME one slice of them, at most 30 minutes after the build. ./x slices lists them
 #   ./x test NAME         only tests whose name holds NAME. Also after --quick, --long or -p PART
 #   ./x test -p PART      only one part: proto, model, model-redis, model-dynamo, model-search, store, pd, net, router,
-#                         router-redis, router-dynamo, backup, transfer, bench, sim, protocol, tidy, rangekv (unit tests of the
+#                         router-redis, router-dynamo, backup, transfer, node, bench, sim, protocol, tidy, rangekv (unit tests of the
 #                         binary), fuzz or process (clusters, containers, the package)
 #   ./x sim [FLAGS]       run the simulation (./x sim --help)
 #   ./x soak [FLAGS]      run five stores under load and faults for a long time, and look for leaks (./x soak --help)
@@ -246,7 +246,7 @@ part_flags() {
     case $1 in
         rangekv) echo --package rangekv --bins ;;
         fuzz | process) echo --package rangekv --test "$1" ;;
-        proto | model | model-dynamo | net | transfer | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
+        proto | model | model-dynamo | net | transfer | node | bench | tidy) echo --package rangekv --package "rangekv-$1" --lib ;;
         model-redis | model-search | store | pd | router | router-redis | router-dynamo | backup | sim)
             echo --package rangekv --package "rangekv-$1" --lib --test integration
             ;;

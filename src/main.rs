@@ -12,13 +12,10 @@ mod start;
 
 mod doors;
 mod node;
-mod operator;
 mod secure;
 
 mod clock;
 mod container;
-mod hex;
-mod identity;
 mod pages;
 mod procfs;
 mod recent_log;

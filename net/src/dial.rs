@@ -186,9 +186,9 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// The next wait: between a half and the whole of the current step.
-    pub fn step(&mut self) -> Duration {
-        let wait = self.next.mul_f64(rand::random_range(0.5..1.0));
+    /// The next wait: between a half and the whole of the current step, by `random` bits.
+    pub fn step(&mut self, random: u64) -> Duration {
+        let wait = self.next * (500 + (random % 500) as u32) / 1_000;
         self.next = (self.next * 2).min(self.max);
         wait
     }
@@ -203,14 +203,14 @@ mod tests {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(100), ms(350));
         for step in [100, 200, 350, 350] {
-            let wait = backoff.step();
+            let wait = backoff.step(777);
             assert!(
                 wait >= ms(step) / 2 && wait <= ms(step),
                 "{wait:?} at {step}"
             );
         }
         backoff.reset();
-        assert!(backoff.step() <= ms(100));
+        assert!(backoff.step(777) <= ms(100));
     }
 
     #[tokio::test]

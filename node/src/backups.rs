@@ -1,4 +1,4 @@
-//! What every node does for backups: it [holds] still for a cut, heeds what restores have closed, and knows the newest restore
+//! What every node does for backups: it heeds what restores have closed, and knows the newest restore
 //! point. `src/backup/` has the work itself.
 //!
 //! Range 1 keeps these records (`pd/src/state/backups.rs`):
@@ -12,29 +12,24 @@
 //! restore/catalog     Catalog: that of the point which a restore of the whole cluster has loaded
 //! ```
 
-pub mod export;
-pub mod holds;
-
-use self::export::Exports;
-use self::holds::Holds;
 use super::client::Client;
 use super::metadata::Metadata;
-use super::options::NodeOptions;
-use super::rate_limiter::{least_rate, RateLimiter, RATE_MAX, RATE_MIN};
 use crate::Node;
-use super::worker::mailbox::Mailbox;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use rangekv_backup::closed::Closed;
+use rangekv_proto::backup::Description;
 use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
 use rangekv_proto::internal::PlacementReply;
+use rangekv_proto::internal::StoreAddress;
 use rangekv_proto::ClusterVersion;
 use rangekv_router::retry::DoorError;
+use rangekv_store::meta::spans;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const STATUS: &str = "status/";
 /// The names of the records, as in the module's documentation.
@@ -64,11 +59,8 @@ const POINT_LOOK: Duration = Duration::from_millis(50);
 /// See the module's documentation.
 pub struct Backups {
     pub closed: Arc<Closed>,
-    pub holds: Arc<Holds>,
-    pub exports: Exports,
-    /// As in [`NodeOptions`].
+    /// The targets of `--dynamo-bucket`, by name.
     pub buckets: BTreeMap<String, String>,
-    pages: Arc<RateLimiter>,
     /// As last read.
     status: Mutex<BackupStatus>,
 }
@@ -102,28 +94,19 @@ impl BackupStatus {
 }
 
 impl Backups {
-    /// Has `closed` follow the metadata. Pages slow down while the clients of `mailbox` wait.
+    /// Has `closed` follow the metadata.
     pub fn new(
-        options: &NodeOptions,
+        buckets: BTreeMap<String, String>,
         closed: Arc<Closed>,
         metadata: &Metadata,
-        mailbox: Arc<Mailbox>,
     ) -> Backups {
         let follower = closed.clone();
         metadata.watch(Box::new(move |set, _| follower.follow(&set.records)));
         Backups {
             closed,
-            holds: Arc::default(),
-            exports: Exports::new(options),
-            buckets: options.buckets.clone(),
-            pages: RateLimiter::new(RATE_MIN..=RATE_MAX, mailbox),
+            buckets,
             status: Mutex::default(),
         }
-    }
-
-    /// Sleeps until a page of so many bytes may leave.
-    pub fn pace_page(&self, bytes: usize, is_urgent: bool) {
-        self.pages.wait(bytes as u64, least_rate(!is_urgent));
     }
 
     /// The status, as it was a second ago at most while range 1 has a leader.
@@ -138,7 +121,7 @@ pub async fn run(node: Arc<Node>) {
         if let Err(error) = read_status(&node).await {
             tracing::debug!(%error, "range 1 does not tell the status of backups");
         }
-        tokio::time::sleep(READ_EVERY).await;
+        node.world.sleep(READ_EVERY).await;
     }
 }
 
@@ -197,9 +180,7 @@ pub async fn read_status(node: &Node) -> Result<BackupStatus, DoorError> {
 
 /// Notes the restore point of a single backup, unless a later one is noted.
 pub async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorError> {
-    if points.newest_ms > node.shared.time_ms(crate::clock::now()) + AHEAD_MAX_MS
-        || points.target.len() > TARGET_BYTES_MAX
-    {
+    if points.newest_ms > node.time_ms() + AHEAD_MAX_MS || points.target.len() > TARGET_BYTES_MAX {
         let why = format!(
             "a backup at {} ms to {:.100} is not possible",
             points.newest_ms, points.target
@@ -221,7 +202,7 @@ pub async fn note_single(node: &Node, points: &StoredPoints) -> Result<(), DoorE
 /// Has the continuous backup store a restore point that is taken after this call began. Returns its time, ms since the Unix
 /// epoch, once it is stored. `None` = no node has `--backup-to`.
 pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
-    let (began, before) = (Instant::now(), read_status(node).await?);
+    let (began, before) = (node.world.uptime(), read_status(node).await?);
     if before.continuous.is_none() {
         return Ok(None);
     }
@@ -232,11 +213,11 @@ pub async fn restore_point(node: &Node) -> Result<Option<u64>, DoorError> {
     );
     replace(&node.client, REQUESTED, old, Some(&number)).await?;
     loop {
-        tokio::time::sleep(POINT_LOOK).await;
+        node.world.sleep(POINT_LOOK).await;
         match read_status(node).await?.continuous {
             None => return Ok(None),
             Some(it) if it.served >= number => return Ok(it.points.map(|points| points.newest_ms)),
-            Some(it) if began.elapsed() > POINT_TIME_MAX => {
+            Some(it) if node.world.since(began) > POINT_TIME_MAX => {
                 let why = Some(it.trouble).filter(|why| !why.is_empty());
                 let why = why.unwrap_or_else(|| "the backup is still reading the cluster".into());
                 return Err(DoorError::Unavailable(format!(
@@ -306,4 +287,31 @@ pub async fn keep_catalog(node: &Node, catalog: &Catalog) -> Result<(), DoorErro
     .await?
     {}
     Ok(())
+}
+
+/// The cluster, as a backup or a restore sees it through this node. Blocks on the disk.
+pub fn describe(node: &Node) -> Description {
+    let me = node.identity.store_id();
+    let routes = node.shared.routes().into_iter();
+    let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
+    let led = led.map(|route| spans(&route.range).data);
+    let stores = node
+        .book
+        .all()
+        .into_iter()
+        .map(|(store, entry)| StoreAddress {
+            store: store.0,
+            name: entry.name,
+            grpc_address: entry.grpc,
+        });
+    Description {
+        cluster: node.identity.cluster,
+        cluster_version: node.shared.cluster_version().0,
+        time_ms: node.time_ms(),
+        stores: stores.collect(),
+        restores: node.backups.closed.restores(),
+        led_bytes: led
+            .map(|(start, end)| node.engine.approximate_size(&start, &end))
+            .sum(),
+    }
 }

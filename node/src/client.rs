@@ -1,18 +1,15 @@
-//! Calls to ranges for async code: the commands of DynamoDB and of the HTTP doors, and the node's own calls.
+//! The async client of the cluster, like CockroachDB's `kv.DB`. All code but the Redis door reaches ranges through it.
 //!
 //! This file only sends, waits and reads the clock. The router decides on retries: [`SingleCall`] for a client's command,
 //! which takes effect at most once, and [`ControlCall`] for heartbeats, placement commands and admin commands.
 
 use super::identity::book::AddressBook;
-use super::once::once;
-use crate::trace::current::{self, Current};
-use crate::trace::Tracer;
+use crate::responses::{once, Responses};
+use crate::trace::{self, Current};
+use crate::world::{Machine, World};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message;
-use rangekv_net::dial::Dialer;
 use rangekv_pd::state::encode;
-use rangekv_proto::internal as pb;
 use rangekv_proto::internal::{admin_command, placement_command, AdminCommand, PlacementReply};
 use rangekv_proto::{
     Body, EvaluatorId, LaneTag, Mark, PeerCall, RangeId, ReplySink, Request, RequestError,
@@ -21,13 +18,13 @@ use rangekv_proto::{
 use rangekv_router::cache::{SentTo, SharedCache};
 use rangekv_router::control::ControlCall;
 use rangekv_router::dispatch::{Destination, RangeCommand, SingleCall};
-use rangekv_router::doubt::WriteNames;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
-use std::collections::VecDeque;
+use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::{Run, Transactions};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// One store has this long to answer one of the node's own calls.
 const TRY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -35,11 +32,12 @@ const TRY_TIME_MAX: Duration = Duration::from_secs(2);
 /// See the module's documentation.
 #[derive(Clone)]
 pub struct Client {
-    stores: Arc<dyn Stores>,
-    cache: Arc<SharedCache>,
-    book: Arc<AddressBook>,
-    tracer: Option<Arc<Tracer>>,
-    names: Arc<WriteNames>,
+    pub(crate) world: Arc<dyn World>,
+    pub(crate) machine: Arc<dyn Machine>,
+    pub(crate) stores: Arc<dyn Stores>,
+    pub(crate) cache: Arc<SharedCache>,
+    pub(crate) book: Arc<AddressBook>,
+    pub(crate) transactions: Arc<Transactions>,
 }
 
 /// A range whose route is looked up.
@@ -52,42 +50,7 @@ pub enum Target<'a> {
     Key(&'a [u8]),
 }
 
-/// The responses to the requests of one [`SingleCall`], by token. A channel would allocate several times for each call.
-#[derive(Default)]
-struct Responses {
-    arrived: Mutex<VecDeque<(u64, Response)>>,
-    wake: Notify,
-}
-
-impl ReplySink for Responses {
-    fn complete(&self, token: u64, response: Response) {
-        self.arrived.lock().push_back((token, response));
-        self.wake.notify_one();
-    }
-
-    fn at_work(&self, token: u64) {
-        self.complete(token, Err(RequestError::AtWork));
-    }
-}
-
 impl Client {
-    /// Calls over `stores`, routed by `cache`.
-    pub fn new(
-        stores: Arc<dyn Stores>,
-        cache: Arc<SharedCache>,
-        book: Arc<AddressBook>,
-        tracer: Option<Arc<Tracer>>,
-        names: Arc<WriteNames>,
-    ) -> Self {
-        Client {
-            stores,
-            cache,
-            book,
-            tracer,
-            names,
-        }
-    }
-
     /// A placement command, which may be carried out twice. A refusal is in the reply's `error`.
     pub async fn placement(
         &self,
@@ -133,7 +96,7 @@ impl Client {
             self.stores.read_local(range, version, evaluator, &command)
         });
         if let Some(reply) = local {
-            current::note(range, self.stores.local());
+            trace::note(range, self.stores.local());
             return Ok(reply);
         }
         let body = Body::Command {
@@ -146,7 +109,7 @@ impl Client {
 
     /// A command of a data model to a range's leader; a read is answered here if this store
     /// leads the range under a lease.
-    pub async fn evaluate(
+    pub async fn command(
         &self,
         to: Destination,
         evaluator: EvaluatorId,
@@ -161,21 +124,25 @@ impl Client {
             command,
         };
         let responses = Arc::new(Responses::default());
-        let call = SingleCall::new(self.cache.clone(), self.names.clone(), responses.clone());
+        let call = SingleCall::new(
+            self.cache.clone(),
+            self.transactions.names.clone(),
+            responses.clone(),
+        );
         // Callers copy this future several times, also for local reads. So its large parts are boxed.
         let mut call = Box::new(call);
-        let mark = current::mark();
+        let mark = trace::mark();
         if mark != Mark::NONE {
             call.trace(mark);
         }
-        let began_ms = now_ms();
+        let began_ms = self.world.now_ms();
         let deadline_ms = began_ms + within.as_millis() as u64;
         let ended = match call.begin(command, deadline_ms, began_ms, &*self.stores) {
             Some(ended) => ended,
             None => Box::pin(self.finish(&mut call, &responses)).await,
         };
         if let Some(asked) = call.end_trace() {
-            current::note_all(&asked);
+            trace::note_all(&asked);
         }
         ended
     }
@@ -187,21 +154,44 @@ impl Client {
         responses: &Responses,
     ) -> Result<Bytes, DoorError> {
         loop {
-            let arrived = responses.arrived.lock().pop_front();
-            let (now_ms, due_ms) = (now_ms(), call.next_timer());
+            let wait = call.next_timer().saturating_sub(self.world.now_ms());
+            let arrived = responses
+                .next(&*self.world, Duration::from_millis(wait))
+                .await;
+            let now_ms = self.world.now_ms();
             let ended = match arrived {
                 Some((token, response)) => call.on_response(token, response, now_ms, &*self.stores),
-                None if due_ms <= now_ms => call.on_timer(now_ms, &*self.stores),
-                None => {
-                    let wait = Duration::from_millis(due_ms - now_ms);
-                    // The next turn sees whether a response or the timer has ended the wait.
-                    let _ = tokio::time::timeout(wait, responses.wake.notified()).await;
-                    None
-                }
+                None => call.on_timer(now_ms, &*self.stores),
             };
             if let Some(ended) = ended {
                 return ended;
             }
+        }
+    }
+
+    /// Runs a transaction across ranges.
+    pub async fn transact(&self, work: Box<dyn Work>, within: Duration) -> Ended {
+        let responses = Arc::new(Responses::default());
+        let sink: Arc<dyn ReplySink> = responses.clone();
+        let io = || Io {
+            now_ms: self.world.uptime().as_millis() as u64,
+            stores: &*self.stores,
+            sink: &sink,
+        };
+        let deadline_ms = io().now_ms + within.as_millis() as u64;
+        let mut run = Run::new(self.transactions.clone(), work, deadline_ms);
+        run.trace(trace::mark());
+        let mut ended = run.begin(io());
+        loop {
+            if let Some(ended) = ended {
+                trace::note_all(run.asked());
+                return ended;
+            }
+            let wait = Duration::from_millis(run.next_timer()).saturating_sub(self.world.uptime());
+            ended = match responses.next(&*self.world, wait).await {
+                Some((token, response)) => run.on_response(token, response, io()),
+                None => run.on_timer(io()),
+            };
         }
     }
 
@@ -228,13 +218,13 @@ impl Client {
         };
         let command = AdminCommand { kind: Some(kind) };
         let body = Body::Admin(command.encode_to_vec().into());
-        let Some(work) = self.tracer.as_ref().map(|tracer| tracer.begin(name)) else {
+        let Some(work) = self.machine.begin_span(name, range, &[]) else {
             return self.call(range, body, false, within).await;
         };
-        let current = Current::new(work.mark());
+        let current = Current::new(work.mark);
         let done = current.run(self.call(range, body, false, within)).await;
         let error = done.as_ref().err().map(DoorError::to_string);
-        work.with("rangekv.range", range.0 as i64).end(error);
+        (work.end)(error);
         done
     }
 
@@ -259,9 +249,10 @@ impl Client {
         let harmless = call.is_harmless();
         let (sink, response) = once();
         self.stores.call(store, call, &sink, 0);
-        tokio::time::timeout(TRY_TIME_MAX, response)
+        self.world
+            .timeout(TRY_TIME_MAX, response)
             .await
-            .unwrap_or_else(|_| {
+            .unwrap_or_else(|| {
                 let why = format!("no answer from store {store} within {TRY_TIME_MAX:?}");
                 Err(if harmless {
                     RequestError::Unavailable(why)
@@ -290,22 +281,30 @@ impl Client {
         repeatable: bool,
         within: Duration,
     ) -> Result<Bytes, DoorError> {
-        let mut tries = ControlCall::new(range, repeatable, now_ms() + within.as_millis() as u64);
+        let mut tries = ControlCall::new(
+            range,
+            repeatable,
+            self.world.now_ms() + within.as_millis() as u64,
+        );
         loop {
             let known = || self.book.all().into_keys().collect();
             let chosen = tries.choose(&self.cache.snapshot().cache, known);
             let response = match chosen {
                 Ok(asked) => {
-                    let mark = current::note(asked.range, asked.store);
+                    let mark = trace::note(asked.range, asked.store);
                     self.ask(asked.store, call(asked, mark)).await
                 }
                 Err(error) => Err(error),
             };
             let when_ms = match response {
                 Ok(reply) => return Ok(reply),
-                Err(error) => tries.on_error(&error, &self.cache, now_ms())?,
+                Err(error) => tries.on_error(&error, &self.cache, self.world.now_ms())?,
             };
-            tokio::time::sleep(Duration::from_millis(when_ms.saturating_sub(now_ms()))).await;
+            self.world
+                .sleep(Duration::from_millis(
+                    when_ms.saturating_sub(self.world.now_ms()),
+                ))
+                .await;
         }
     }
 }
@@ -320,16 +319,4 @@ fn request(asked: SentTo, body: &Body, mark: Mark) -> Request {
         lane: LaneTag::NONE,
         body: body.clone(),
     }
-}
-
-/// Asks the store at `address` for its identity. `caller` tells it the identity of this store.
-pub async fn identify(
-    dialer: &Dialer,
-    address: &str,
-    caller: Option<pb::Identity>,
-) -> Result<pb::Identity, tonic::Status> {
-    let mut request = tonic::Request::new(pb::ProbeRequest { caller });
-    request.set_timeout(TRY_TIME_MAX);
-    let mut client = dialer.dial(address).await?;
-    Ok(client.identify(request).await?.into_inner())
 }

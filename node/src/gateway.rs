@@ -16,7 +16,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_millis(1_500);
 impl Node {
     fn reaches(&self, store: StoreId) -> bool {
         store == self.identity.store_id()
-            || self.stores.transport.is_connected(store)
+            || self.machine.is_connected(store)
                 && self.shared.presence(store) != Some(Presence::Silent)
     }
 

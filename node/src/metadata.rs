@@ -12,22 +12,23 @@
 //!   it on disk.
 
 use super::identity::durable::{self, DurableError};
+use crate::world::{Files, World};
 use crate::Node;
-use crate::hex::{hex, unhex};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadMetadata, WriteMetadata};
 use rangekv_proto::internal::{MetadataCopy, MetadataSet, PlacementReply};
 use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// The file has kept its first name, for older versions.
 const KIND: &str = "credentials";
 const FORMAT: u32 = 1;
 /// How often range 1 is read, and how long it or another node may take to answer.
@@ -38,7 +39,7 @@ type Watcher = Box<dyn Fn(&MetadataSet, bool) + Send>;
 
 /// See the module's documentation.
 pub struct Metadata {
-    path: PathBuf,
+    files: Arc<dyn Files>,
     known: watch::Sender<KnownMetadata>,
     /// Locked while the copy is replaced, so that file and watchers get the revisions in order.
     watchers: Mutex<Vec<Watcher>>,
@@ -52,11 +53,11 @@ struct KnownMetadata {
 }
 
 impl Metadata {
-    /// Reads the copy that was kept in `data_dir`. It is not confirmed.
-    pub fn open(data_dir: &Path) -> Result<Arc<Self>, DurableError> {
-        let path = data_dir.join("CREDENTIALS");
+    /// Reads the copy that was kept in `files`. It is not confirmed.
+    pub fn open(files: Arc<dyn Files>) -> Result<Arc<Self>, DurableError> {
+        let path = durable::path(&*files, KIND);
         let mut known = KnownMetadata::default();
-        if let Some(text) = durable::read::<String>(&path, KIND, FORMAT)? {
+        if let Some(text) = durable::read::<String>(&*files, KIND, FORMAT)? {
             let set = unhex(&text).and_then(|bytes| MetadataSet::decode(&bytes[..]).ok());
             let Some(set) = set else {
                 let why = "it holds no metadata".into();
@@ -65,7 +66,7 @@ impl Metadata {
             (known.set, known.is_on_disk) = (Arc::new(set), true);
         }
         Ok(Arc::new(Metadata {
-            path,
+            files,
             known: watch::Sender::new(known),
             watchers: Mutex::default(),
         }))
@@ -83,13 +84,13 @@ impl Metadata {
     }
 
     /// The copy; `None` if it is not confirmed `within` this time.
-    pub async fn confirmed(&self, within: Duration) -> Option<Arc<MetadataSet>> {
+    pub async fn confirmed(&self, world: &dyn World, within: Duration) -> Option<Arc<MetadataSet>> {
         if let Some(set) = self.current() {
             return Some(set);
         }
         let mut known = self.known.subscribe();
-        let confirmed = tokio::time::timeout(within, known.wait_for(|known| known.is_confirmed));
-        let set = confirmed.await.ok()?.ok()?.set.clone();
+        let confirmed = world.timeout(within, known.wait_for(|known| known.is_confirmed));
+        let set = confirmed.await?.ok()?.set.clone();
         Some(set)
     }
 
@@ -104,16 +105,18 @@ impl Metadata {
     /// Keeps the copy up to date until the process ends.
     pub async fn run(node: Arc<Node>) {
         let this = &node.metadata;
-        let mut period = tokio::time::interval(PERIOD);
-        period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            period.tick().await;
+            let began = node.world.uptime();
             if let Err(error) = this.read(&node, PERIOD).await {
                 tracing::debug!(%error, "range 1 does not tell the metadata");
                 if this.spread(&node).await {
-                    this.adopt_in_background(MetadataSet::default(), true).await;
+                    this.adopt_in_background(&node, MetadataSet::default(), true)
+                        .await;
                 }
             }
+            node.world
+                .sleep(PERIOD.saturating_sub(node.world.since(began)))
+                .await;
         }
     }
 
@@ -136,7 +139,7 @@ impl Metadata {
             let set = MetadataSet::clone(&mine);
             self.write(node, stored.revision, set, within).await?;
         } else {
-            self.adopt_in_background(stored, true).await;
+            self.adopt_in_background(node, stored, true).await;
         }
         Ok(self.known().set)
     }
@@ -156,7 +159,7 @@ impl Metadata {
         let reply = node.client.placement_once(write, within).await?;
         let stored = reply.metadata.ok_or(DoorError::Invalid(reply.error))?;
         let is_written = stored == set;
-        self.adopt_in_background(stored, true).await;
+        self.adopt_in_background(node, stored, true).await;
         Ok(is_written)
     }
 
@@ -167,7 +170,7 @@ impl Metadata {
         let ask = |store| {
             let asked = node.client.ask(store, PeerCall::Metadata(message.clone()));
             async move {
-                let answer = tokio::time::timeout(PERIOD, asked).await.ok()?.ok()?;
+                let answer = node.world.timeout(PERIOD, asked).await?.ok()?;
                 Some((store, MetadataCopy::decode(answer).ok()?))
             }
         };
@@ -179,8 +182,8 @@ impl Metadata {
             let set = copy.set.unwrap_or_default();
             newest = std::cmp::max_by_key(newest, set, |set| set.revision);
         }
-        self.adopt_in_background(newest, confirms).await;
-        holders.extend(self.known().is_on_disk.then_some(node.stores.me));
+        self.adopt_in_background(node, newest, confirms).await;
+        holders.extend(self.known().is_on_disk.then_some(node.identity.store_id()));
         // Placement nodes have no address for clients. They don't count: stores are to serve without them.
         let mut stores = node.book.all();
         stores.retain(|_, entry| !entry.redis.is_empty());
@@ -214,9 +217,9 @@ impl Metadata {
     }
 
     /// As [`adopt`](Self::adopt), on a thread that may wait for the disk.
-    async fn adopt_in_background(self: &Arc<Self>, set: MetadataSet, confirms: bool) {
+    async fn adopt_in_background(self: &Arc<Self>, node: &Node, set: MetadataSet, confirms: bool) {
         let this = self.clone();
-        if let Err(error) = tokio::task::spawn_blocking(move || this.adopt(set, confirms)).await {
+        if let Err(error) = node.world.blocking(move || this.adopt(set, confirms)).await {
             tracing::debug!(%error, "new metadata was not taken over");
         }
     }
@@ -239,7 +242,7 @@ impl Metadata {
         }
         // The empty copy of a new store is not kept: it must not count towards a majority.
         if !known.is_on_disk && (is_newer || known.is_confirmed) {
-            match durable::write(&self.path, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
+            match durable::write(&*self.files, KIND, FORMAT, &hex(&known.set.encode_to_vec())) {
                 Ok(()) => self.known.send_modify(|known| known.is_on_disk = true),
                 Err(error) if is_news => tracing::error!(%error, "the metadata can't be kept"),
                 Err(error) => tracing::debug!(%error, "the metadata still can't be kept"),
@@ -255,11 +258,12 @@ mod tests {
     #[test]
     fn a_copy_never_goes_back_and_counts_only_when_it_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
         let set = |revision: u64| MetadataSet {
             revision,
             records: [("a".into(), revision.to_string().into())].into(),
         };
-        let metadata = Metadata::open(dir.path()).unwrap();
+        let metadata = Metadata::open(files.clone()).unwrap();
         metadata.adopt(MetadataSet::default(), false);
         assert!(!metadata.known().is_on_disk);
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -273,7 +277,7 @@ mod tests {
         });
         assert!(seen.lock().is_sorted() && seen.lock().last() == Some(&8));
 
-        let restarted = Metadata::open(dir.path()).unwrap();
+        let restarted = Metadata::open(files.clone()).unwrap();
         assert_eq!(restarted.current(), None);
         restarted.adopt(set(3), true);
         assert_eq!(restarted.current().as_deref(), Some(&set(8)));

@@ -3,10 +3,8 @@
 //! Its body, the replies of ranges and the answer each take many times their bytes, as trees of JSON do. The code
 //! that meets them [reserves](reserve) that memory, which then counts as used until the request is answered.
 
-use super::MemoryWatch;
 use rangekv_proto::reservation::{overhead, Reservation};
 use std::future::Future;
-use std::sync::Arc;
 
 /// Bodies and replies with fewer bytes need no reservation. So small requests are served while large ones take the whole budget.
 pub const FREE_BYTES: usize = 4 << 10;
@@ -18,8 +16,8 @@ tokio::task_local! {
 }
 
 /// Runs `work` as one request. Tasks that `work` spawns are not part of it.
-pub fn run<F: Future>(watch: &Arc<MemoryWatch>, work: F) -> impl Future<Output = F::Output> {
-    RESERVATION.scope(Reservation::new(watch.clone()), work)
+pub fn run<F: Future>(reservation: Reservation, work: F) -> impl Future<Output = F::Output> {
+    RESERVATION.scope(reservation, work)
 }
 
 /// Reserves so many more bytes for the current request. Returns whether they fit. Outside of a request they always do.

@@ -4,12 +4,12 @@
 //! Sentinel does with a master that it has replaced. Clients that know only this node come back. Nothing of this happens in a cluster in
 //! which nobody has sent `SENTINEL`.
 
-use super::info::cluster_view;
 use crate::Node;
+use rangekv_router_redis::session::{ClusterView, StoreView};
 use rangekv_router_redis::session::{Door, SentinelView};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const UNUSED_LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -20,8 +20,20 @@ const CUT_OFF_FOR: Duration = Duration::from_millis(1_500);
 /// All sentinels know of a drain after this time. It spans two heartbeats, so one may be late.
 const DRAINED_FOR: Duration = Duration::from_millis(2_500);
 
-/// What `node` says as a sentinel.
-pub fn view(node: &Node) -> SentinelView {
+/// What `node` tells a client that asks it as a sentinel.
+pub fn answer(node: &Node) -> SentinelView {
+    if !node
+        .heartbeats
+        .standing
+        .has_sentinel_clients
+        .swap(true, Relaxed)
+    {
+        node.heartbeats.state.lock().changed();
+    }
+    view(node)
+}
+
+fn view(node: &Node) -> SentinelView {
     let mut cluster = cluster_view(node);
     cluster
         .stores
@@ -36,7 +48,7 @@ pub fn view(node: &Node) -> SentinelView {
 /// Runs until the process ends.
 pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
     let (me, mut master) = (node.identity.store_id(), None);
-    let (mut fit, mut has_closed) = (Instant::now(), false);
+    let (mut fit, mut has_closed) = (node.world.uptime(), false);
     loop {
         let (is_used, now) = (
             node.heartbeats.standing.has_sentinel_clients.load(Relaxed),
@@ -64,19 +76,74 @@ pub async fn watch(node: Arc<Node>, door: Arc<Door>) {
                 .master
                 .is_some_and(|master| master == me || !node.is_draining(me))
         {
-            (fit, has_closed) = (Instant::now(), false);
-        } else if fit.elapsed() >= unfit_max && !std::mem::replace(&mut has_closed, true) {
+            (fit, has_closed) = (node.world.uptime(), false);
+        } else if node.world.since(fit) >= unfit_max && !std::mem::replace(&mut has_closed, true) {
             tracing::info!(
                 clients = door.clients.count(),
                 "closing the connections of Redis clients, so that they ask the sentinels"
             );
             door.clients.all().iter().for_each(|client| client.finish());
         }
-        tokio::time::sleep(if is_used {
-            LOOK_EVERY
+        node.world
+            .sleep(if is_used {
+                LOOK_EVERY
+            } else {
+                UNUSED_LOOK_EVERY
+            })
+            .await;
+    }
+}
+
+/// The stores as this one sees them.
+pub fn cluster_view(node: &Node) -> ClusterView {
+    let me = node.identity.store_id();
+    let book = node.book.all().into_iter();
+    let stores = book.filter_map(|(id, entry)| {
+        let redis = if id == me {
+            &node.membership.addresses().redis
         } else {
-            UNUSED_LOOK_EVERY
+            &entry.redis
+        };
+        // The address of a store that has just joined comes with the next heartbeat.
+        let (host, port) = host_and_port(redis)?;
+        let is_up = id == me || node.machine.is_connected(id);
+        Some(StoreView {
+            id,
+            host,
+            port,
+            bus_port: host_and_port(&entry.grpc).map_or(0, |(_, port)| port),
+            is_up,
         })
-        .await;
+    });
+    ClusterView {
+        cluster: node.identity.cluster,
+        me,
+        epoch: node.heartbeats.state.lock().catalog_version(),
+        stores: stores.collect(),
+    }
+}
+
+/// Parts of an address; the host is empty if it is no address that a client could use.
+fn host_and_port(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let host = host.trim_matches(['[', ']']);
+    let host = match host {
+        "0.0.0.0" | "::" => "",
+        host => host,
+    };
+    Some((host.to_owned(), port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn addresses_that_mean_nothing_to_others_have_no_host() {
+        let parts = |address| super::host_and_port(address);
+        assert_eq!(parts("10.0.0.1:6379"), Some(("10.0.0.1".into(), 6379)));
+        assert_eq!(parts("[::1]:6379"), Some(("::1".into(), 6379)));
+        assert_eq!(parts("node1:6379"), Some(("node1".into(), 6379)));
+        assert_eq!(parts("0.0.0.0:6379"), Some((String::new(), 6379)));
+        assert_eq!(parts("[::]:6379"), Some((String::new(), 6379)));
+        assert_eq!(parts(""), None);
     }
 }

@@ -12,7 +12,6 @@
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model::eval::UNITS;
-use rangekv_model_redis::cache;
 use rangekv_model_redis::events::Classes;
 use rangekv_model_redis::internal::sweep::{command, Page};
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId};
@@ -20,7 +19,7 @@ use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Time between two looks at which ranges are due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -72,12 +71,12 @@ fn pass_every_ms(subscriptions: u32) -> u64 {
 pub async fn run(node: Arc<Node>) {
     let (mut swept, mut closed) = (BTreeMap::<RangeId, Swept>::new(), 0);
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        node.world.sleep(LOOK_EVERY).await;
         // A pass leaves closed databases out (closed-while-loading).
         let now_closed = node.backups.closed.redis();
         let has_opened = std::mem::replace(&mut closed, now_closed) != now_closed;
         // Uploads are given up sooner while writes are refused.
-        if has_opened || cache::is_full() {
+        if has_opened || node.eviction.is_full(node.world.now_ms()) {
             swept.clear();
         }
         let led = node.led_data();
@@ -93,7 +92,7 @@ pub async fn run(node: Arc<Node>) {
             let Some(cell) = node.shared.cell(range.id) else {
                 continue;
             };
-            let (id, now) = (range.id, clock::now());
+            let (id, now) = (range.id, node.world.now());
             let (at_ms, time_ms) = (now.mono_ms() as u64, node.shared.time_ms(now));
             let writes = cell.writes.load(Ordering::Relaxed);
             if swept
@@ -121,7 +120,7 @@ async fn pass(node: &Arc<Node>, range: &RangeDescriptor, term: u64) -> Option<Op
     let mut start = Bytes::new();
     let (mut removed, mut earliest) = (0, None);
     loop {
-        let began = Instant::now();
+        let began = node.world.uptime();
         let page = page(node, range, term, &start).await?;
         removed += page.removed;
         earliest = [earliest, page.earliest_ms].into_iter().flatten().min();
@@ -132,7 +131,9 @@ async fn pass(node: &Arc<Node>, range: &RangeDescriptor, term: u64) -> Option<Op
             return Some(earliest);
         }
         start = page.next.clone();
-        tokio::time::sleep(pause(&page, began.elapsed())).await;
+        node.world
+            .sleep(pause(&page, node.world.since(began)))
+            .await;
     }
 }
 
@@ -159,7 +160,7 @@ pub async fn page(
     // It may wait for the disk: not on this thread.
     let (stores, read) = (node.stores.clone(), command.clone());
     let look = move || stores.read_local(id, version, redis, &read);
-    if let Some(reply) = tokio::task::spawn_blocking(look).await.ok()? {
+    if let Some(reply) = node.world.blocking(look).await.ok()? {
         return Page::parse(&reply);
     }
     Page::parse(&node.write_redis(range, term, command).await?)

@@ -12,6 +12,14 @@ tokio::task_local! {
     static CURRENT: Current;
 }
 
+/// Background work that is being traced.
+pub struct Span {
+    /// For the requests that are part of the work.
+    pub mark: Mark,
+    /// Ends the span, with the error if the work has failed.
+    pub end: Box<dyn FnOnce(Option<String>) + Send>,
+}
+
 /// A traced request that is being served.
 #[derive(Clone)]
 pub struct Current {

@@ -7,6 +7,7 @@
 pub mod cluster_version;
 pub mod convert;
 pub mod frame;
+pub mod hex;
 pub mod outcome;
 pub mod reservation;
 pub mod types;

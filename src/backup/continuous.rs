@@ -8,9 +8,7 @@ use super::jobs;
 use super::remote::Remote;
 use super::target::{self, Location};
 use super::world::Process;
-use crate::clock;
 use crate::ctl::login::Login;
-use rangekv_node::backups::{read_status, replace, CONTINUOUS};
 use crate::node::options::BackupOptions;
 use crate::node::running::Running;
 use anyhow::Context;
@@ -18,6 +16,7 @@ use parking_lot::Mutex;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::Error;
+use rangekv_node::backups::{read_status, replace, CONTINUOUS};
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
@@ -126,7 +125,7 @@ impl Continuous {
                 .as_ref()
                 .is_none_or(|points| points.target != target)
             {
-                new.since_ms = node.shared.time_ms(clock::now());
+                new.since_ms = node.time_ms();
                 new.points = Some(StoredPoints {
                     target: target.clone(),
                     ..StoredPoints::default()
@@ -271,7 +270,7 @@ fn note_trouble(record: &RefCell<ContinuousBackup>, error: Option<&Error>) {
 pub(super) fn remote(node: &Running) -> Remote {
     let endpoints = vec![node.membership.addresses().grpc.clone()];
     Remote::new(
-        Login::of_node(node.membership.dialer().clone()),
+        Login::of_node(node.process.dialer.clone()),
         endpoints,
         TARGET_PAUSE,
     )

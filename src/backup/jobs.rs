@@ -4,10 +4,10 @@
 use super::continuous::{remote, Continuous};
 use super::remote::Remote;
 use super::world::Process;
-use rangekv_node::backups::{replace_table_backup, table_backups};
 use crate::node::running::Running;
 use rangekv_backup::restore::{table, Observer, Site};
 use rangekv_backup::{time_text, Error};
+use rangekv_node::backups::{replace_table_backup, table_backups};
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};

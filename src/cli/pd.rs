@@ -8,12 +8,13 @@ use super::secure::SecureArgs;
 use super::start::{entries, given, Start};
 use super::trace::TraceArgs;
 use crate::container::User;
-use crate::node::options::{Contacts, FirstStart, NodeOptions};
+use crate::node::options::NodeOptions;
 use crate::start::LogFormat;
 use crate::terminal::address::{self, Address};
 use crate::terminal::Invalid;
 use clap::Args;
 use rangekv_net::listen::Listen;
+use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_pd::state::StoreRole;
 use std::path::PathBuf;
 

@@ -4,12 +4,12 @@ use super::keys::KeyCommand;
 use super::login::{Login, LoginArgs};
 use super::recover::RecoverCommand;
 use crate::container::{check_only_local_node, local_node};
-use rangekv_node::hex::{hex, unhex};
-use rangekv_node::operator::wire::CtlCommand;
 use crate::terminal::Invalid;
 use clap::{ArgGroup, Args, Subcommand};
 use rangekv_bench::args::parse_duration;
 use rangekv_model_redis::layout::keys;
+use rangekv_node::operator::wire::CtlCommand;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::PLACEMENT_RANGE;
 use std::time::Duration;
 

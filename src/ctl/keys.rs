@@ -1,8 +1,8 @@
 //! The command line of `rangekv ctl key`.
 
-use rangekv_node::operator::access_keys::new_id;
-use rangekv_node::operator::wire::CtlCommand;
 use clap::{Args, Subcommand};
+use rand::distr::{Alphanumeric, SampleString};
+use rangekv_node::operator::wire::CtlCommand;
 use rangekv_router_dynamo::access::Grant;
 
 /// See [`CtlSubcommand::Key`](super::args::CtlSubcommand::Key).
@@ -67,4 +67,14 @@ impl KeyCommand {
             },
         }
     }
+}
+
+/// A random id for a key: 20 capitals and digits, as AWS's ids have.
+fn new_id() -> String {
+    format!(
+        "RKV{}",
+        Alphanumeric
+            .sample_string(&mut rand::rng(), 17)
+            .to_uppercase()
+    )
 }

@@ -1,9 +1,9 @@
 //! `rangekv ctl hot-keys` and `rangekv ctl timeline`, as tables for people.
 
 use super::table::{bytes, duration, table};
+use rangekv_backup::time_text;
 use rangekv_node::operator::history::{Period, Timeline};
 use rangekv_node::operator::hot_keys::{HotKeys, KeyInfo};
-use rangekv_backup::time_text;
 
 /// `largest`: those were asked for.
 pub fn hot_keys(keys: &HotKeys, largest: bool) -> String {

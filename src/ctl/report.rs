@@ -3,10 +3,10 @@
 //! A node that does not answer gets a file that says so. The report is most wanted when something is down.
 
 use super::table::{self, Names};
-use rangekv_node::operator::report::NodeReport;
-use rangekv_node::operator::wire::{CtlCommand, Overview};
 use flate2::write::GzEncoder;
 use futures::future::join_all;
+use rangekv_node::operator::wire::NodeReport;
+use rangekv_node::operator::wire::{CtlCommand, Overview};
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,15 +1,15 @@
 //! Answers as tables for people.
 
 use super::load;
-use rangekv_node::hex::unhex;
+use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
+use rangekv_backup::time_text;
+use rangekv_model_redis::layout::keys;
 use rangekv_node::operator::wire::{
     AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, Promotion, RaftState,
     RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo, SecretKey, Setting,
     SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
 };
-use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
-use rangekv_backup::time_text;
-use rangekv_model_redis::layout::keys;
+use rangekv_proto::hex::unhex;
 use rangekv_store::clocks::OFF_MS;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -631,7 +631,7 @@ mod tests {
         RangeInfo {
             id: 7,
             start: String::new(),
-            end: rangekv_node::hex::hex(&keys::slot_start(5461)),
+            end: rangekv_proto::hex::hex(&keys::slot_start(5461)),
             conf_version: 2,
             version: 3,
             leader: Some(1),
@@ -770,7 +770,7 @@ mod tests {
 
     #[test]
     fn bounds() {
-        let hex = rangekv_node::hex::hex;
+        let hex = rangekv_proto::hex::hex;
         for (key, shown) in [
             (hex(b""), "end"),
             (hex(&keys::slot_start(8192)), "slot 8192"),

@@ -1,14 +1,14 @@
 //! The answering end of `rangekv ctl`: commands in JSON, to [`rangekv_node::operator`] and back. Any store answers
 //! for the whole cluster.
 
-use rangekv_node::hex::unhex;
 use crate::node::running::Running;
+use crate::secure::access::{Caller, Refusal};
+use rangekv_net::tls::Role;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::members::MembershipChange;
 use rangekv_node::operator::wire::CtlCommand;
 use rangekv_node::operator::{hot_keys, Cluster};
-use crate::secure::access::{Caller, Refusal};
-use rangekv_net::tls::Role;
+use rangekv_proto::hex::unhex;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use serde::Serialize;
 use std::sync::Arc;
@@ -61,8 +61,7 @@ async fn carry_out(
         }
         // The client must not ask another endpoint, which would fail as well.
         CtlCommand::NodeReport { store } => encode(
-            cluster
-                .report(StoreId(store))
+            super::report::of(node, cluster, StoreId(store))
                 .await
                 .map_err(|it| Failure::Refused(it.to_string())),
         ),

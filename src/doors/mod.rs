@@ -7,3 +7,4 @@ pub mod grpc;
 pub mod http;
 pub mod kv;
 pub mod redis;
+mod report;

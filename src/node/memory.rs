@@ -12,8 +12,6 @@
 //! ([`MemoryWatch::has_memory_for`]). Work that runs beside other work holds a [`Reservation`], so that no two count on the same
 //! free bytes: a slow evaluation, a large reply on a link, a transaction across ranges, a [request] over HTTP.
 
-pub mod request;
-
 use super::options::CACHE_BYTES_MIN;
 use crate::clock;
 use crate::procfs;

@@ -1,38 +1,27 @@
-//! One store: threads, disks and clocks around the pure crates.
+//! The threads, disks and sockets around one [`Node`](rangekv_node::Node).
 //!
-//! In reading order: [`options`] is what a node is told at its start; [`identity`] is who it is, and how
-//! it gets there; [`worker`] owns its replicas; [`snapshots`] travel between stores; [`placement`] is
-//! the placement driver's two ends. [`transport`] keeps links to the other stores, [`stores`] sends
-//! requests to any store, and [`calls`] does so with retries. [`transactions`] lie across ranges. [`prepare`] puts all of that together, and
-//! [`running`] is the result.
+//! In reading order: [`options`] is what a node is told at its start, and [`world`] what it gets from its process. [`worker`] owns
+//! its replicas, and [`snapshots`] travel between stores. [`transport`] keeps links to the other stores, and [`stores`] sends
+//! requests to any store. [`prepare`] puts all of that together, and [`running`] is the result.
 
-mod home;
-pub mod memory;
 pub mod options;
+pub mod world;
 
-pub mod identity;
-
-pub mod worker;
-
-pub mod search;
 pub mod snapshots;
-
-pub mod placement;
-
-pub mod activity;
-pub mod backups;
-pub mod calls;
-pub mod eviction;
-pub mod gateway;
-pub mod metadata;
-pub mod notices;
-pub mod once;
-pub mod pubsub;
-pub mod quarantine;
-mod rate_limiter;
 pub mod stores;
-pub mod transactions;
 pub mod transport;
+pub mod worker;
 
 pub mod prepare;
 pub mod running;
+
+mod access_statistics;
+pub mod exports;
+pub mod holds;
+mod home;
+pub mod memory;
+pub mod notices;
+pub mod pubsub;
+pub mod quarantine;
+pub mod rate_limiter;
+pub mod search;

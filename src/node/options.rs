@@ -5,6 +5,7 @@ use crate::pages::Pages;
 use crate::secure::SecureOptions;
 use crate::trace::TraceOptions;
 use rangekv_net::listen::Listen;
+use rangekv_node::identity::{Contacts, FirstStart};
 use rangekv_pd::state::StoreRole;
 use rangekv_router_redis::session::ClusterMode;
 use std::collections::BTreeMap;
@@ -206,38 +207,4 @@ impl NodeOptions {
 fn threads(cores: usize) -> NonZeroUsize {
     let all = std::thread::available_parallelism().map_or(1, usize::from);
     NonZeroUsize::new(all.div_ceil(cores).min(THREADS_MAX)).expect("at least one")
-}
-
-/// How an empty store finds its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FirstStart {
-    /// Makes a cluster of one.
-    Single,
-    /// Makes a cluster of these members, this store among them.
-    Bootstrap(Vec<Member>),
-    /// Waits until the bootstrapping member, or a joining operator, gives it its place.
-    Wait,
-    /// Asks these stores (`host:port`) for a place in their cluster.
-    Join(Vec<String>),
-    /// Makes a cluster of placement nodes with those whose status HTTP is at these addresses
-    /// (`host:port`), or enters theirs.
-    Peers(Vec<String>),
-}
-
-/// Where the command line says that other members of the cluster are.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contacts {
-    /// gRPC addresses, `host:port`.
-    pub grpc: Vec<String>,
-    /// Status addresses of placement nodes, `host:port`.
-    pub http: Vec<String>,
-}
-
-/// A member of a new cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Unique name, such as `n1`.
-    pub name: String,
-    /// gRPC address, `host:port`, as others reach it.
-    pub address: String,
 }

@@ -1,21 +1,11 @@
 //! Builds a store that is a member of a cluster: opens its data, makes its worker ready to run, and starts its background
 //! tasks.
 
-use rangekv_node::backups::Backups;
-use rangekv_node::client::Client;
+use super::exports::Exports;
 use super::home;
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::bootstrap;
-use rangekv_node::identity::join;
-use rangekv_node::identity::membership::Membership;
-use rangekv_node::identity::reunion;
-use rangekv_node::identity::Versions;
 use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
-use rangekv_node::metadata::Metadata;
 use super::notices;
 use super::options::NodeOptions;
-use rangekv_node::placement::heartbeat::{Heartbeats, Standing};
-use rangekv_node::placement::Placement;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
@@ -23,7 +13,6 @@ use super::snapshots::disk_budget::DiskBudget;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
 use super::stores::NodeStores;
-use rangekv_node::transactions::{self, Orphanage};
 use super::transport::{Transport, DOORS, MAIN, REPORTS};
 use super::worker::ballast::Ballast;
 use super::worker::catch_up::CatchUp;
@@ -38,16 +27,17 @@ use super::worker::storage::{self, Opened};
 use super::worker::syncers::Syncers;
 use super::worker::warming::Warming;
 use super::worker::watchdog::{self, Pulse};
+use super::world::{RealMachine, RealWorld};
 use crate::clock;
-use rangekv_node::identity::Identity;
 use crate::trace::Tracer;
 use anyhow::Context;
-use parking_lot::Mutex;
-use rangekv_net::poll::ports::{Entrance, Ports};
-use rangekv_pd::client::HeartbeatState;
+use rangekv_net::poll::ports::Ports;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::metadata::Metadata;
+use rangekv_node::placement::Placement;
+use rangekv_node::{Node, Parts, Task};
 use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
-use rangekv_router::cache::SharedCache;
 use rangekv_router_redis::pubsub::Hub;
 use rangekv_router_redis::server::Workplace;
 use rangekv_router_redis::settings::Values;
@@ -61,13 +51,10 @@ use rangekv_store::wire::{self, Envelope};
 use rangekv_store::worker::Worker;
 use std::future::Future;
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::vec::Drain;
-use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Notify};
 use tokio::task::JoinSet;
 
 /// A new store waits so long for the others before it campaigns for its first ranges.
@@ -142,106 +129,112 @@ impl Prepared {
 pub async fn prepare(
     membership: &Arc<Membership>,
     options: &NodeOptions,
-    book: &Arc<AddressBook>,
-    started: Instant,
+    process: &Arc<RealWorld>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<Prepared> {
     let memory = options.memory();
     let opened = open_within(membership, options, memory).await?;
-    let (engine, shared) = (opened.engine, opened.shared);
-    let identity = membership
-        .identity()
-        .context("a store without a membership")?;
-    let tracer = options
-        .trace
-        .as_ref()
-        .map(|it| Tracer::start(it, &identity));
-    let tracer = tracer.transpose()?;
-    let (ports, mailbox, inbox) = post_office(&memory, &shared.metrics)?;
-    let reader = LocalReader::new(shared.clone(), engine.clone(), opened.evaluators);
-    let (me, worker) = (identity.clone(), (mailbox.clone(), shared.clone()));
-    let transport_of = |readers, watch| {
-        Transport::new(me, book.clone(), worker, Handle::current(), readers, watch)
-    };
-    let Ways {
+    let (ports, mailbox, inbox) = post_office(&memory, &opened.shared.metrics)?;
+    let Transports {
+        machine,
         stores,
         reports,
         places,
         home_mail,
-    } = ways(options, &ports, &mailbox, reader, &shared, transport_of)?;
-    let cache = Arc::new(SharedCache::new());
-    let (transactions, orphanage) =
-        transactions::start(opened.boot_id, started, &stores, &cache, background);
-    home::start(transactions.clone(), stores.clone(), home_mail, started)
-        .context("the thread of the home")?;
-    let calls_by = |stores| {
-        let names = transactions.names.clone();
-        Client::new(stores, cache.clone(), book.clone(), tracer.clone(), names)
-    };
-    let (calls, reports) = (calls_by(stores.clone()), calls_by(reports));
-    let disk = DiskWatch::new(membership.path()).context("the free space of the disk")?;
-    let (rejected, rejections) = mpsc::channel(1);
-    let state = HeartbeatState::new(identity.store_id(), identity.incarnation);
-    let heartbeats = Arc::new(Heartbeats {
+    } = transports(options, membership, process, &opened, (&ports, &mailbox))?;
+    let node = Node::new(Parts {
+        world: process.clone(),
+        machine: machine.clone(),
         membership: membership.clone(),
+        shared: opened.shared,
+        engine: opened.engine,
         stores: stores.clone(),
-        calls: calls.clone(),
-        reports,
-        cache: cache.clone(),
-        book: book.clone(),
-        engine: engine.clone(),
-        disk: disk.clone(),
-        tracer: tracer.clone(),
-        rejected,
-        state: Arc::new(Mutex::new(state)),
-        started,
-        standing: Standing::default(),
-        eviction: Arc::default(),
-    });
-
+        heartbeat_stores: reports,
+        placement: stores.placement.clone(),
+        closed: opened.closed,
+        boot_id: opened.boot_id,
+        buckets: options.buckets.clone(),
+        has_own_keys: options.dynamo_credentials_file.is_some(),
+    })?;
+    super::access_statistics::start(&node, memory.cache);
+    home::start(
+        node.transactions.clone(),
+        stores.clone(),
+        home_mail,
+        process.started,
+    )
+    .context("the thread of the home")?;
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
-    let (post, snapshots) = bulk_work(options, &identity, &heartbeats, orphanage)?;
-    report(&heartbeats, options, rejections, background);
-    let metadata = Metadata::open(membership.path())?;
-    let (hub, pubsub) = publish(&stores, &shared, &metadata)?;
+    let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
+    let (compactions, snapshots) = (
+        rate_limiter(RATE_MAX),
+        rate_limiter(options.snapshot_bytes_per_second),
+    );
+    node.engine
+        .throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
+    spawn_all(node.membership_tasks(options.contacts.clone()), background);
+    background.spawn(forever(stores.memory.clone().run()));
+    background.spawn(forever(machine.disk.clone().run(
+        mailbox.clone(),
+        node.engine.clone(),
+        options.disk_reserve_bytes,
+        options.log_history_bytes,
+    )));
+    let (hub, pubsub) = publish(&stores, &node.shared, &node.metadata)?;
     let running = Running {
-        backups: Backups::new(options, opened.closed, &metadata, mailbox.clone()),
-        activity: Default::default(),
+        snapshots: snapshot_receiver(options, &node, &machine, snapshots.clone()),
+        process: process.clone(),
+        disk: machine.disk.clone(),
+        tracer: machine.tracer.clone(),
+        holds: Arc::default(),
+        backup_pages: rate_limiter(RATE_MAX),
+        exports: Exports::new(options),
         search: opened.search,
         metrics: Default::default(),
-        hub,
-        metadata,
-        has_own_keys: options.dynamo_credentials_file.is_some(),
-        pubsub,
-        identity,
-        membership: membership.clone(),
-        mailbox,
         worker: ports.entrance().clone(),
-        shared,
-        engine,
-        placement: stores.placement.clone(),
+        node,
+        hub,
+        pubsub,
+        mailbox,
         stores,
-        cache,
-        transactions,
-        book: book.clone(),
-        calls,
-        heartbeats,
-        snapshots,
         pulse,
-        tracer,
-        started,
     };
     Ok(Prepared {
+        post: StorePost::start(options, &running, snapshots)?,
         running: Arc::new(running),
         worker: opened.worker,
+        workers: options.workers(),
+        is_new: opened.is_new,
         inbox,
         ports,
         syncers,
-        workers: options.workers(),
         places,
-        post,
-        is_new: opened.is_new,
     })
+}
+
+/// Runs tasks of the node. The process ends with the first of them.
+pub fn spawn_all(tasks: Vec<Task>, background: &mut JoinSet<anyhow::Result<()>>) {
+    for task in tasks {
+        background.spawn(async { Err(task.await) });
+    }
+}
+
+fn snapshot_receiver(
+    options: &NodeOptions,
+    node: &Node,
+    machine: &RealMachine,
+    rate_limiter: Arc<RateLimiter>,
+) -> SnapshotReceiver {
+    let path = machine.data_dir.clone();
+    SnapshotReceiver::new(
+        node.engine.clone(),
+        machine.mailbox.clone(),
+        node.shared.metrics.clone(),
+        machine.tracer.clone(),
+        rate_limiter,
+        DiskBudget::new(move || disk::free_bytes(&path), options.disk_reserve_bytes),
+        options.snapshots_max,
+    )
 }
 
 /// Shares out `memory`, and opens the data.
@@ -268,41 +261,6 @@ fn helpers_of_worker(
     watchdog::spawn(pulse.clone(), syncing, options.stuck_max).context("the watchdog's thread")?;
     pace::start(mailbox.clone()).context("the thread that measures the worker's pace")?;
     Ok((pulse, syncers))
-}
-
-/// Starts what sends and receives snapshots. Gives them and the compactions their rate limiters.
-fn bulk_work(
-    options: &NodeOptions,
-    me: &Identity,
-    parts: &Heartbeats,
-    orphanage: Orphanage,
-) -> anyhow::Result<(StorePost, SnapshotReceiver)> {
-    let Heartbeats {
-        membership,
-        stores,
-        engine,
-        tracer,
-        ..
-    } = parts;
-    let compactions = RateLimiter::new(RATE_MIN..=RATE_MAX, stores.mailbox.clone());
-    engine.throttle_compactions(Box::new(move |bytes, least| compactions.wait(bytes, least)));
-    let rate_limiter = RateLimiter::new(
-        RATE_MIN..=options.snapshot_bytes_per_second,
-        stores.mailbox.clone(),
-    );
-    let path = membership.path().to_path_buf();
-    let disk_budget = DiskBudget::new(move || disk::free_bytes(&path), options.disk_reserve_bytes);
-    let receiver = SnapshotReceiver::new(
-        engine.clone(),
-        stores.mailbox.clone(),
-        stores.shared.metrics.clone(),
-        tracer.clone(),
-        rate_limiter.clone(),
-        disk_budget,
-        options.snapshots_max,
-    );
-    let post = StorePost::start(options, me, parts, orphanage, rate_limiter)?;
-    Ok((post, receiver))
 }
 
 /// Opens the data. A store that has stopped for lack of disk space is to start, so that it can be emptied: its ballast
@@ -351,7 +309,8 @@ fn publish(
 }
 
 /// The ways to all stores.
-struct Ways {
+struct Transports {
+    machine: Arc<RealMachine>,
     /// What arrives for the home.
     home_mail: crossbeam::channel::Receiver<home::Mail>,
     /// Of the worker and the process's own calls.
@@ -362,15 +321,22 @@ struct Ways {
     places: Vec<Workplace>,
 }
 
-/// Makes the ways, and starts the thread that reads the answers to heartbeats.
-fn ways(
+/// Makes the transports, and starts the thread that reads the answers to heartbeats.
+fn transports(
     options: &NodeOptions,
-    worker: &Ports,
-    mailbox: &Arc<Mailbox>,
-    reader: LocalReader,
-    shared: &Arc<StoreShared>,
-    transport: impl FnOnce(Vec<Arc<Entrance>>, Arc<MemoryWatch>) -> Arc<Transport>,
-) -> anyhow::Result<Ways> {
+    membership: &Membership,
+    process: &Arc<RealWorld>,
+    opened: &Opened,
+    (worker, mailbox): (&Ports, &Arc<Mailbox>),
+) -> anyhow::Result<Transports> {
+    let identity = membership
+        .identity()
+        .context("a store without a membership")?;
+    let (me, shared) = (identity.store_id(), &opened.shared);
+    let tracer = options
+        .trace
+        .as_ref()
+        .map(|it| Tracer::start(it, &identity));
     let doors = match options.role {
         StoreRole::Store => options.redis_threads().get(),
         StoreRole::Placement => 0,
@@ -388,8 +354,23 @@ fn ways(
     // A script holds its variables, and as much again in what it builds.
     let job_bytes = 2 * options.memory().script;
     let evaluations = Evaluations::start(memory.clone(), job_bytes);
-    let transport = transport(readers, memory.clone());
-    let me = transport.me();
+    let transport = Transport::new(
+        identity,
+        membership.book.clone(),
+        (mailbox.clone(), shared.clone()),
+        process.clone(),
+        readers,
+        memory.clone(),
+    );
+    let machine = Arc::new(RealMachine {
+        mailbox: mailbox.clone(),
+        transport: transport.clone(),
+        disk: DiskWatch::new(membership.path()).context("the free space of the disk")?,
+        memory: memory.clone(),
+        data_dir: membership.path().into(),
+        tracer: tracer.transpose()?,
+        missed_route: Arc::default(),
+    });
     let (home, home_mail) = home::HomeMailbox::new();
     let stores = NodeStores {
         me,
@@ -399,10 +380,14 @@ fn ways(
         way: MAIN,
         mailbox: mailbox.clone(),
         transport,
-        reader,
+        reader: LocalReader::new(
+            shared.clone(),
+            opened.engine.clone(),
+            opened.evaluators.clone(),
+        ),
         shared: shared.clone(),
-        placement: Placement::new(me, shared.clone(), mailbox.clone(), Handle::current()),
-        routes_wanted: Arc::new(Notify::new()),
+        placement: Placement::new(me, shared.clone(), machine.clone(), process.clone()),
+        missed_route: machine.missed_route.clone(),
         evaluations: evaluations.context("the threads for long evaluations")?,
     };
     read_reports(reports).context("the thread that reads the answers to heartbeats")?;
@@ -414,7 +399,8 @@ fn ways(
         stores: by(DOORS + number),
         ports,
     };
-    Ok(Ways {
+    Ok(Transports {
+        machine,
         reports: by(REPORTS),
         places: ports.into_iter().enumerate().map(place).collect(),
         stores: Arc::new(stores),
@@ -431,40 +417,6 @@ fn read_reports(mut ports: Ports) -> std::io::Result<()> {
     };
     let thread = std::thread::Builder::new().name("heartbeats".into());
     thread.spawn(read).map(drop)
-}
-
-/// Starts the tasks by which the cluster learns of this store: its registration, its heartbeats, the search for
-/// stores that have moved, and the watches over its memory and its disk. A founder also registers the other members.
-fn report(
-    heartbeats: &Arc<Heartbeats>,
-    options: &NodeOptions,
-    rejections: mpsc::Receiver<String>,
-    background: &mut JoinSet<anyhow::Result<()>>,
-) {
-    let membership = heartbeats.membership.clone();
-    background.spawn(keep_registered(
-        heartbeats.clone(),
-        membership.clone(),
-        rejections,
-    ));
-    background.spawn(heartbeats.clone().run());
-    background.spawn(forever(heartbeats.clone().measure_trips()));
-    background.spawn(forever(reunion::run(
-        heartbeats.clone(),
-        membership.clone(),
-        options.contacts.clone(),
-    )));
-    background.spawn(forever(heartbeats.stores.memory.clone().run()));
-    background.spawn(forever(heartbeats.disk.clone().run(
-        heartbeats.stores.mailbox.clone(),
-        heartbeats.engine.clone(),
-        options.disk_reserve_bytes,
-        options.log_history_bytes,
-    )));
-    background.spawn(async move {
-        bootstrap::register_members(membership).await?;
-        std::future::pending().await
-    });
 }
 
 /// A task that ends when the process does.
@@ -487,34 +439,6 @@ async fn meet_others(node: &Running) {
     }
 }
 
-/// Registers, and again whenever the placement driver says that it does not know this store.
-async fn keep_registered(
-    heartbeats: Arc<Heartbeats>,
-    membership: Arc<Membership>,
-    mut rejections: mpsc::Receiver<String>,
-) -> anyhow::Result<()> {
-    loop {
-        let cluster = join::register(&heartbeats.calls, &membership)
-            .await
-            .map_err(|why| anyhow::anyhow!("the cluster refuses this store: {why}"))?;
-        heartbeats.learn_versions(Versions {
-            cluster,
-            ..Versions::default()
-        });
-        heartbeats
-            .standing
-            .registered
-            .store(true, Ordering::Relaxed);
-        match rejections.recv().await {
-            Some(why) => {
-                tracing::warn!(why, "the placement driver rejects this store's heartbeats")
-            }
-            None => std::future::pending().await,
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
 /// The worker's messages, to streams and snapshot threads.
 struct StorePost {
     transport: Arc<Transport>,
@@ -523,7 +447,7 @@ struct StorePost {
     for_replicas: CatchUp,
     memory: Arc<MemoryWatch>,
     mailbox: Arc<Mailbox>,
-    orphanage: Orphanage,
+    node: Arc<Node>,
     metrics: Arc<Metrics>,
     tracer: Option<Arc<Tracer>>,
 }
@@ -532,29 +456,21 @@ impl StorePost {
     /// Starts the threads that send snapshots.
     fn start(
         options: &NodeOptions,
-        me: &Identity,
-        parts: &Heartbeats,
-        orphanage: Orphanage,
+        running: &Running,
         rate_limiter: Arc<RateLimiter>,
     ) -> anyhow::Result<Self> {
-        let Heartbeats { stores, tracer, .. } = parts;
+        let Running { stores, tracer, .. } = running;
         let (mailbox, metrics) = (&stores.mailbox, &stores.shared.metrics);
         Ok(StorePost {
             transport: stores.transport.clone(),
-            snapshots: SnapshotSender::spawn(
-                options.snapshots_max,
-                rate_limiter,
-                me.clone(),
-                parts,
-                Handle::current(),
-            )
-            .context("the snapshot threads")?,
+            snapshots: SnapshotSender::spawn(options.snapshots_max, rate_limiter, running)
+                .context("the snapshot threads")?,
             evaluations: stores.evaluations.clone(),
             for_replicas: CatchUp::start(mailbox, metrics.clone())
                 .context("the threads for replicas that lag")?,
             memory: stores.memory.clone(),
             mailbox: mailbox.clone(),
-            orphanage,
+            node: running.node.clone(),
             metrics: metrics.clone(),
             tracer: tracer.clone(),
         })
@@ -587,7 +503,7 @@ impl Post for StorePost {
     }
 
     fn orphan(&self, orphan: Orphan) {
-        self.orphanage.take_in(orphan);
+        self.node.recovery.push(orphan);
     }
 
     fn figures(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {

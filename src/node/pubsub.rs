@@ -4,9 +4,9 @@
 //! Raft's messages wait on the same link. So a thread of its own hands them out, in the order in which they
 //! came. The senders bound how many messages are under way (`PUBSUB_MESSAGES_MAX` in `net/src/lane.rs`).
 
-use rangekv_node::metadata::Metadata;
 use super::quarantine;
 use parking_lot::Mutex;
+use rangekv_node::metadata::Metadata;
 use rangekv_proto::{PeerCall, ReplySink, RequestError, StoreId};
 use rangekv_router_redis::pubsub::Hub;
 use std::collections::BTreeMap;
@@ -128,7 +128,12 @@ mod tests {
     #[test]
     fn answers_in_order_and_hands_out_nothing_of_an_older_link() {
         let dir = tempfile::tempdir().unwrap();
-        let metadata = Metadata::open(dir.path()).unwrap();
+        let metadata = Metadata::open(
+            rangekv_node::identity::DataDir::open(dir.path())
+                .unwrap()
+                .files,
+        )
+        .unwrap();
         let inbound = Inbound::start(Arc::default(), metadata).unwrap();
         let (answers, answered) = mpsc::channel();
         let sink: Arc<dyn ReplySink> = Arc::new(Answers(answers));

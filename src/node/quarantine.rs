@@ -8,11 +8,11 @@
 
 use super::running::Running;
 use crate::clock::mono_ns;
-use rangekv_node::hex::hex;
 use futures::future::join_all;
 use libc::c_int;
 use parking_lot::Mutex;
 use rangekv_model::quarantine::{self, Fingerprint};
+use rangekv_proto::hex::hex;
 use rangekv_proto::{PeerCall, RequestError, Response};
 use rangekv_router::stores::Stores;
 use std::collections::BTreeMap;

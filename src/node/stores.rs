@@ -2,7 +2,6 @@
 
 use super::home::HomeMailbox;
 use super::memory::MemoryWatch;
-use rangekv_node::placement::Placement;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
@@ -10,6 +9,7 @@ use super::worker::warming::DiskWaits;
 use crate::clock;
 use bytes::Bytes;
 use rangekv_model::memory::Guard;
+use rangekv_node::placement::Placement;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, RequestError, Route,
@@ -20,8 +20,8 @@ use rangekv_store::event::{is_refusable, Now};
 use rangekv_store::prefetch::Ask;
 use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use tokio::sync::Notify;
 
 /// [`Stores`] of a running store, for one thread of the Redis door, for its heartbeats, or for everybody else.
 #[derive(Clone)]
@@ -43,8 +43,8 @@ pub struct NodeStores {
     pub memory: Arc<MemoryWatch>,
     /// Heartbeats are answered here, not by the worker.
     pub placement: Arc<Placement>,
-    /// Told when somebody misses a route.
-    pub routes_wanted: Arc<Notify>,
+    /// Set when somebody misses a route.
+    pub missed_route: Arc<AtomicBool>,
     /// For what takes long.
     pub evaluations: Evaluations,
     /// Takes in the transactions that doors forward to this node.
@@ -134,7 +134,7 @@ impl Stores for NodeStores {
     }
 
     fn want_route(&self, _key: &[u8]) {
-        self.routes_wanted.notify_one();
+        self.missed_route.store(true, Ordering::Relaxed);
     }
 }
 

@@ -9,10 +9,9 @@
 //! A store that can't be reached costs its callers nothing. Envelopes to it are dropped, and the worker is
 //! told. Requests are answered at once. A task per store and link keeps trying to connect.
 
-use rangekv_node::identity::book::AddressBook;
 use super::memory::MemoryWatch;
 use super::worker::mailbox::Mailbox;
-use rangekv_node::identity::Identity;
+use super::world::RealWorld;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rangekv_net::dial::Backoff;
@@ -22,14 +21,15 @@ use rangekv_net::link::{self, Open};
 use rangekv_net::poll::ports::Entrance;
 use rangekv_net::reader::Reader;
 use rangekv_net::SentCall;
-use rangekv_proto::{PeerCall, RequestError, StoreId};
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::Identity;
+use rangekv_proto::{RequestError, StoreId};
 use rangekv_store::event::Event;
 use rangekv_store::shared::{Presence, StoreShared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::runtime::Handle;
 
 /// The worker hears of a store's lost messages at most this often.
 const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
@@ -49,7 +49,7 @@ pub struct Transport {
     book: Arc<AddressBook>,
     mailbox: Arc<Mailbox>,
     shared: Arc<StoreShared>,
-    runtime: Handle,
+    process: Arc<RealWorld>,
     /// Who reads the responses, by [`Way`].
     readers: Vec<Arc<Entrance>>,
     memory: Arc<MemoryWatch>,
@@ -72,7 +72,7 @@ impl Transport {
         me: Identity,
         book: Arc<AddressBook>,
         (mailbox, shared): (Arc<Mailbox>, Arc<StoreShared>),
-        runtime: Handle,
+        process: Arc<RealWorld>,
         readers: Vec<Arc<Entrance>>,
         memory: Arc<MemoryWatch>,
     ) -> Arc<Self> {
@@ -81,16 +81,12 @@ impl Transport {
             book,
             mailbox,
             shared,
-            runtime,
+            process,
             readers,
             memory,
             peers: RwLock::default(),
             callers: Mutex::default(),
         })
-    }
-
-    pub fn me(&self) -> StoreId {
-        self.me.store_id()
     }
 
     /// Sends encoded envelopes, or drops them: whether they are on their way.
@@ -197,7 +193,8 @@ impl Transport {
                 reported_ns: AtomicU64::new(0),
             });
             for way in 0..self.readers.len() {
-                self.runtime
+                self.process
+                    .runtime
                     .spawn(self.clone().keep_connected(peer.clone(), way));
             }
             peer
@@ -243,7 +240,7 @@ impl Transport {
                 self.peers.write().remove(&peer.store);
                 return;
             }
-            tokio::time::sleep(backoff.step()).await;
+            tokio::time::sleep(backoff.step(rand::random())).await;
         }
     }
 
@@ -254,12 +251,13 @@ impl Transport {
         };
         let registered = self.book.get(peer.store).map_or(0, |e| e.incarnation);
         let greeting = self.me.greeting(peer.store, registered);
-        let opened = link::open(&self.book.dialer_of(peer.store), &address, &greeting).await;
+        let name = self.book.get(peer.store).unwrap_or_default().name;
+        let opened = link::open(&self.process.dialer.expecting(&name), &address, &greeting).await;
         let (stream, understood) = match opened {
             Ok(opened) => opened,
             Err(why) => return why,
         };
-        let revoked = self.book.dialer.revoked(stream.principal());
+        let revoked = self.process.dialer.revoked(stream.principal());
         let stream = match stream.into_socket() {
             Ok(socket) => Arc::new(socket),
             Err(error) => return error.to_string(),

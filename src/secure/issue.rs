@@ -3,9 +3,9 @@
 use super::dir::{
     stem, SecureDir, ADMIN, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD, REVOKED, TOKEN,
 };
-use rangekv_node::hex::hex;
 use anyhow::{ensure, Context};
 use rangekv_net::tls::{Certificates, Principal, Role};
+use rangekv_proto::hex::hex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,

@@ -3,7 +3,6 @@
 use super::files;
 use crate::doors::http::site::Site;
 use crate::doors::redis::info::NodeInfo;
-use crate::doors::redis::sentinel;
 use crate::doors::{dynamo, kv};
 use crate::node::options::NodeOptions;
 use crate::node::running::{Here, Running};
@@ -11,6 +10,7 @@ use crate::pages::Pages;
 use crate::trace::RedisTracer;
 use anyhow::Context;
 use rangekv_net::gate::Gate;
+use rangekv_node::sentinel;
 use rangekv_router_redis::server::{self, Workplace};
 use rangekv_router_redis::session::{self, Door};
 use rangekv_router_redis::settings::Values;
@@ -93,8 +93,8 @@ impl Doors {
             follower.set_users(Users::new(&set.records, password.clone(), is_confirmed));
         }));
         site.set_redis(door.clone());
-        tokio::spawn(sentinel::watch(node.clone(), door.clone()));
-        let epoch = node.started;
+        tokio::spawn(sentinel::watch(node.node.clone(), door.clone()));
+        let epoch = node.process.started;
         self.redis = Some(OpenDoor::open("the Redis port", |closing| {
             server::run(listener, door, epoch, places, closing)
         }));

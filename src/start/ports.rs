@@ -2,12 +2,12 @@
 
 use super::files;
 use crate::doors::http::door::STATUS_UNAUTHENTICATED_MAX;
-use rangekv_node::identity::membership::Addresses;
 use crate::node::options::NodeOptions;
 use crate::terminal::with_causes;
 use rangekv_net::gate::{Gate, Rules};
 use rangekv_net::listen::{bind, Listen};
 use rangekv_net::tls::{Tls, HTTP1, HTTP2, LINK};
+use rangekv_node::identity::membership::Addresses;
 use rangekv_pd::state::StoreRole;
 use std::sync::Arc;
 use tokio::net::TcpListener;

@@ -14,23 +14,22 @@ use crate::doors::grpc::port;
 use crate::doors::http::site::Site;
 use crate::doors::redis::waiting;
 use crate::doors::{dynamo, http};
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::membership::{Addresses, Membership};
-use rangekv_node::identity::{bootstrap, join, peers};
-use rangekv_node::identity::{DataDir, Identity};
-use rangekv_node::metadata::Metadata;
-use crate::node::options::{FirstStart, Member, NodeOptions};
-use crate::node::prepare::{forever, prepare};
+use crate::node::options::NodeOptions;
+use crate::node::prepare::{forever, prepare, spawn_all};
 use crate::node::running::{Here, Running};
-use crate::node::worker::sweep;
 use crate::node::worker::watchdog::Pulse;
-use crate::node::{backups, eviction};
-use rangekv_node::operator::history;
+use crate::node::world::RealWorld;
 use crate::secure::access::Access;
 use crate::terminal::output;
 use anyhow::Context;
 use rangekv_net::dial::Dialer;
 use rangekv_net::gate::Gate;
+use rangekv_node::identity;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::membership::{Addresses, Membership};
+use rangekv_node::identity::FirstStart;
+use rangekv_node::identity::{DataDir, Identity};
+use rangekv_node::operator::history;
 use rangekv_proto::StoreId;
 use rangekv_store::event::Event;
 use rangekv_store::worker::Worker;
@@ -73,14 +72,18 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     tokio::pin!(shutdown);
     let started = Instant::now();
     security::use_secrets(&mut options);
-    let (data, mut book) = open_directory(&options)?;
+    let (data, book) = open_directory(&options)?;
     let mut background: JoinSet<anyhow::Result<()>> = JoinSet::new();
     let mut access = Arc::<Access>::default();
     if let Some(watch) = security::open(&options, &data, &book)? {
         access = watch.access.clone();
         background.spawn(watch.run());
     }
-    book.dialer = Dialer::new(access.tls.clone());
+    let process = Arc::new(RealWorld {
+        started,
+        runtime: tokio::runtime::Handle::current(),
+        dialer: Dialer::new(access.tls.clone()),
+    });
     let book = Arc::new(book);
     super::audit::keep(&options)?;
     let password = super::password::required(&options)?;
@@ -115,14 +118,14 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
     if membership.identity().is_none() {
         tokio::select! {
             () = &mut shutdown => return Ok(()),
-            seated = await_membership(membership, &options) => seated?,
+            obtained = identity::obtain(&*process, membership, &options.first_start, options.data_ranges) => obtained?,
             // Returns when the membership is taken.
             () = wait(ports.redis.as_mut(), membership) => {}
             ended = background.join_next() => return Err(failed(ended)),
         }
     }
 
-    let mut prepared = prepare(membership, &options, &book, started, &mut background).await?;
+    let mut prepared = prepare(membership, &options, &process, &mut background).await?;
     let node = prepared.running.clone();
     if here.running.set(node.clone()).is_err() {
         unreachable!("a store starts once");
@@ -137,7 +140,7 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
         let config = super::doors::redis_config(&options, replies_bytes);
         doors.open_redis(listener, &node, &site, places, config, password);
     }
-    start_background_work((&node, &site), &options, backup, &mut background)?;
+    start_background_work((&node, &site), backup, &mut background)?;
     announce(&node, &here.access, ports.kv_address.as_deref());
 
     let outcome = tokio::select! {
@@ -165,21 +168,17 @@ pub async fn run(mut options: NodeOptions, mut stop: watch::Receiver<Stop>) -> a
 /// Starts what a member does besides serving.
 fn start_background_work(
     (node, site): (&Arc<Running>, &Arc<Site>),
-    options: &NodeOptions,
     backup: Option<Arc<Continuous>>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     background.spawn(forever(dynamo::background_jobs(node.clone())));
-    background.spawn(forever(Metadata::run(node.clone())));
-    background.spawn(forever(sweep::run(node.clone())));
+    spawn_all(node.data_tasks(), background);
     background.spawn(crate::node::search::run(node.clone()));
-    background.spawn(forever(eviction::run(node.clone(), options.memory().cache)));
     let doors = site.clone();
-    background.spawn(forever(history::keep(node.clone(), move || {
+    background.spawn(forever(history::keep(node.node.clone(), move || {
         doors.answered()
     })));
     node.metrics.get_or_init(|| site.gatherer());
-    background.spawn(forever(backups::run(node.clone())));
     crate::backup::transfer::jobs::start(node, backup.clone())?;
     match backup {
         Some(backup) => backup.start(node)?,
@@ -196,7 +195,7 @@ fn open_directory(options: &NodeOptions) -> anyhow::Result<(DataDir, AddressBook
     }
     data.check_role(options.role)?;
     let me = data.identity().map(|identity| StoreId(identity.store));
-    let book = AddressBook::open(data.path())?.count_start(me)?;
+    let book = AddressBook::open(data.files.clone())?.count_start(me)?;
     Ok((data, book))
 }
 
@@ -234,41 +233,6 @@ async fn wait(redis: Option<&mut Gate>, membership: &Arc<Membership>) {
         Some(listener) => waiting::serve(listener, membership).await,
         None => drop(membership.taken().await),
     }
-}
-
-/// Gets this empty store a membership, as it was told to.
-async fn await_membership(
-    membership: &Arc<Membership>,
-    options: &NodeOptions,
-) -> anyhow::Result<()> {
-    tracing::info!(
-        node = membership.name(),
-        grpc = membership.addresses().grpc,
-        redis = membership.addresses().redis,
-        role = options.role.name(),
-        first_start = ?options.first_start,
-        "the data directory is empty"
-    );
-    match &options.first_start {
-        FirstStart::Single => {
-            let me = Member {
-                name: membership.name(),
-                address: membership.addresses().grpc.clone(),
-            };
-            bootstrap::found(membership, &[me], options.data_ranges).await?;
-        }
-        FirstStart::Bootstrap(members) => {
-            bootstrap::found(membership, members, options.data_ranges).await?;
-        }
-        FirstStart::Join(addresses) => {
-            join::join(membership, addresses, options.data_ranges)
-                .await
-                .map_err(anyhow::Error::msg)?;
-        }
-        FirstStart::Peers(peers) => peers::meet(membership, peers).await?,
-        FirstStart::Wait => drop(membership.taken().await),
-    }
-    Ok(())
 }
 
 /// Tells the health service whether the worker moves.
@@ -351,7 +315,7 @@ fn announce(node: &Running, access: &Access, kv: Option<&str>) {
         node = node.identity.name,
         store = node.identity.store,
         cluster = format!("{:016x}", node.identity.cluster),
-        elapsed = ?node.started.elapsed(),
+        elapsed = ?node.process.started.elapsed(),
         "started"
     );
     let me = &node.identity;

@@ -1,14 +1,15 @@
 //! Sets up what `--secure` asks for, or says what is open without it.
 
 use super::ports::OpenPorts;
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::DataDir;
-use crate::node::options::{FirstStart, NodeOptions};
+use crate::node::options::NodeOptions;
 use crate::secure::dir::{stem, CA, CA_KEY, DYNAMO_CREDENTIALS, REDIS_PASSWORD};
 use crate::secure::issue;
 use crate::secure::watch::Watch;
 use anyhow::{bail, ensure};
 use rangekv_net::tls::{Principal, Role};
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::DataDir;
+use rangekv_node::identity::FirstStart;
 use rangekv_pd::state::StoreRole;
 
 /// Makes a store ask for the password and the access key in its directory, unless it was given others.

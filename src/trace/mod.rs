@@ -4,7 +4,7 @@
 //! The core has neither a clock nor a tracer. It only returns data: a door's session reports the
 //! outcome of a sampled command ([`rangekv_router::trace`]), and the worker reports its work for a
 //! traced request ([`rangekv_store::trace`]). This module turns the data into spans. [`spans`]
-//! defines the spans and their names, [`export`] sends them, and [`current`] carries a trace
+//! defines the spans and their names, [`export`] sends them, and [`rangekv_node::trace`] carries a trace
 //! through a door's own calls.
 //!
 //! Invariants:
@@ -13,16 +13,15 @@
 //! - Nothing here waits for the collector. Spans that it can't take in time are dropped and
 //!   counted.
 
-pub mod current;
 pub mod export;
 pub mod spans;
 
 use crate::clock;
-use rangekv_node::identity::Identity;
-use current::Current;
 use export::Batches;
 use opentelemetry::{KeyValue, Value};
 use rand::Rng;
+use rangekv_node::identity::Identity;
+use rangekv_node::trace::Current;
 use rangekv_proto::Mark;
 use rangekv_router::trace::{Answered, Asked};
 use rangekv_store::trace::{Election, Traced};

@@ -11,13 +11,13 @@
 //! ```
 //! The stages are those of `rangekv_write_stage_seconds` (docs/METRICS.md).
 
-use rangekv_node::identity::Identity;
 use opentelemetry::trace::{
     SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_sdk::trace::SpanData;
 use opentelemetry_sdk::Resource;
+use rangekv_node::identity::Identity;
 use rangekv_proto::Mark;
 use rangekv_router::trace::mix;
 use rangekv_store::trace::{Lap, Traced};

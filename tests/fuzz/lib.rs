@@ -32,8 +32,6 @@ mod doors {
         pub mod request;
     }
 }
-#[path = "../../src/hex.rs"]
-mod hex;
 #[path = "../../src/pages.rs"]
 mod pages;
 

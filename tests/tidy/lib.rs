@@ -54,13 +54,29 @@ const EDGES: &[(&str, &[&str])] = &[
             "backup",
         ],
     ),
+    (
+        "node",
+        &[
+            "proto",
+            "model",
+            "model/redis",
+            "model/dynamo",
+            "store",
+            "pd",
+            "net",
+            "router",
+            "router/redis",
+            "router/dynamo",
+            "backup",
+        ],
+    ),
     ("bench", &["proto", "model"]),
     ("tests/tidy", &[]),
     ("tests/protocol", &[]),
     ("tests/testing", &[]),
 ];
 
-/// Which modules of the binary a module of it may know: `cli` → `start` → `doors` → `operator` → `node`, and some
+/// Which modules of the binary a module of it may know: `cli` → `start` → `doors` → `node`, and some
 /// helpers. `main.rs` may know all.
 const MODULES: &[(&str, &[&str])] = &[
     (
@@ -77,24 +93,12 @@ const MODULES: &[(&str, &[&str])] = &[
             "secure",
         ],
     ),
-    (
-        "ctl",
-        &[
-            "operator",
-            "node",
-            "container",
-            "terminal",
-            "hex",
-            "secure",
-            "clock",
-        ],
-    ),
+    ("ctl", &["node", "container", "terminal", "secure", "clock"]),
     (
         "start",
         &[
             "backup",
             "doors",
-            "operator",
             "node",
             "trace",
             "terminal",
@@ -107,26 +111,21 @@ const MODULES: &[(&str, &[&str])] = &[
     (
         "doors",
         &[
-            "operator", "node", "trace", "clock", "hex", "procfs", "pages", "secure",
+            "node",
+            "trace",
+            "clock",
+            "procfs",
+            "pages",
+            "secure",
+            "recent_log",
         ],
     ),
-    (
-        "operator",
-        &["node", "clock", "hex", "procfs", "recent_log"],
-    ),
-    (
-        "node",
-        &[
-            "trace", "identity", "clock", "hex", "procfs", "pages", "secure",
-        ],
-    ),
-    ("trace", &["identity", "clock"]),
-    ("secure", &["hex"]),
+    ("node", &["trace", "clock", "procfs", "pages", "secure"]),
+    ("trace", &["clock"]),
+    ("secure", &[]),
     ("container", &[]),
     ("terminal", &[]),
-    ("identity", &[]),
     ("clock", &[]),
-    ("hex", &[]),
     ("procfs", &[]),
     ("recent_log", &[]),
     ("pages", &[]),
@@ -371,6 +370,47 @@ fn pure_modules_do_not_name_the_outside() {
                     ));
                 }
             }
+        }
+    }
+    assert_none(wrong);
+}
+
+/// The simulation has no runtime of tokio, and `select!` draws random numbers.
+#[test]
+fn the_node_meets_the_outside_only_through_its_world() {
+    let allowed = [
+        "tokio::sync::",
+        "tokio::task_local!",
+        "tonic::Status",
+        "tonic::{Code, Status}",
+        "rangekv_net::dial::Backoff",
+        "rangekv_net::greeting",
+    ];
+    let forbidden = [
+        "tonic",
+        "rangekv_net",
+        "select!",
+        "Instant",
+        "SystemTime",
+        "HashMap",
+        "HashSet",
+    ];
+    let mut wrong = Vec::new();
+    for path in files(&root().join("node/src"))
+        .iter()
+        .filter(|path| !path.ends_with("identity/directory.rs"))
+    {
+        let text = read(path);
+        let code = text.split("#[cfg(test)]").next().unwrap_or_default();
+        for (number, line) in code_lines(code) {
+            let rest = allowed
+                .iter()
+                .fold(line, |line, path| line.replace(path, ""));
+            let named = IMPURE
+                .iter()
+                .chain(&forbidden)
+                .filter(|word| names(&rest, word));
+            wrong.extend(named.map(|word| format!("{}:{number} names {word}", shown(path))));
         }
     }
     assert_none(wrong);

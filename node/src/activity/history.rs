@@ -2,9 +2,9 @@
 //!
 //! Each node makes columns of its own work, and adds those of all others to its history. So the history outlives any node.
 
-use crate::hex::hex;
 use rangekv_model::keyspace::TABLE_TAG;
 use rangekv_model::slots;
+use rangekv_proto::hex::hex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

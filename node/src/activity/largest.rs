@@ -7,7 +7,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::layout::value::{Kind, Value};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// So many are kept.
 const KEPT: usize = 50;
@@ -32,18 +32,22 @@ struct State {
     /// Units with their bytes, the largest first.
     found: Vec<(Bytes, u64)>,
     is_scanning: bool,
-    fresh_until: Option<Instant>,
+    fresh_until: Option<Duration>,
 }
 
 /// What is found so far, and whether that is all. Begins a scan unless one has just ended.
 pub fn find(node: &Arc<Node>) -> (Vec<(Bytes, u64)>, bool) {
     let mut state = node.activity.largest.0.lock();
-    if !state.is_scanning && state.fresh_until.is_none_or(|until| Instant::now() > until) {
+    if !state.is_scanning
+        && state
+            .fresh_until
+            .is_none_or(|until| node.world.uptime() > until)
+    {
         *state = State {
             is_scanning: true,
             ..State::default()
         };
-        tokio::spawn(scan(node.clone()));
+        node.world.spawn(scan(node.clone()));
     }
     (state.found.clone(), !state.is_scanning)
 }
@@ -72,7 +76,7 @@ impl Largest {
 
 /// Reads a page of `[start, end)`. Returns where the next one begins.
 fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes> {
-    let (now_ms, mut read_bytes, mut next) = (node.shared.time_ms(clock::now()), 0, None);
+    let (now_ms, mut read_bytes, mut next) = (node.time_ms(), 0, None);
     node.engine.scan(start, end, &mut |key, record| {
         if read_bytes >= PAGE_BYTES {
             next = Some(Bytes::copy_from_slice(key));
@@ -100,21 +104,25 @@ fn read(node: &Node, unit: &mut Unit, start: &[u8], end: &[u8]) -> Option<Bytes>
 }
 
 async fn scan(node: Arc<Node>) {
-    let (began, mut unit) = (Instant::now(), Unit::default());
+    let (began, mut unit) = (node.world.uptime(), Unit::default());
     for (range, _) in node.led_data() {
         let (start, end) = rangekv_store::meta::spans(&range).data;
         let mut next = Some(start);
         while let Some(start) = next {
-            let (page_began, node, end) = (Instant::now(), node.clone(), end.clone());
-            let page = move || (read(&node, &mut unit, &start, &end), unit);
-            (next, unit) = tokio::task::spawn_blocking(page).await.unwrap_or_default();
-            if began.elapsed() > UNBRAKED {
-                tokio::time::sleep(REST_FACTOR * page_began.elapsed()).await;
+            let (page_began, reader, end) = (node.world.uptime(), node.clone(), end.clone());
+            let page = move || (read(&reader, &mut unit, &start, &end), unit);
+            (next, unit) = node.world.blocking(page).await.unwrap_or_default();
+            if node.world.since(began) > UNBRAKED {
+                node.world
+                    .sleep(REST_FACTOR * node.world.since(page_began))
+                    .await;
             }
         }
     }
     node.activity.largest.offer(&unit);
     let mut state = node.activity.largest.0.lock();
-    (state.is_scanning, state.fresh_until) =
-        (false, Some(Instant::now() + began.elapsed() + FRESH));
+    (state.is_scanning, state.fresh_until) = (
+        false,
+        Some(node.world.uptime() + node.world.since(began) + FRESH),
+    );
 }

@@ -6,11 +6,13 @@
 mod balance;
 mod victims;
 
+use crate::metadata::Metadata;
+use crate::sweep;
+use crate::world::Machine;
 use crate::Node;
-use super::worker::sweep;
 use balance::Balance;
 use bytes::Bytes;
-use futures::future::{join_all, OptionFuture};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rangekv_model::eval::View;
 use rangekv_model_redis::cache::{self, Policy};
@@ -21,6 +23,7 @@ use rangekv_router_redis::settings::{Values, MEMORY_MAX, POLICY};
 use rangekv_store::counted::Growth;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -44,9 +47,6 @@ const EVICTED_AT_ONCE: usize = 200;
 
 /// A count reads so many records at a time.
 const COUNTED_AT_ONCE: usize = 10_000;
-
-/// The bounds of the table of uses, bytes.
-const TABLE_BYTES: (u64, u64) = (1 << 20, 256 << 20);
 
 /// What the store's heartbeats, its doors and [`run`] share.
 #[derive(Default)]
@@ -186,6 +186,36 @@ impl State {
 }
 
 impl Eviction {
+    /// Follows the settings in `metadata`.
+    pub(crate) fn new(metadata: &Metadata, machine: Arc<dyn Machine>) -> Arc<Eviction> {
+        let eviction = Arc::<Eviction>::default();
+        let this = eviction.clone();
+        metadata.watch(Box::new(move |set, _| {
+            let values = Values::new(&set.records);
+            let (limit, policy) = (
+                values.number(&MEMORY_MAX) as u64,
+                Policy::named(values.text(&POLICY)),
+            );
+            let mut state = this.state.lock();
+            if (state.limit, state.policy) != (limit, policy) {
+                (state.limit, state.policy, state.is_stuck) = (limit, policy, false);
+                machine.set_may_be_full(limit > 0);
+                this.changed.notify_one();
+            }
+        }));
+        eviction
+    }
+
+    /// Whether writes are refused for `maxmemory`. `now_ms` is the monotonic clock.
+    pub fn is_full(&self, now_ms: u64) -> bool {
+        let state = self.state.lock();
+        let is_relieved = state.policy.is_some() && now_ms < state.relieved_until_ms;
+        let most = state
+            .limit
+            .saturating_add(if is_relieved { state.limit / 5 } else { 0 });
+        state.may_refuse() && state.balance().is_some_and(|it| it.estimate() > most)
+    }
+
     /// What to say in the next heartbeat.
     pub fn report(&self) -> Report {
         let state = self.state.lock();
@@ -201,11 +231,11 @@ impl Eviction {
     }
 
     /// Takes in the reply to the heartbeat with `report`.
-    pub fn hear(&self, report: Report, reply: &HeartbeatReply) {
+    pub fn hear(&self, report: Report, reply: &HeartbeatReply, now_ms: u64) {
         let mut state = self.state.lock();
         let elsewhere = reply.evicted_keys.saturating_sub(report.evicted_keys);
         if elsewhere > std::mem::replace(&mut state.evicted_elsewhere, elsewhere) {
-            state.relieved_until_ms = clock::now_ms() + RELIEF_MS;
+            state.relieved_until_ms = now_ms + RELIEF_MS;
         }
         if let Some(total) = reply.redis_bytes.filter(|_| state.limit > 0) {
             state.heard = Some((total, report));
@@ -238,55 +268,16 @@ impl Eviction {
     }
 }
 
-/// The store, as the Redis model sees it.
-struct Host(Arc<Node>);
-
-impl cache::Host for Host {
-    fn is_full(&self) -> bool {
-        let state = self.0.eviction.state.lock();
-        let is_relieved = state.policy.is_some() && clock::now_ms() < state.relieved_until_ms;
-        let most = state
-            .limit
-            .saturating_add(if is_relieved { state.limit / 5 } else { 0 });
-        state.may_refuse() && state.balance().is_some_and(|it| it.estimate() > most)
-    }
-
-    fn sampled_uses(&self, key: &[u8]) -> u64 {
-        self.0.activity.uses(key)
-    }
-}
-
-/// Follows the settings, and evicts, for as long as the process lives. An eighth of `cache_bytes` more goes to the table of uses.
-pub async fn run(node: Arc<Node>, cache_bytes: u64) {
-    cache::set_host(Box::new(Host(node.clone())));
-    let (eviction, table_bytes) = (
-        node.eviction.clone(),
-        (cache_bytes / 8).clamp(TABLE_BYTES.0, TABLE_BYTES.1),
-    );
-    let follower = eviction.clone();
-    node.metadata.watch(Box::new(move |set, _| {
-        let values = Values::new(&set.records);
-        let (limit, policy) = (
-            values.number(&MEMORY_MAX) as u64,
-            Policy::named(values.text(&POLICY)),
-        );
-        cache::set_time(clock::now_ms());
-        cache::set_policy(policy, table_bytes as usize);
-        let mut state = follower.state.lock();
-        if (state.limit, state.policy) != (limit, policy) {
-            (state.limit, state.policy, state.is_stuck) = (limit, policy, false);
-            cache::set_may_be_full(limit > 0);
-            follower.changed.notify_one();
-        }
-    }));
+/// Evicts for as long as the process lives.
+pub(crate) async fn run(node: Arc<Node>) {
+    let (eviction, world) = (node.eviction.clone(), node.world.clone());
     let mut evictor = Evictor {
         node,
         hand: Hand::default(),
-        counting: None,
+        is_counting: Arc::default(),
         reported_ms: 0,
     };
     loop {
-        cache::set_time(clock::now_ms());
         evictor.count();
         if evictor.evict().await {
             continue;
@@ -300,9 +291,10 @@ pub async fn run(node: Arc<Node>, cache_bytes: u64) {
         } else {
             LOOK_EVERY
         };
-        tokio::select! {
-            () = eviction.changed.notified() => {}
-            Some(()) = OptionFuture::from(is_used.then(|| tokio::time::sleep(pause))) => {}
+        if is_used {
+            world.timeout(pause, eviction.changed.notified()).await;
+        } else {
+            eviction.changed.notified().await;
         }
     }
 }
@@ -310,8 +302,8 @@ pub async fn run(node: Arc<Node>, cache_bytes: u64) {
 struct Evictor {
     node: Arc<Node>,
     hand: Hand,
-    /// The thread that reads new ranges.
-    counting: Option<tokio::task::JoinHandle<()>>,
+    /// A thread reads new ranges.
+    is_counting: Arc<AtomicBool>,
     /// When a heartbeat was last asked for because writes are refused, monotonic ms.
     reported_ms: u64,
 }
@@ -319,10 +311,7 @@ struct Evictor {
 impl Evictor {
     /// Has all ranges that this store leads counted, and no others.
     fn count(&mut self) {
-        let (node, mut state) = (
-            self.node.clone(),
-            self.node.eviction.state.lock(),
-        );
+        let (node, mut state) = (self.node.clone(), self.node.eviction.state.lock());
         let led = if state.limit > 0 {
             node.led_data()
         } else {
@@ -349,9 +338,11 @@ impl Evictor {
                 .filter(|it| it.bytes().is_none())
                 .cloned(),
         );
-        if !new.is_empty() && self.counting.as_ref().is_none_or(|it| it.is_finished()) {
-            self.counting = Some(tokio::task::spawn_blocking(move || {
+        if !new.is_empty() && !self.is_counting.swap(true, Ordering::AcqRel) {
+            let is_counting = self.is_counting.clone();
+            self.node.world.spawn_blocking(Box::new(move || {
                 new.into_iter().for_each(|count| count.measure(&node));
+                is_counting.store(false, Ordering::Release);
                 node.heartbeats.state.lock().changed();
             }));
         }
@@ -359,7 +350,7 @@ impl Evictor {
 
     /// Evicts a part of what must go. Returns whether it has.
     async fn evict(&mut self) -> bool {
-        let (node, now_ms) = (self.node.clone(), clock::now_ms());
+        let (node, now_ms) = (self.node.clone(), self.node.world.now_ms());
         let eviction = &node.eviction;
         let (balance, policy, may_refuse, mut counts) = {
             let state = eviction.state.lock();
@@ -370,7 +361,7 @@ impl Evictor {
                 Vec::from_iter(state.counts.values().cloned()),
             )
         };
-        cache::set_may_be_full(
+        node.machine.set_may_be_full(
             may_refuse && balance.is_some_and(|it| it.estimate() + NEAR_BYTES > it.limit),
         );
         let Some(balance) = balance else { return false };
@@ -391,15 +382,13 @@ impl Evictor {
             policy,
             bytes,
             closed: node.backups.closed.redis(),
-            now_ms: node.shared.time_ms(clock::now()),
-            seed: rand::random(),
+            now_ms: node.time_ms(),
+            seed: node.world.random(),
         };
         let (mut hand, engine) = (std::mem::take(&mut self.hand), node.engine.clone());
         let choose = move || (hand.choose(&*engine as &dyn View, &spans, &search), hand);
         let victims;
-        (victims, self.hand) = tokio::task::spawn_blocking(choose)
-            .await
-            .unwrap_or_default();
+        (victims, self.hand) = node.world.blocking(choose).await.unwrap_or_default();
         let count_of = |victim: &Victim| {
             counts
                 .iter()

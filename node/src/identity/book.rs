@@ -5,13 +5,14 @@
 //! address itself, and the placement driver may go on naming the old one until the store has registered.
 
 use super::durable::{self, DurableError};
+use crate::rpc::Peer;
+use crate::world::Files;
 use parking_lot::RwLock;
-use rangekv_net::dial::Dialer;
 use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const FORMAT: u32 = 1;
 
@@ -52,24 +53,20 @@ impl From<&StoreRecord> for StoreEntry {
 
 /// All known stores by id, this one included.
 pub struct AddressBook {
-    path: PathBuf,
+    files: Arc<dyn Files>,
     entries: RwLock<BTreeMap<u64, StoreEntry>>,
     /// How often this store's process has started, now included.
     starts: u32,
-    /// Opens connections to stores.
-    pub dialer: Dialer,
 }
 
 impl AddressBook {
-    /// Reads what was kept in `data_dir`.
-    pub fn open(data_dir: &Path) -> Result<Self, DurableError> {
-        let path = data_dir.join("STORES");
-        let entries = durable::read(&path, "stores", FORMAT)?.unwrap_or_default();
+    /// Reads what was kept in `files`.
+    pub fn open(files: Arc<dyn Files>) -> Result<Self, DurableError> {
+        let entries = durable::read(&*files, "stores", FORMAT)?.unwrap_or_default();
         Ok(AddressBook {
-            path,
+            files,
             entries: RwLock::new(entries),
             starts: 1,
-            dialer: Dialer::default(),
         })
     }
 
@@ -79,7 +76,7 @@ impl AddressBook {
         if let Some(me) = me.and_then(|me| entries.get_mut(&me.0)) {
             me.starts = me.starts.saturating_add(1);
             self.starts = me.starts;
-            durable::write(&self.path, "stores", FORMAT, entries)?;
+            durable::write(&*self.files, "stores", FORMAT, entries)?;
         }
         Ok(self)
     }
@@ -98,10 +95,10 @@ impl AddressBook {
             .filter(|a| !a.is_empty())
     }
 
-    /// Opens connections to `store` alone: with TLS, no other store's certificate is accepted.
-    pub fn dialer_of(&self, store: StoreId) -> Dialer {
-        self.dialer
-            .expecting(&self.get(store).unwrap_or_default().name)
+    /// The address and the name of `store`.
+    pub fn peer(&self, store: StoreId) -> Option<Peer> {
+        let entry = self.get(store).filter(|entry| !entry.grpc.is_empty())?;
+        Some(Peer::named(&entry.name, &entry.grpc))
     }
 
     /// Whether the store called `name` can be `store`. A store that has just joined is not in the book yet, under
@@ -168,7 +165,7 @@ impl AddressBook {
             *entry = merged;
         }
         if changed {
-            durable::write(&self.path, "stores", FORMAT, &*entries)?;
+            durable::write(&*self.files, "stores", FORMAT, &*entries)?;
         }
         Ok(changed)
     }
@@ -177,7 +174,7 @@ impl AddressBook {
     pub fn remove(&self, store: StoreId) -> Result<(), DurableError> {
         let mut entries = self.entries.write();
         match entries.remove(&store.0) {
-            Some(_) => durable::write(&self.path, "stores", FORMAT, &*entries),
+            Some(_) => durable::write(&*self.files, "stores", FORMAT, &*entries),
             None => Ok(()),
         }
     }
@@ -190,7 +187,8 @@ mod tests {
     #[test]
     fn keeps_addresses_and_lets_no_empty_one_replace_them() {
         let dir = tempfile::tempdir().unwrap();
-        let book = AddressBook::open(dir.path()).unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
+        let book = AddressBook::open(files.clone()).unwrap();
         let entry = |grpc: &str, redis: &str| StoreEntry {
             name: "n2".into(),
             grpc: grpc.into(),
@@ -202,19 +200,20 @@ mod tests {
         assert!(!book
             .update([(StoreId(2), entry("b:50051", "b:6379"))])
             .unwrap());
-        let book = AddressBook::open(dir.path()).unwrap();
+        let book = AddressBook::open(files.clone()).unwrap();
         assert_eq!(book.grpc(StoreId(2)).as_deref(), Some("b:50051"));
         assert_eq!(book.get(StoreId(2)).unwrap().redis, "b:6379");
         assert_eq!(book.grpc(StoreId(3)), None);
         book.remove(StoreId(2)).unwrap();
-        assert!(AddressBook::open(dir.path()).unwrap().all().is_empty());
+        assert!(AddressBook::open(files.clone()).unwrap().all().is_empty());
     }
 
     #[test]
     fn an_address_of_an_earlier_start_replaces_none() {
         let dir = tempfile::tempdir().unwrap();
+        let files = crate::identity::DataDir::open(dir.path()).unwrap().files;
         let open = || {
-            let book = AddressBook::open(dir.path()).unwrap();
+            let book = AddressBook::open(files.clone()).unwrap();
             book.count_start(Some(StoreId(1))).unwrap()
         };
         let entry = |grpc: &str, starts| StoreEntry {

@@ -12,19 +12,20 @@
 
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};
-use crate::hex::{hex, unhex};
 use crate::identity::wiped;
-use crate::client::identify;
 use crate::identity::Member;
+use crate::rpc::Peer;
+use crate::world::World;
+use crate::Node;
 use parking_lot::Mutex;
 use rangekv_net::dial::Backoff;
 use rangekv_pd::bootstrap::{Bootstrap, BootstrapError, Member as Planned, DATA_RANGES_DEFAULT};
 use rangekv_pd::config::ReplicationFactor;
 use rangekv_pd::version::unsupported;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal as pb;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use serde::{Deserialize, Serialize};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ struct Invited {
 }
 
 /// What asking around has shown.
-enum Rivals {
+enum ProbeResult {
     /// Nobody else makes a cluster.
     Nobody,
     /// Another member does.
@@ -97,24 +98,27 @@ enum Rivals {
 /// Makes a cluster of `members`, this store among them, unless one exists. Returns when this
 /// store is a member, of its own cluster or of one that another member made at the same time.
 pub async fn found(
+    world: &dyn World,
     membership: &Arc<Membership>,
     members: &[Member],
     data_ranges: Option<usize>,
 ) -> Result<(), FoundError> {
     let ranges = data_ranges.unwrap_or(DATA_RANGES_DEFAULT);
     let plan = |planned: &[Planned]| Bootstrap::plan(planned, ranges, ReplicationFactor::Auto);
-    found_by(membership, members, plan).await
+    found_by(world, membership, members, plan).await
 }
 
 /// The same of placement nodes, which hold range 1 and no data.
 pub async fn found_placement(
+    world: &dyn World,
     membership: &Arc<Membership>,
     members: &[Member],
 ) -> Result<(), FoundError> {
-    found_by(membership, members, Bootstrap::plan_placement).await
+    found_by(world, membership, members, Bootstrap::plan_placement).await
 }
 
 async fn found_by(
+    world: &dyn World,
     membership: &Arc<Membership>,
     members: &[Member],
     plan: impl FnOnce(&[Planned]) -> Result<Bootstrap, BootstrapError>,
@@ -124,18 +128,18 @@ async fn found_by(
         return Err(FoundError::NotAMember(me));
     };
     membership.set_founding(Founding::Asking);
-    match ask_around(membership, members, mine).await {
-        Rivals::Nobody => membership.set_founding(Founding::Decided),
-        Rivals::Another(name) => {
+    match ask_around(world, membership, members, mine).await {
+        ProbeResult::Nobody => membership.set_founding(Founding::Decided),
+        ProbeResult::Another(name) => {
             membership.set_founding(Founding::No);
             tracing::info!("{name} makes the cluster; waiting for a seat in it");
             membership.taken().await;
             return Ok(());
         }
-        Rivals::Exists(other) => {
+        ProbeResult::Exists(other) => {
             membership.set_founding(Founding::No);
-            let waited = tokio::time::timeout(MEMBERSHIP_WAIT, membership.taken()).await;
-            return waited.map(drop).map_err(|_| FoundError::Exists {
+            let waited = world.timeout(MEMBERSHIP_WAIT, membership.taken()).await;
+            return waited.map(drop).ok_or(FoundError::Exists {
                 member: other.name,
                 address: other.grpc_address,
                 cluster: other.cluster,
@@ -151,7 +155,7 @@ async fn found_by(
         })
         .collect();
     let plan = plan(&planned)?;
-    let cluster = rand::random_range(1..=u64::MAX);
+    let cluster = world.random().max(1);
     let invited = |(store, member): &(StoreId, Planned)| Invited {
         store: store.0,
         name: member.name.clone(),
@@ -164,20 +168,24 @@ async fn found_by(
         members: plan.stores.iter().map(invited).collect(),
         ranges: plan.ranges.iter().map(|r| hex(&r.encode())).collect(),
     };
-    durable::write(&path(membership.path()), "bootstrap", FORMAT, &record)?;
+    durable::write(&*membership.files, "bootstrap", FORMAT, &record)?;
     let (store, _) = plan.stores[mine];
-    let version = ClusterVersion::CURRENT;
+    let version = membership.supports;
     let offer = plan.initialise(cluster, version, store, membership.incarnation());
     let offer = offer.expect("the plan has a place for each member");
     membership.take(&offer).map_err(FoundError::Membership)
 }
 
-async fn ask_around(membership: &Membership, members: &[Member], mine: usize) -> Rivals {
+async fn ask_around(
+    world: &dyn World,
+    membership: &Membership,
+    members: &[Member],
+    mine: usize,
+) -> ProbeResult {
     loop {
         let others = members.iter().enumerate().filter(|(i, _)| *i != mine);
-        let answers = others.map(|(i, m)| async move {
-            (i, identify(membership.dialer(), &m.address, None).await)
-        });
+        let answers = others
+            .map(|(i, m)| async move { (i, Peer::at(&m.address).identify(world, None).await) });
         let answers = futures::future::join_all(answers).await;
         let mut wait = false;
         for (i, answer) in answers {
@@ -186,28 +194,36 @@ async fn ask_around(membership: &Membership, members: &[Member], mine: usize) ->
                 continue; // Two names of one address: this process itself.
             }
             match other.founding {
-                _ if other.cluster != 0 => return Rivals::Exists(other),
+                _ if other.cluster != 0 => return ProbeResult::Exists(other),
                 founding if founding == Founding::Decided as u32 => {
-                    return Rivals::Another(other.name)
+                    return ProbeResult::Another(other.name)
                 }
                 founding if founding == Founding::Asking as u32 && i < mine => {
-                    return Rivals::Another(other.name)
+                    return ProbeResult::Another(other.name)
                 }
                 founding => wait |= founding == Founding::Asking as u32,
             }
         }
         if !wait {
-            return Rivals::Nobody;
+            return ProbeResult::Nobody;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        world.sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Offers the other members their memberships, if this store made the cluster and some are free.
-/// Returns when all are taken.
-pub async fn register_members(membership: Arc<Membership>) -> Result<(), DurableError> {
-    let path = path(membership.path());
-    let Some(record) = durable::read::<Record>(&path, "bootstrap", FORMAT)? else {
+/// Ends only if its record can't be read.
+pub(crate) async fn offer_memberships(node: Arc<Node>) -> anyhow::Error {
+    match register_members(node).await {
+        Ok(()) => std::future::pending().await,
+        Err(error) => error.into(),
+    }
+}
+
+async fn register_members(node: Arc<Node>) -> Result<(), DurableError> {
+    let files = &*node.membership.files;
+    let path = durable::path(files, "bootstrap");
+    let Some(record) = durable::read::<Record>(files, "bootstrap", FORMAT)? else {
         return Ok(());
     };
     let Some(ranges) = record.ranges.iter().map(|r| decode_range(r)).collect() else {
@@ -219,18 +235,18 @@ pub async fn register_members(membership: Arc<Membership>) -> Result<(), Durable
         ranges,
     };
     let founder = Arc::new(Founder {
-        path,
+        node,
         plan,
         record: Mutex::new(record),
     });
     let count = founder.plan.stores.len();
-    let offers = (0..count).map(|i| founder.clone().register_member(&membership, i));
+    let offers = (0..count).map(|i| founder.clone().register_member(i));
     futures::future::join_all(offers).await;
     Ok(())
 }
 
 struct Founder {
-    path: PathBuf,
+    node: Arc<Node>,
     plan: Bootstrap,
     /// Held while it is written to disk.
     record: Mutex<Record>,
@@ -238,7 +254,8 @@ struct Founder {
 
 impl Founder {
     /// Offers member `i` its membership until it is taken.
-    async fn register_member(self: Arc<Self>, me: &Membership, i: usize) {
+    async fn register_member(self: Arc<Self>, i: usize) {
+        let (world, me) = (&*self.node.world, &self.node.membership);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
         let mut last_problem = String::new();
         loop {
@@ -262,15 +279,18 @@ impl Founder {
                         );
                         last_problem = problem;
                     }
-                    tokio::time::sleep(backoff.step()).await;
+                    world.sleep(backoff.step(world.random())).await;
                 }
             }
         }
     }
 
     async fn offer(&self, i: usize, member: &Invited, me: &Membership) -> Result<(), String> {
-        let (dialer, version) = (me.dialer().expecting(&member.name), me.versions().cluster);
-        let other = identify(&dialer, &member.address, None)
+        let (world, version) = (&*self.node.world, me.versions().cluster);
+        let peer = Peer::named(&member.name, &member.address);
+        let other = peer
+            .clone()
+            .identify(world, None)
             .await
             .map_err(|e| e.message().to_string())?;
         let cluster = self.record.lock().cluster;
@@ -298,12 +318,8 @@ impl Founder {
             .plan
             .initialise(cluster, version, StoreId(member.store), incarnation)
             .ok_or("the plan has no place for it")?;
-        let mut client = dialer
-            .dial(&member.address)
-            .await
-            .map_err(|e| e.message().to_string())?;
-        let answer = client.initialise_store(offer).await;
-        let answer = answer.map_err(|e| e.message().to_string())?.into_inner();
+        let answer = peer.initialise(world, offer).await;
+        let answer = answer.map_err(|e| e.message().to_string())?;
         if answer.accepted {
             self.note(i, |m| m.seated = true)
         } else if known != 0 && known != other.incarnation {
@@ -317,12 +333,9 @@ impl Founder {
     fn note(&self, i: usize, change: impl FnOnce(&mut Invited)) -> Result<(), String> {
         let mut record = self.record.lock();
         change(&mut record.members[i]);
-        durable::write(&self.path, "bootstrap", FORMAT, &*record).map_err(|e| e.to_string())
+        durable::write(&*self.node.membership.files, "bootstrap", FORMAT, &*record)
+            .map_err(|e| e.to_string())
     }
-}
-
-fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join("BOOTSTRAP")
 }
 
 fn planned(member: &Invited) -> (StoreId, Planned) {

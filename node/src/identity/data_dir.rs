@@ -22,14 +22,14 @@
 //!   is sealed for one: other stores may not be sealed yet, and could not read what this program writes.
 
 use super::durable::{self, DurableError};
-use crate::hex::{hex, unhex};
 use crate::identity::Identity;
+use crate::world::Files;
 use rangekv_pd::state::StoreRole;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::{ClusterVersion, RangeDescriptor};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Format of the directory's small files but IDENTITY: that which this version writes, and the newest that
 /// it reads.
@@ -87,12 +87,12 @@ pub enum DataDirError {
 
 /// An opened, locked data directory.
 pub struct DataDir {
-    path: PathBuf,
+    pub files: Arc<dyn Files>,
+    /// The newest cluster version that this program supports.
+    pub supports: ClusterVersion,
     identity: Option<Identity>,
     versions: Versions,
     incarnation: u64,
-    /// Released by the system when the process ends, however it ends.
-    _lock: File,
 }
 
 /// What the directory says of the cluster's version.
@@ -121,56 +121,42 @@ struct InitialRange {
 }
 
 impl DataDir {
-    /// Opens `path`, creating it if need be, and locks it.
-    pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        let io_error = |e| DurableError::from_io(path, e);
-        fs::create_dir_all(path).map_err(io_error)?;
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join("LOCK"))
-            .map_err(io_error)?;
-        if !try_lock(&lock).map_err(io_error)? {
-            return Err(DataDirError::InUse(path.to_path_buf()));
-        }
-        let (identity, versions) = match read_owner(path)? {
+    /// Reads the directory, for a program that `supports` this cluster version. A new one gets its incarnation from `random`.
+    pub fn read(
+        files: Arc<dyn Files>,
+        supports: ClusterVersion,
+        random: u64,
+    ) -> Result<Self, DataDirError> {
+        let (identity, versions) = match read_owner(&*files, supports)? {
             Some((identity, versions)) => (Some(identity), versions),
             None => (None, Versions::default()),
         };
         let incarnation = match &identity {
             Some(identity) => identity.incarnation,
-            None => {
-                for sub in ["log", "state"] {
-                    if !is_empty(&path.join(sub)).map_err(io_error)? {
-                        return Err(DataDirError::NoIdentity(path.to_path_buf()));
-                    }
-                }
-                draw_incarnation(&path.join("INCARNATION"))?
-            }
+            None => draw_incarnation(&*files, random)?,
         };
         Ok(DataDir {
-            path: path.to_path_buf(),
+            files,
+            supports,
             identity,
             versions,
             incarnation,
-            _lock: lock,
         })
     }
 
     /// The directory itself.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.files.path()
     }
 
     /// The raft log's directory.
     pub fn log(&self) -> PathBuf {
-        self.path.join("log")
+        self.path().join("log")
     }
 
     /// The state engine's directory.
     pub fn state(&self) -> PathBuf {
-        self.path.join("state")
+        self.path().join("state")
     }
 
     /// Who it belongs to; `None` = nobody yet.
@@ -187,7 +173,7 @@ impl DataDir {
     pub fn check_name(&self, asked: &str) -> Result<(), DataDirError> {
         match &self.identity {
             Some(identity) if identity.name != asked => Err(DataDirError::OtherName {
-                path: self.path.clone(),
+                path: self.path().into(),
                 found: identity.name.clone(),
                 asked: asked.into(),
             }),
@@ -199,7 +185,7 @@ impl DataDir {
     pub fn check_role(&self, asked: StoreRole) -> Result<(), DataDirError> {
         match &self.identity {
             Some(identity) if identity.role() != asked => Err(DataDirError::OtherRole {
-                path: self.path.clone(),
+                path: self.path().into(),
                 found: identity.name.clone(),
                 role: identity.role(),
                 command: match identity.role() {
@@ -225,7 +211,7 @@ impl DataDir {
         let Some(identity) = self.identity.as_ref().filter(|_| versions != self.versions) else {
             return Ok(false);
         };
-        write_owner(&self.path, identity, versions)?;
+        write_owner(&*self.files, identity, versions)?;
         self.versions = versions;
         Ok(true)
     }
@@ -242,7 +228,7 @@ impl DataDir {
         assert!(
             self.identity.is_none(),
             "{:?} already has an identity",
-            self.path
+            self.path()
         );
         assert!(identity.cluster != 0 && identity.store != 0, "{identity:?}");
         let hex = |d: &RangeDescriptor| InitialRange {
@@ -251,13 +237,13 @@ impl DataDir {
         let initial: Vec<InitialRange> = ranges.iter().map(hex).collect();
         // Before the identity: a directory with an identity misses nothing.
         if !initial.is_empty() {
-            durable::write(&self.path.join("INITIAL"), "initial", FORMAT, &initial)?;
+            durable::write(&*self.files, "initial", FORMAT, &initial)?;
         }
         let versions = Versions {
             cluster: version,
             sealed: version,
         };
-        write_owner(&self.path, &identity, versions)?;
+        write_owner(&*self.files, &identity, versions)?;
         self.versions = versions;
         self.identity = Some(identity);
         Ok(())
@@ -265,9 +251,9 @@ impl DataDir {
 
     /// Ranges to create, if they are not known to be durable yet.
     pub fn initial_ranges(&self) -> Result<Vec<RangeDescriptor>, DataDirError> {
-        let path = self.path.join("INITIAL");
+        let path = self.path().join("INITIAL");
         let initial: Vec<InitialRange> =
-            durable::read(&path, "initial", FORMAT)?.unwrap_or_default();
+            durable::read(&*self.files, "initial", FORMAT)?.unwrap_or_default();
         let decode = |range: InitialRange| {
             let damaged = |why: String| DurableError::Damaged {
                 path: path.clone(),
@@ -281,13 +267,16 @@ impl DataDir {
 
     /// The initial ranges are durable in `log/` and `state/`.
     pub fn forget_initial_ranges(&self) -> Result<(), DataDirError> {
-        Ok(durable::remove(&self.path.join("INITIAL"))?)
+        Ok(durable::remove(&*self.files, "initial")?)
     }
 }
 
-fn read_owner(path: &Path) -> Result<Option<(Identity, Versions)>, DataDirError> {
-    let supports = ClusterVersion::CURRENT;
-    let read = durable::read_with_format(&path.join("IDENTITY"), "identity", supports.0);
+fn read_owner(
+    files: &dyn Files,
+    supports: ClusterVersion,
+) -> Result<Option<(Identity, Versions)>, DataDirError> {
+    let path = files.path();
+    let read = durable::read_with_format(files, "identity", supports.0);
     let owner = read.map_err(|error| match error {
         DurableError::Newer { found, .. } => DataDirError::Sealed {
             path: path.to_path_buf(),
@@ -312,41 +301,27 @@ fn read_owner(path: &Path) -> Result<Option<(Identity, Versions)>, DataDirError>
     Ok(Some((owner.identity, Versions { cluster, sealed })))
 }
 
-fn write_owner(path: &Path, identity: &Identity, versions: Versions) -> Result<(), DurableError> {
+fn write_owner(
+    files: &dyn Files,
+    identity: &Identity,
+    versions: Versions,
+) -> Result<(), DurableError> {
     let owner = Owner {
         identity: identity.clone(),
         cluster_version: versions.cluster.0,
     };
-    let path = path.join("IDENTITY");
-    durable::write(&path, "identity", versions.sealed.0, &owner)
+    durable::write(files, "identity", versions.sealed.0, &owner)
 }
 
-/// The number kept in `path`, drawn now if there is none. Kept, so that an empty store may be
+/// The number kept in INCARNATION, drawn now if there is none. Kept, so that an empty store may be
 /// restarted while it waits: only another directory has another number.
-fn draw_incarnation(path: &Path) -> Result<u64, DurableError> {
-    if let Some(kept) = durable::read(path, "incarnation", FORMAT)? {
+fn draw_incarnation(files: &dyn Files, random: u64) -> Result<u64, DurableError> {
+    if let Some(kept) = durable::read(files, "incarnation", FORMAT)? {
         return Ok(kept);
     }
-    let drawn = rand::random_range(1..=u64::MAX);
-    durable::write(path, "incarnation", FORMAT, &drawn)?;
+    let drawn = random.max(1);
+    durable::write(files, "incarnation", FORMAT, &drawn)?;
     Ok(drawn)
-}
-
-fn is_empty(dir: &Path) -> io::Result<bool> {
-    match fs::read_dir(dir) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(e) => Err(e),
-    }
-}
-
-fn try_lock(file: &File) -> io::Result<bool> {
-    use rustix::fs::{flock, FlockOperation};
-    match flock(file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(true),
-        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
-        Err(e) => Err(e.into()),
-    }
 }
 
 #[cfg(test)]
@@ -354,6 +329,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use rangekv_proto::{Epoch, RangeId};
+    use std::fs;
 
     fn identity(incarnation: u64) -> Identity {
         Identity {
@@ -421,13 +397,12 @@ mod tests {
         let mut dir = DataDir::open(root.path()).unwrap();
         assert_eq!(dir.versions(), versions(current, current));
         assert!(dir.learn_versions(versions(current, later)).unwrap());
-        let refusal = read_owner(root.path()).unwrap_err();
+        let refusal = read_owner(&*dir.files, current).unwrap_err();
         assert!(matches!(refusal, DataDirError::Sealed { .. }), "{refusal}");
         // Neither version goes back.
         assert!(dir.learn_versions(versions(later, current)).unwrap());
         assert!(!dir.learn_versions(versions(current, current)).unwrap());
-        let path = root.path().join("IDENTITY");
-        let read = durable::read_with_format::<Owner>(&path, "identity", later.0);
+        let read = durable::read_with_format::<Owner>(&*dir.files, "identity", later.0);
         let (sealed, owner) = read.unwrap().unwrap();
         assert_eq!((sealed, owner.cluster_version), (later.0, later.0));
     }
@@ -442,7 +417,10 @@ mod tests {
                 identity: identity(5),
                 cluster_version,
             };
-            durable::write(&path, "identity", sealed, &owner).unwrap();
+            let files = DataDir::open(root.path()).unwrap().files;
+            durable::write(&*files, "identity", sealed, &owner).unwrap();
+            durable::remove(&*files, "incarnation").unwrap();
+            drop(files);
             let before = fs::read(&path).unwrap();
             let refusal = DataDir::open(root.path()).err().unwrap().to_string();
             for said in [
@@ -454,6 +432,7 @@ mod tests {
             assert_eq!(fs::read(&path).unwrap(), before);
             let files = fs::read_dir(root.path()).unwrap().count();
             assert_eq!(files, 2, "IDENTITY and LOCK");
+            fs::remove_file(&path).unwrap();
         }
     }
 

@@ -1,13 +1,12 @@
 //! Small files that are either whole or absent: identity, bootstrap records, addresses.
 //!
 //! A file is one line naming its format, one line of JSON, and one line with the CRC32 of
-//! what stands before: readable with `cat`, and a damaged one is never believed. Writing
-//! goes through a temporary file, fsync, rename, and fsync of the directory.
+//! what stands before: readable with `cat`, and a damaged one is never believed.
+//! Its name is its `kind` in capitals.
 
+use crate::world::Files;
 use serde::{de::DeserializeOwned, Serialize};
-use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Why a small file can't be read or written.
@@ -62,9 +61,9 @@ impl DurableError {
     }
 }
 
-/// Writes `value` to `path`, durably and as a whole.
+/// Writes `value`, durably and as a whole.
 pub fn write(
-    path: &Path,
+    files: &dyn Files,
     kind: &str,
     format: u32,
     value: &impl Serialize,
@@ -72,29 +71,31 @@ pub fn write(
     let json = serde_json::to_string(value).expect("our own types serialise");
     let body = format!("rangekv {kind} {format}\n{json}\n");
     let text = format!("{body}crc32 {:08x}\n", crc32fast::hash(body.as_bytes()));
-    write_whole(path, text.as_bytes()).map_err(|e| DurableError::from_io(path, e))
+    files
+        .write(&kind.to_uppercase(), text.as_bytes())
+        .map_err(|e| DurableError::from_io(&path(files, kind), e))
 }
 
 /// Reads what [`write()`] wrote; `None` if there is no file.
 pub fn read<T: DeserializeOwned>(
-    path: &Path,
+    files: &dyn Files,
     kind: &str,
     known: u32,
 ) -> Result<Option<T>, DurableError> {
-    let read = read_with_format(path, kind, known)?;
+    let read = read_with_format(files, kind, known)?;
     Ok(read.map(|(_, value)| value))
 }
 
 /// The same, with the format in which it was written.
 pub fn read_with_format<T: DeserializeOwned>(
-    path: &Path,
+    files: &dyn Files,
     kind: &str,
     known: u32,
 ) -> Result<Option<(u32, T)>, DurableError> {
-    let text = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(DurableError::from_io(path, e)),
+    let path = &path(files, kind);
+    let read = files.read(&kind.to_uppercase());
+    let Some(text) = read.map_err(|e| DurableError::from_io(path, e))? else {
+        return Ok(None);
     };
     let damaged = |why: &str| DurableError::Damaged {
         path: path.to_path_buf(),
@@ -132,34 +133,22 @@ pub fn read_with_format<T: DeserializeOwned>(
 }
 
 /// Removes a file durably. It is no error if there is none.
-pub fn remove(path: &Path) -> Result<(), DurableError> {
-    match fs::remove_file(path) {
-        Ok(()) => sync_parent(path).map_err(|e| DurableError::from_io(path, e)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(e) => Err(DurableError::from_io(path, e)),
-    }
+pub fn remove(files: &dyn Files, kind: &str) -> Result<(), DurableError> {
+    files
+        .remove(&kind.to_uppercase())
+        .map_err(|e| DurableError::from_io(&path(files, kind), e))
 }
 
-fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    // Some of these files hold secrets.
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_parent(path)
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().expect("a file has a directory");
-    File::open(parent)?.sync_all()
+/// The path of a file, for messages.
+pub fn path(files: &dyn Files, kind: &str) -> PathBuf {
+    files.path().join(kind.to_uppercase())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::DataDir;
+    use std::fs;
 
     fn file() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
@@ -169,20 +158,23 @@ mod tests {
 
     #[test]
     fn reads_what_was_written_last() {
-        let (_dir, path) = file();
-        assert_eq!(read::<u64>(&path, "thing", 1).unwrap(), None);
-        write(&path, "thing", 1, &41u64).unwrap();
-        write(&path, "thing", 1, &42u64).unwrap();
-        assert_eq!(read::<u64>(&path, "thing", 1).unwrap(), Some(42));
-        remove(&path).unwrap();
-        remove(&path).unwrap();
-        assert_eq!(read::<u64>(&path, "thing", 1).unwrap(), None);
+        let (dir, path) = file();
+        let files = &*DataDir::open(dir.path()).unwrap().files;
+        assert_eq!(read::<u64>(files, "thing", 1).unwrap(), None);
+        write(files, "thing", 1, &41u64).unwrap();
+        write(files, "thing", 1, &42u64).unwrap();
+        assert_eq!(read::<u64>(files, "thing", 1).unwrap(), Some(42));
+        remove(files, "thing").unwrap();
+        remove(files, "thing").unwrap();
+        assert!(!path.exists());
+        assert_eq!(read::<u64>(files, "thing", 1).unwrap(), None);
     }
 
     #[test]
     fn believes_no_damaged_file() {
-        let (_dir, path) = file();
-        write(&path, "thing", 1, &vec!["alpha", "beta"]).unwrap();
+        let (dir, path) = file();
+        let files = &*DataDir::open(dir.path()).unwrap().files;
+        write(files, "thing", 1, &vec!["alpha", "beta"]).unwrap();
         let whole = fs::read(&path).unwrap();
         for at in 0..whole.len() {
             let mut bytes = whole.clone();
@@ -190,7 +182,7 @@ mod tests {
             fs::write(&path, &bytes).unwrap();
             // The end of the last line carries no meaning.
             if at + 1 < whole.len() {
-                let error = read::<Vec<String>>(&path, "thing", 1).unwrap_err();
+                let error = read::<Vec<String>>(files, "thing", 1).unwrap_err();
                 assert!(
                     matches!(error, DurableError::Damaged { .. }),
                     "byte {at}: {error}"
@@ -200,7 +192,7 @@ mod tests {
         for length in 0..whole.len() - 1 {
             fs::write(&path, &whole[..length]).unwrap();
             assert!(
-                read::<Vec<String>>(&path, "thing", 1).is_err(),
+                read::<Vec<String>>(files, "thing", 1).is_err(),
                 "cut to {length}"
             );
         }
@@ -208,9 +200,10 @@ mod tests {
 
     #[test]
     fn refuses_newer_formats_and_other_kinds() {
-        let (_dir, path) = file();
-        write(&path, "thing", 3, &1u64).unwrap();
-        let error = read::<u64>(&path, "thing", 2).unwrap_err();
+        let (dir, path) = file();
+        let files = &*DataDir::open(dir.path()).unwrap().files;
+        write(files, "thing", 3, &1u64).unwrap();
+        let error = read::<u64>(files, "thing", 2).unwrap_err();
         assert!(
             matches!(
                 error,
@@ -223,7 +216,8 @@ mod tests {
             "{error}"
         );
         assert!(error.to_string().contains("start it with the version"));
-        assert!(read::<u64>(&path, "other", 3)
+        fs::rename(&path, dir.path().join("OTHER")).unwrap();
+        assert!(read::<u64>(files, "other", 3)
             .unwrap_err()
             .to_string()
             .contains("not a other file"));

@@ -2,13 +2,18 @@
 
 use super::book::{AddressBook, StoreEntry};
 use super::membership::Membership;
-use crate::client::{identify, Client};
+use super::Versions;
+use crate::client::Client;
+use crate::rpc::Peer;
+use crate::world::World;
+use crate::Node;
 use rangekv_net::dial::Backoff;
 use rangekv_proto::internal::placement_command::{Kind, RegisterStore};
 use rangekv_proto::internal::{Initialise, JoinReply, JoinRequest, StoreAddress, StoreRecord};
 use rangekv_proto::{ClusterVersion, StoreId};
 use rangekv_router::retry::DoorError;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
@@ -20,6 +25,7 @@ const REGISTER_TIME_MAX: Duration = Duration::from_secs(5);
 /// cluster of placement nodes, with `data_ranges` data ranges. The error is final: the cluster does
 /// not want this store.
 pub async fn join(
+    world: &dyn World,
     membership: &Arc<Membership>,
     addresses: &[String],
     data_ranges: Option<usize>,
@@ -29,7 +35,7 @@ pub async fn join(
     let mut turn: VecDeque<String> = addresses.iter().cloned().collect();
     loop {
         let address = turn.pop_front().ok_or("--join names no address")?;
-        let problem = match ask(membership, &address, data_ranges).await {
+        let problem = match ask(world, membership, &address, data_ranges).await {
             Ok(JoinReply { error, .. }) if !error.is_empty() => return Err(error),
             Ok(JoinReply {
                 initialise: Some(offer),
@@ -50,15 +56,16 @@ pub async fn join(
             tracing::info!(problem, "no seat yet; asking on");
             last_problem = problem;
         }
-        tokio::select! {
-            () = tokio::time::sleep(backoff.step()) => {}
-            // Somebody has this store on the list of a new cluster.
-            _ = membership.taken() => return Ok(()),
+        // Somebody may have this store on the list of a new cluster.
+        let pause = backoff.step(world.random());
+        if world.timeout(pause, membership.taken()).await.is_some() {
+            return Ok(());
         }
     }
 }
 
 async fn ask(
+    world: &dyn World,
     membership: &Membership,
     address: &str,
     data_ranges: Option<usize>,
@@ -67,10 +74,7 @@ async fn ask(
         identity: Some(membership.describe()),
         data_ranges: data_ranges.unwrap_or(0) as u64,
     };
-    let mut request = tonic::Request::new(request);
-    request.set_timeout(REGISTER_TIME_MAX * 2);
-    let mut client = membership.dialer().dial(address).await?;
-    Ok(client.join(request).await?.into_inner())
+    Peer::at(address).join(world, request).await
 }
 
 /// The answer to a store that asks for a membership. Asking twice gives the same membership.
@@ -168,21 +172,40 @@ fn addresses(
     all.into_values().collect()
 }
 
+/// Registers, and again whenever the placement driver says that it does not know this store. Ends if the cluster refuses it.
+pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
+    loop {
+        match register(&node).await {
+            Ok(cluster) => node.learn_versions(Versions {
+                cluster,
+                ..Versions::default()
+            }),
+            Err(why) => return anyhow::anyhow!("the cluster refuses this store: {why}"),
+        }
+        node.heartbeats
+            .standing
+            .registered
+            .store(true, Ordering::Relaxed);
+        let why = node.heartbeats.rejection().await;
+        tracing::warn!(why, "the placement driver rejects this store's heartbeats");
+        node.world.sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// Tells the placement driver that this store runs, and where. Returns when it is accepted, with the
 /// cluster's version; the error is final.
-pub async fn register(client: &Client, membership: &Membership) -> Result<ClusterVersion, String> {
+async fn register(node: &Node) -> Result<ClusterVersion, String> {
+    let (world, client, membership, me) =
+        (&*node.world, &node.client, &node.membership, &node.identity);
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
     let mut last_problem = None;
     let mut address_proven = false;
     loop {
-        let me = membership
-            .identity()
-            .ok_or("a store without a seat has no id")?;
         let register = Kind::RegisterStore(RegisterStore {
             record: Some(membership.record(me.store)),
             cluster: me.cluster,
             data_ranges: 0,
-            supports: ClusterVersion::CURRENT.0,
+            supports: membership.supports.0,
             cluster_version: membership.versions().cluster.0,
             address_proven,
         });
@@ -193,7 +216,7 @@ pub async fn register(client: &Client, membership: &Membership) -> Result<Cluste
                 return Ok(ClusterVersion(version));
             }
             // Perhaps its address is another store's that has moved as well.
-            Ok(_) if !address_proven && is_at_home(membership).await => {
+            Ok(_) if !address_proven && is_at_home(world, membership).await => {
                 address_proven = true;
                 continue;
             }
@@ -205,13 +228,15 @@ pub async fn register(client: &Client, membership: &Membership) -> Result<Cluste
             tracing::info!(%problem, "not registered yet");
             last_problem = Some(problem);
         }
-        tokio::time::sleep(backoff.step()).await;
+        world.sleep(backoff.step(world.random())).await;
     }
 }
 
 /// Whether this store reaches itself at the address that it tells others.
-async fn is_at_home(membership: &Membership) -> bool {
-    let answer = identify(membership.dialer(), &membership.addresses().grpc, None).await;
+async fn is_at_home(world: &dyn World, membership: &Membership) -> bool {
+    let answer = Peer::at(&membership.addresses().grpc)
+        .identify(world, None)
+        .await;
     answer.is_ok_and(|who| who.incarnation == membership.incarnation())
 }
 

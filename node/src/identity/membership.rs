@@ -9,15 +9,14 @@
 use super::book::{AddressBook, StoreEntry};
 use crate::identity::wiped;
 use crate::identity::{DataDir, DataDirError, Identity, Versions, FORMAT};
+use crate::world::Files;
 use parking_lot::Mutex;
-use rangekv_net::dial::Dialer;
 use rangekv_net::greeting::Greeting;
 use rangekv_pd::state::StoreRole;
 use rangekv_pd::version::unjoinable;
 use rangekv_proto::internal as pb;
 use rangekv_proto::{ClusterVersion, RangeDescriptor, StoreId};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -52,13 +51,15 @@ pub enum Founding {
 pub struct Membership {
     /// Held while files are written: memberships are taken one at a time.
     data: Mutex<DataDir>,
-    path: PathBuf,
+    pub(crate) files: Arc<dyn Files>,
+    /// The newest cluster version that this program supports.
+    pub supports: ClusterVersion,
     incarnation: u64,
     asked_name: Option<String>,
     default_name: String,
     role: StoreRole,
     addresses: Addresses,
-    book: Arc<AddressBook>,
+    pub book: Arc<AddressBook>,
     /// Placement nodes that this one has met, itself among them, by incarnation.
     met: Mutex<BTreeSet<u64>>,
     founding: AtomicU32,
@@ -79,7 +80,8 @@ impl Membership {
         book: Arc<AddressBook>,
     ) -> Arc<Self> {
         Arc::new(Membership {
-            path: data.path().to_path_buf(),
+            files: data.files.clone(),
+            supports: data.supports,
             incarnation: data.incarnation(),
             taken: watch::Sender::new(data.identity().cloned()),
             data: Mutex::new(data),
@@ -96,7 +98,7 @@ impl Membership {
 
     /// The data directory.
     pub fn path(&self) -> &std::path::Path {
-        &self.path
+        self.files.path()
     }
 
     /// Of the data directory.
@@ -146,11 +148,6 @@ impl Membership {
         self.book.all().into_values().map(|e| e.name).collect()
     }
 
-    /// Opens connections to other stores.
-    pub fn dialer(&self) -> &Dialer {
-        &self.book.dialer
-    }
-
     /// Where this store is reached.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
@@ -190,7 +187,7 @@ impl Membership {
             format: FORMAT,
             founding: self.founding() as u32,
             role: self.role as u32,
-            supports: ClusterVersion::CURRENT.0,
+            supports: self.supports.0,
             others: Vec::new(),
             starts: self.book.starts(),
         }
@@ -252,15 +249,25 @@ impl Membership {
         }
         if let Some(why) = unjoinable(
             &offer.name,
-            ClusterVersion::CURRENT,
+            self.supports,
             ClusterVersion(offer.cluster_version),
         ) {
             return Err(why);
         }
-        self.sit(&mut data, offer).map_err(|e| e.to_string())
+        self.persist(&mut data, offer).map_err(|e| e.to_string())
     }
 
-    fn sit(&self, data: &mut DataDir, offer: &pb::Initialise) -> Result<(), DataDirError> {
+    /// The reply to an offer of a membership. Blocks on the disk.
+    pub fn answer(&self, offer: &pb::Initialise) -> pb::InitialiseReply {
+        let taken = self.take(offer);
+        pb::InitialiseReply {
+            accepted: taken.is_ok(),
+            reason: taken.err().unwrap_or_default(),
+            identity: Some(self.describe()),
+        }
+    }
+
+    fn persist(&self, data: &mut DataDir, offer: &pb::Initialise) -> Result<(), DataDirError> {
         let identity = Identity {
             cluster: offer.cluster,
             store: offer.store,
@@ -326,7 +333,7 @@ mod tests {
 
     fn membership(dir: &std::path::Path, name: &str) -> Arc<Membership> {
         let data = DataDir::open(dir).unwrap();
-        let book = Arc::new(AddressBook::open(dir).unwrap());
+        let book = Arc::new(AddressBook::open(data.files.clone()).unwrap());
         let addresses = Addresses {
             grpc: "b:50051".into(),
             ..Addresses::default()
@@ -387,7 +394,7 @@ mod tests {
         });
         membership.take(&offer).unwrap();
         assert_eq!(membership.describe().starts, 1);
-        let book = AddressBook::open(dir.path()).unwrap();
+        let book = AddressBook::open(membership.files.clone()).unwrap();
         assert_eq!(book.count_start(Some(StoreId(2))).unwrap().starts(), 2);
     }
 

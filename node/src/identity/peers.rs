@@ -11,25 +11,16 @@ use super::bootstrap::found_placement;
 use super::join;
 use super::membership::Membership;
 use crate::identity::Member;
+use crate::rpc::Peer;
+use crate::world::World;
 use anyhow::Context;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::header::HOST;
-use hyper::Request;
-use hyper_util::rt::TokioIo;
-use rangekv_net::dial::Dialer;
-use rangekv_net::tls::HTTP1;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A peer has this long to answer.
-const ASK_TIME_MAX: Duration = Duration::from_secs(2);
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(200);
-/// More of an answer is not read.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// The answer to `/identity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,30 +72,29 @@ enum Next {
 }
 
 /// Gets this placement node its membership: in a new cluster of it and its `peers`, or in theirs.
-pub async fn meet(membership: &Arc<Membership>, peers: &[String]) -> anyhow::Result<()> {
+pub async fn meet(
+    world: &dyn World,
+    membership: &Arc<Membership>,
+    peers: &[String],
+) -> anyhow::Result<()> {
     let mut last_problem = String::new();
     loop {
         let asking = peers.iter().map(|peer| async move {
-            let answer =
-                tokio::time::timeout(ASK_TIME_MAX, introduce(membership.dialer(), peer)).await;
-            match answer {
-                Ok(Ok(answer)) => Ok(answer),
-                Ok(Err(error)) => Err(format!("{peer} does not answer: {error:#}")),
-                Err(_) => Err(format!("{peer} does not answer within {ASK_TIME_MAX:?}")),
-            }
+            let answer = Peer::at(peer).introduce(world).await;
+            answer.map_err(|status| format!("{peer} does not answer: {}", status.message()))
         });
-        let answers = tokio::select! {
-            answers = futures::future::join_all(asking) => answers,
-            _ = membership.taken() => return Ok(()),
-        };
+        let answers = futures::future::join_all(asking).await;
+        if membership.identity().is_some() {
+            return Ok(());
+        }
         let mut met = BTreeSet::from([membership.incarnation()]);
         let known = answers.iter().flatten();
         met.extend(known.filter_map(|a| u64::from_str_radix(&a.incarnation, 16).ok()));
         membership.set_met(met);
         match next(&Introduction::of(membership), answers)? {
-            Next::Found(members) => return Ok(found_placement(membership, &members).await?),
+            Next::Found(members) => return Ok(found_placement(world, membership, &members).await?),
             Next::Join(addresses) => {
-                let joined = join::join(membership, &addresses, None).await;
+                let joined = join::join(world, membership, &addresses, None).await;
                 return joined.map_err(anyhow::Error::msg);
             }
             Next::Wait(problem) => {
@@ -114,9 +104,8 @@ pub async fn meet(membership: &Arc<Membership>, peers: &[String]) -> anyhow::Res
                 }
             }
         }
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            _ = membership.taken() => return Ok(()),
+        if world.timeout(PAUSE, membership.taken()).await.is_some() {
+            return Ok(());
         }
     }
 }
@@ -197,28 +186,6 @@ fn member(node: Introduction) -> Member {
         name: node.name,
         address: node.grpc_address,
     }
-}
-
-/// Asks who is at `address`.
-pub async fn introduce(dialer: &Dialer, address: &str) -> anyhow::Result<Introduction> {
-    let stream = dialer.open(address, Some(HTTP1)).await?;
-    let (mut http, connection) =
-        hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await?;
-    // Ends with the request's sender.
-    let connection = tokio::spawn(connection);
-    let request = Request::get("/identity")
-        .header(HOST, address)
-        .body(Empty::new())?;
-    let response = http.send_request(request).await?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect();
-    let body = body
-        .await
-        .map_err(|error| anyhow::anyhow!(error))?
-        .to_bytes();
-    connection.abort();
-    anyhow::ensure!(status.is_success(), "HTTP status {status}");
-    serde_json::from_slice(&body).context("the address is not a status port of RangeKV")
 }
 
 fn hex_u64(number: u64) -> String {

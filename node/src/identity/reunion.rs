@@ -11,10 +11,10 @@
 
 use super::book::{AddressBook, StoreEntry};
 use super::membership::Membership;
-use super::peers;
-use crate::client::identify;
 use crate::identity::Contacts;
-use crate::placement::heartbeat::Heartbeats;
+use crate::rpc::Peer;
+use crate::world::World;
+use crate::Node;
 use rangekv_proto::internal as pb;
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
@@ -27,20 +27,24 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Looks for the others whenever the placement driver is silent; runs until the process ends.
-pub async fn run(heartbeats: Arc<Heartbeats>, membership: Arc<Membership>, contacts: Contacts) {
+pub async fn run(node: Arc<Node>, contacts: Contacts) {
     loop {
-        if heartbeats.silence() >= SILENCE_MAX {
-            ask_around(&membership, &heartbeats.book, &contacts).await;
-            heartbeats.stores.transport.connect_all();
+        if node.heartbeats.silence() >= SILENCE_MAX {
+            ask_around(&*node.world, &node.membership, &node.book, &contacts).await;
+            node.machine.connect_all();
         }
-        tokio::time::sleep(PAUSE).await;
+        node.world.sleep(PAUSE).await;
     }
 }
 
 /// Asks at all known places, and at those that the answers name.
-async fn ask_around(membership: &Membership, book: &AddressBook, contacts: &Contacts) {
-    let dialer = membership.dialer();
-    let asking = contacts.http.iter().map(|a| peers::introduce(dialer, a));
+async fn ask_around(
+    world: &dyn World,
+    membership: &Membership,
+    book: &AddressBook,
+    contacts: &Contacts,
+) {
+    let asking = contacts.http.iter().map(|a| Peer::at(a).introduce(world));
     let told = futures::future::join_all(asking).await;
     let mut places: BTreeSet<String> = told.into_iter().flatten().map(|i| i.grpc_address).collect();
     places.extend(contacts.grpc.iter().cloned());
@@ -54,7 +58,7 @@ async fn ask_around(membership: &Membership, book: &AddressBook, contacts: &Cont
         let me = membership.describe();
         let asking = new
             .iter()
-            .map(|place| identify(dialer, place, Some(me.clone())));
+            .map(|place| Peer::at(place).identify(world, Some(me.clone())));
         let answers = futures::future::join_all(asking).await;
         asked.extend(new);
         for other in answers.into_iter().flatten() {
@@ -138,7 +142,7 @@ mod tests {
     /// Store 1 of cluster 7, which knows stores 2 and 3.
     fn store(dir: &std::path::Path) -> (Arc<Membership>, Arc<AddressBook>) {
         let data = DataDir::open(dir).unwrap();
-        let book = Arc::new(AddressBook::open(dir).unwrap());
+        let book = Arc::new(AddressBook::open(data.files.clone()).unwrap());
         let addresses = Addresses {
             grpc: "a:1".into(),
             ..Addresses::default()

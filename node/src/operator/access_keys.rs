@@ -9,6 +9,7 @@ use super::wire::{AccessKey, SecretKey};
 use super::{Cluster, CALL_TIME_MAX};
 use bytes::Bytes;
 use rand::distr::{Alphanumeric, SampleString};
+use rand::{rngs::StdRng, SeedableRng};
 use rangekv_router_dynamo::access::Grant;
 use std::collections::BTreeMap;
 
@@ -37,7 +38,9 @@ impl Cluster<'_> {
         name: String,
         allow: Vec<String>,
     ) -> Result<SecretKey, Failure> {
-        let created_ms = self.node.shared.time_ms(clock::now());
+        let created_ms = self.node.time_ms();
+        // This generator is a cryptographic one.
+        let mut rng = StdRng::from_seed(std::array::from_fn(|_| self.node.world.random() as u8));
         let new = SecretKey {
             key: AccessKey {
                 id,
@@ -45,8 +48,7 @@ impl Cluster<'_> {
                 allow,
                 created_ms,
             },
-            // This generator is a cryptographic one, seeded by the operating system.
-            secret: Alphanumeric.sample_string(&mut rand::rng(), 40),
+            secret: Alphanumeric.sample_string(&mut rng, 40),
         };
         self.change_metadata(|records| create(records, &new)).await
     }
@@ -77,16 +79,6 @@ impl Cluster<'_> {
             Ok(found)
         }).await
     }
-}
-
-/// A random id for a key: 20 capitals and digits, as AWS's ids have.
-pub fn new_id() -> String {
-    format!(
-        "RKV{}",
-        Alphanumeric
-            .sample_string(&mut rand::rng(), 17)
-            .to_uppercase()
-    )
 }
 
 /// The keys among `records`, with their ids.

@@ -34,7 +34,7 @@ impl Cluster<'_> {
                 let why = "the cluster is being restored without --follow: it opens by itself";
                 return Err(Failure::Refused(why.into()));
             }
-            (true, Some(standby)) if now_ms(self.node) > standby.noted_ms + FOLLOWER_SILENT_MS => {
+            (true, Some(standby)) if self.node.time_ms() > standby.noted_ms + FOLLOWER_SILENT_MS => {
                 "`rangekv restore --follow` does not run; start it again, and it finishes the promotion".into()
             }
             (true, Some(_)) => "`rangekv restore --follow` loads the last changes".into(),
@@ -112,14 +112,10 @@ impl Cluster<'_> {
     }
 }
 
-fn now_ms(node: &Node) -> u64 {
-    node.shared.time_ms(clock::now())
-}
-
 /// The backups, as this node has last heard of them; `None` = there never was one.
 pub fn backup_info(node: &Node) -> Option<BackupInfo> {
     let status = node.backups.status();
-    let age_ms = status.age_ms(now_ms(node))?;
+    let age_ms = status.age_ms(node.time_ms())?;
     let continuous = status.continuous.as_ref();
     let points = status
         .newest()
@@ -151,7 +147,7 @@ pub fn restore_infos(node: &Node) -> Vec<RestoreInfo> {
         what: restore.what,
         point_ms: restore.point_ms,
         is_standby: restore.follows,
-        heard_ms_ago: now_ms(node).saturating_sub(restore.noted_ms),
+        heard_ms_ago: node.time_ms().saturating_sub(restore.noted_ms),
     };
     node.backups
         .closed

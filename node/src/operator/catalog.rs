@@ -8,13 +8,12 @@
 
 use super::failure::Failure;
 use super::forward::NotHere;
-use super::{CALL_TIME_MAX, LOOK};
+use super::CALL_TIME_MAX;
 use crate::Node;
 use rangekv_pd::leader::Leader;
 use rangekv_proto::internal::placement_command::{BumpCatalog, Kind};
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId};
-use std::time::Instant;
 use tokio::sync::Mutex;
 
 /// Somebody else may raise the version at the same time; not this often in a row.
@@ -74,14 +73,15 @@ impl Catalog {
     /// The table as it is now. A leader that has just taken over is given time to hear of all
     /// ranges.
     pub async fn table(&self, node: &Node) -> Result<Table, NotHere> {
-        let until = Instant::now() + CALL_TIME_MAX;
+        let until = node.world.uptime() + CALL_TIME_MAX;
         loop {
+            let changed = node.placement.changed(until);
             let told = publish(node, &mut *self.published.lock().await).await;
             match told {
-                Err(NotHere::Failed(Failure::Unavailable(_))) if Instant::now() < until => {}
+                Err(NotHere::Failed(Failure::Unavailable(_))) if node.world.uptime() < until => {}
                 told => return told,
             }
-            tokio::time::sleep(LOOK).await;
+            changed.await;
         }
     }
 
@@ -91,17 +91,18 @@ impl Catalog {
         node: &Node,
         shows: impl Fn(&Table) -> bool,
     ) -> Result<Table, NotHere> {
-        let until = Instant::now() + CALL_TIME_MAX;
+        let until = node.world.uptime() + CALL_TIME_MAX;
         loop {
+            let changed = node.placement.changed(until);
             let table = self.table(node).await?;
             if shows(&table) {
                 return Ok(table);
             }
-            if Instant::now() >= until {
+            if node.world.uptime() >= until {
                 let why = "it is done, but its leader has not reported it yet";
                 return Err(Failure::Unknown(why.into()).into());
             }
-            tokio::time::sleep(LOOK).await;
+            changed.await;
         }
     }
 

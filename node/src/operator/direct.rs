@@ -14,7 +14,6 @@ use rangekv_proto::internal::admin_command::{self, Merge, TransferLeader};
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, ReplicaId, Route, StoreId};
 use rangekv_router::retry::DoorError;
-use std::time::Instant;
 
 /// Merges two neighbours, `left` and `right`; the range as it is then. The leader of the left range leads both
 /// before they merge.
@@ -80,9 +79,9 @@ pub(super) async fn transfer_leader(
         Ok(_) | Err(DoorError::OutcomeUnknown(_)) => {}
         Err(error) => return Err(error.into()),
     }
-    let until = Instant::now() + CALL_TIME_MAX;
+    let until = node.world.uptime() + CALL_TIME_MAX;
     let mut last = "it does not say so yet".to_string();
-    while Instant::now() < until {
+    while node.world.uptime() < until {
         match replica_status(node, range, store).await {
             Ok(status) if status.role == "Leader" => {
                 let term = status.term;
@@ -94,7 +93,7 @@ pub(super) async fn transfer_leader(
             Ok(_) => {}
             Err(error) => last = error.to_string(),
         }
-        tokio::time::sleep(LOOK).await;
+        node.world.sleep(LOOK).await;
     }
     Err(Failure::Unavailable(format!(
         "store {name} does not lead range {range} after {CALL_TIME_MAX:?}: {last}"

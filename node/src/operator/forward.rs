@@ -11,19 +11,17 @@ use super::stores::store_name;
 use super::wire::CtlCommand;
 use super::Cluster;
 use crate::client::Target;
+use crate::rpc::Peer;
+use crate::world::World;
 use crate::Node;
-use rangekv_net::dial::client;
 use rangekv_pd::leader::Leader;
-use rangekv_proto::internal::{CtlRequest, PlacementState};
+use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{RequestError, StoreId};
 use serde::de::DeserializeOwned;
 use std::future::Future;
-use std::time::{Duration, Instant};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use std::time::Duration;
+use tonic::{Code, Status};
 
-/// Metadata of a request that another store has passed on.
-pub const PASSED_ON: &str = "rangekv-passed-on";
 /// Pause before the leader is looked for again.
 const AGAIN: Duration = Duration::from_millis(100);
 /// The leader has this long to answer a question,
@@ -56,29 +54,21 @@ pub async fn inspect<T>(
     Ok(seen.await.map_err(NotHere::Leads)??)
 }
 
-/// Marks a request to the leader as passed on.
-pub fn passed_on<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let yes = tonic::metadata::MetadataValue::from(1);
-    request.metadata_mut().insert(PASSED_ON, yes);
-    request
-}
-
 impl Cluster<'_> {
-    /// The leader's answer: that of `here` if this store is the leader, else that of `there`, over a
-    /// connection to it. Looks for the leader for as long as `time_budget` lasts, at least once.
+    /// The leader's answer: that of `here` if this store is the leader, else that of `there`, which
+    /// calls it. Looks for the leader for as long as `time_budget` lasts, at least once.
     /// [`Failure::Unavailable`] from `there` says that nothing was done: the leader is asked again.
     pub async fn forward<T, H, R>(
         self,
         time_budget: Duration,
         here: impl Fn() -> H,
-        there: impl Fn(Channel) -> R,
+        there: impl Fn(Peer) -> R,
     ) -> Result<T, Failure>
     where
         H: Future<Output = Result<T, NotHere>>,
         R: Future<Output = Result<T, Failure>>,
     {
-        let until = Instant::now() + time_budget;
+        let until = self.node.world.uptime() + time_budget;
         loop {
             let why = match here().await {
                 Ok(answer) => return Ok(answer),
@@ -86,19 +76,18 @@ impl Cluster<'_> {
                 Err(NotHere::Leads(why)) => why,
             };
             let problem = match self.other_leader(&why) {
-                Some(leader) if !self.passed_on => match self.reach(leader).await {
-                    Ok(channel) => match there(channel).await {
+                Some(leader) if !self.passed_on => {
+                    match async { there(self.peer(leader)?).await }.await {
                         Err(Failure::Unavailable(why)) => why,
                         answer => return answer,
-                    },
-                    Err(why) => why,
-                },
+                    }
+                }
                 _ => format!("the placement driver's leader is not known: {why}"),
             };
-            if self.passed_on || Instant::now() + AGAIN >= until {
+            if self.passed_on || self.node.world.uptime() + AGAIN >= until {
                 return Err(Failure::Unavailable(problem));
             }
-            tokio::time::sleep(AGAIN).await;
+            self.node.world.sleep(AGAIN).await;
         }
     }
 
@@ -113,12 +102,12 @@ impl Cluster<'_> {
         H: Future<Output = Result<T, NotHere>>,
     {
         let command = &command;
-        let there = |leader| async move { ask(leader, command).await };
+        let there = |leader| async move { ask(&*self.node.world, leader, command).await };
         self.forward(Duration::ZERO, here, there).await
     }
 
     /// The answer of another store to a question about itself.
-    pub(super) async fn ask_store<T: DeserializeOwned>(
+    pub async fn ask_store<T: DeserializeOwned>(
         self,
         store: StoreId,
         command: CtlCommand,
@@ -128,15 +117,9 @@ impl Cluster<'_> {
                 "another store answers at the address of store {store}"
             )));
         }
-        let ask = async {
-            ask(
-                self.reach(store).await.map_err(Failure::Unavailable)?,
-                &command,
-            )
-            .await
-        };
-        let answer = tokio::time::timeout(QUESTION_TIME_MAX, ask).await;
-        answer.unwrap_or_else(|_| {
+        let ask = ask(&*self.node.world, self.peer(store)?, &command);
+        let answer = self.node.world.timeout(QUESTION_TIME_MAX, ask).await;
+        answer.unwrap_or_else(|| {
             Err(Failure::Unavailable(format!(
                 "no answer within {QUESTION_TIME_MAX:?}"
             )))
@@ -153,26 +136,30 @@ impl Cluster<'_> {
         (leader.store != self.node.identity.store_id()).then_some(leader.store)
     }
 
-    async fn reach(self, leader: StoreId) -> Result<Channel, String> {
-        let name = store_name(self.node, leader);
-        let address = self.node.book.grpc(leader);
-        let address = address.ok_or_else(|| format!("the address of {name} is unknown"))?;
-        let connected = self.node.book.dialer_of(leader).connect(&address).await;
-        connected.map_err(|status| format!("{name}: {}", status.message()))
+    fn peer(self, store: StoreId) -> Result<Peer, Failure> {
+        let unknown = || format!("the address of {} is unknown", store_name(self.node, store));
+        self.node
+            .book
+            .peer(store)
+            .ok_or_else(|| Failure::Unavailable(unknown()))
     }
 }
 
-/// The leader's answer to `command`.
-async fn ask<T: DeserializeOwned>(leader: Channel, command: &CtlCommand) -> Result<T, Failure> {
+/// Another store's answer to `command`.
+async fn ask<T: DeserializeOwned>(
+    world: &dyn World,
+    peer: Peer,
+    command: &CtlCommand,
+) -> Result<T, Failure> {
     let json = serde_json::to_string(command).map_err(|e| Failure::Invalid(e.to_string()))?;
-    let mut request = passed_on(CtlRequest { json });
-    request.set_timeout(if command.changes() {
+    let within = if command.changes() {
         ORDER_TIME_MAX
     } else {
         QUESTION_TIME_MAX
-    });
-    let reply = client(leader).ctl(request).await;
-    let reply = reply.map_err(|status| lost(&status, command))?.into_inner();
+    };
+    let name = peer.name.clone().unwrap_or_default();
+    let reply = peer.ctl(world, json, within).await;
+    let reply = reply.map_err(|status| lost(&name, &status, command))?;
     if !reply.error.is_empty() {
         return Err(if reply.outcome_unknown {
             Failure::Unknown(reply.error)
@@ -185,8 +172,8 @@ async fn ask<T: DeserializeOwned>(leader: Channel, command: &CtlCommand) -> Resu
 }
 
 /// What it means that no answer came to `command`: an order may have been carried out all the same.
-fn lost(status: &Status, command: &CtlCommand) -> Failure {
-    let why = format!("the placement driver's leader: {}", status.message());
+fn lost(name: &str, status: &Status, command: &CtlCommand) -> Failure {
+    let why = format!("{name}: {}", status.message());
     if command.changes() && status.code() != Code::Unavailable {
         Failure::Unknown(why)
     } else {

@@ -11,7 +11,7 @@ use rangekv_proto::{
     Body, LaneTag, LeaderHint, Mark, RangeDescriptor, RangeId, ReplicaRole, Request, RequestError,
     StoreId, PLACEMENT_RANGE,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// What the replica on `store` says of itself.
 pub async fn replica_status(
@@ -90,7 +90,7 @@ pub async fn leader_status(
     range: RangeId,
     within: Duration,
 ) -> Result<(ReplicaStatus, RangeDescriptor), Failure> {
-    let until = Instant::now() + within;
+    let until = node.world.uptime() + within;
     let mut told: Option<StoreId> = None;
     let mut problem = "nobody was asked".to_string();
     for turn in 0.. {
@@ -110,11 +110,11 @@ pub async fn leader_status(
             }
             Err(error) => problem = format!("{}: {error}", store_name(node, store)),
         }
-        if Instant::now() >= until {
+        if node.world.uptime() >= until {
             break;
         }
         if told.is_none() || turn > 4 {
-            tokio::time::sleep(LOOK).await;
+            node.world.sleep(LOOK).await;
         }
     }
     Err(Failure::Unavailable(format!(
@@ -203,19 +203,19 @@ pub async fn ask_leader_here(
 /// Makes the state of this store's replica durable, and has its log collected; the last index that is gone.
 pub async fn collect_log(node: &Node, range: RangeId) -> Result<u64, Failure> {
     let engine = node.engine.clone();
-    let flushed = tokio::task::spawn_blocking(move || engine.flush()).await;
+    let flushed = node.world.blocking(move || engine.flush()).await;
     flushed.map_err(|e| Failure::Unknown(format!("the flush failed: {e}")))?;
     let me = node.identity.store_id();
     ask(node, range, 0, me, admin_command::Kind::Compact(true)).await?;
     let (before, _) = own_status(node, range).await?;
-    let until = Instant::now() + CALL_TIME_MAX;
+    let until = node.world.uptime() + CALL_TIME_MAX;
     loop {
         let (now, _) = own_status(node, range).await?;
         // A member that is behind keeps the log from being collected: what is there is needed.
-        if now.truncated > before.truncated || Instant::now() >= until {
+        if now.truncated > before.truncated || node.world.uptime() >= until {
             return Ok(now.truncated);
         }
-        tokio::time::sleep(LOOK).await;
+        node.world.sleep(LOOK).await;
     }
 }
 

@@ -123,11 +123,8 @@ impl Cluster<'_> {
 pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
     let mut tries_left = TAKEOVER_TRIES;
     loop {
-        if node
-            .activity
-            .record(&node, node.shared.time_ms(clock::now()), &answered)
-        {
-            tokio::spawn(fetch(node.clone()));
+        if node.activity.record(&node, node.time_ms(), &answered) {
+            node.world.spawn(fetch(node.clone()));
         }
         if tries_left > 0 {
             tries_left = if take_over(&node).await {
@@ -136,13 +133,13 @@ pub async fn keep(node: Arc<Node>, answered: impl Fn() -> Answered) {
                 tries_left - 1
             };
         }
-        tokio::time::sleep(RECORD_EVERY).await;
+        node.world.sleep(RECORD_EVERY).await;
     }
 }
 
 fn connected(node: &Node) -> Vec<StoreId> {
     let mut others = node.book.others(node.identity.store_id());
-    others.retain(|store| node.stores.transport.is_connected(*store));
+    others.retain(|store| node.machine.is_connected(*store));
     others
 }
 
@@ -158,7 +155,7 @@ async fn take_over(node: &Node) -> bool {
 
 /// Adds the new columns of all stores to the history.
 async fn fetch(node: Arc<Node>) {
-    tokio::time::sleep(ENDED_AFTER).await;
+    node.world.sleep(ENDED_AFTER).await;
     let (cluster, history, me) = (
         Cluster::of(&node),
         &node.activity.history,

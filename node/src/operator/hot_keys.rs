@@ -4,17 +4,17 @@ use super::names::Names;
 use super::stores::store_name;
 use super::wire::CtlCommand;
 use super::Cluster;
-use crate::hex::{hex, unhex};
 use crate::activity::history::{add_heat, Heat};
 use crate::activity::largest;
 use crate::client::Target;
 use crate::Node;
 use futures::future::join_all;
+use rangekv_proto::hex::{hex, unhex};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The length of each list.
 const SHOWN: usize = 20;
@@ -100,8 +100,8 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
         );
         keys.heat.extend(best.map(|(unit, heat)| (hex(unit), heat)));
     }
-    let began = Instant::now();
-    while wants_largest && began.elapsed() < SCAN_WAIT {
+    let began = node.world.uptime();
+    while wants_largest && node.world.since(began) < SCAN_WAIT {
         let (found, is_done) = largest::find(node);
         (keys.sizes, keys.is_scanning) = (
             found
@@ -113,7 +113,7 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
         if is_done {
             break;
         }
-        tokio::time::sleep(super::LOOK).await;
+        node.world.sleep(super::LOOK).await;
     }
     keys
 }
@@ -124,7 +124,7 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
     let ask = |store: &_| {
         Cluster::of(node).ask_store::<NodeKeys>(*store, CtlCommand::NodeKeys { largest })
     };
-    let (mut all, answers, names) = tokio::join!(
+    let (mut all, answers, names) = futures::join!(
         of_node(node, largest),
         join_all(others.iter().map(ask)),
         Names::read(node)
@@ -149,7 +149,9 @@ pub async fn of_cluster(node: &Arc<Node>, largest: bool, with_names: bool) -> Ho
         let unit = unhex(unit).unwrap_or_default();
         let ((place, key), range) = (
             names.unit(&unit),
-            node.client.route(Target::Key(&unit)).map(|it| it.range.id.0),
+            node.client
+                .route(Target::Key(&unit))
+                .map(|it| it.range.id.0),
         );
         KeyInfo {
             place,

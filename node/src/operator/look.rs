@@ -16,7 +16,6 @@ use super::wire::{
     ReplicaDetail, ReplicaInfo, ReplicaState, Status, StoreInfo,
 };
 use super::Cluster;
-use crate::hex::{hex, unhex};
 use crate::client::Target;
 use crate::Node;
 use rangekv_pd::affinity::Load;
@@ -26,11 +25,13 @@ use rangekv_pd::schedule::split_ranges::SplitVeto;
 use rangekv_pd::state::{StoreRole, StoreState};
 use rangekv_pd::version;
 use rangekv_pd::view::ClusterView;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::{PlacementState, ReplicaStatus, StoreRecord};
 use rangekv_proto::{
     Epoch, LeaderHint, RangeDescriptor, RangeId, Replica, ReplicaId, ReplicaRole, Route, StoreId,
     PLACEMENT_RANGE,
 };
+use rangekv_store::event::Now;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -156,7 +157,7 @@ fn without_old_stores(mut overview: Overview) -> Overview {
 
 /// As the placement driver's leader sees it.
 pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) -> Overview {
-    let (now, config) = (now_ms(), Config::of(state));
+    let (now, config) = (node.world.now_ms(), Config::of(state));
     let behind = leader.voters_behind();
     let stores = state.stores.iter().map(|record| {
         let store = StoreId(record.store);
@@ -185,7 +186,7 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
         }
     });
     let (stores, ranges) = (stores.collect(), ranges.collect());
-    let mut overview = assemble(stores, ranges, &config);
+    let mut overview = assemble(stores, ranges, &config, node.world.now());
     (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", state.cluster);
     overview.status.cluster_version = version::of(state).0;
@@ -212,7 +213,7 @@ pub(super) fn of_leader(node: &Node, leader: &Leader, state: &PlacementState) ->
     overview.settings = settings(state, &node.metadata.latest());
     overview.schedulers = schedulers(leader);
     let operators = leader.history().chain(leader.operators());
-    overview.operators = operators.map(info).collect();
+    overview.operators = operators.map(|it| info(it, now)).collect();
     overview
 }
 
@@ -235,7 +236,7 @@ fn of_node(node: &Node) -> Overview {
         let store = StoreId(record.store);
         Seen {
             record: record.clone(),
-            live: store == me || node.stores.transport.is_connected(store),
+            live: store == me || node.machine.is_connected(store),
             status: None,
             behind: 0,
             catching_up: None,
@@ -247,7 +248,7 @@ fn of_node(node: &Node) -> Overview {
         leader: route.leader.filter(|hint| hint.term > 0),
         status: RangeStatus::default(),
     });
-    let mut overview = assemble(stores, ranges.collect(), heard.config());
+    let mut overview = assemble(stores, ranges.collect(), heard.config(), node.world.now());
     (overview.status.backup, overview.status.restores) = (backup_info(node), restore_infos(node));
     overview.status.cluster = format!("{:016x}", node.identity.cluster);
     overview.status.cluster_version = node.shared.cluster_version().0;
@@ -255,7 +256,7 @@ fn of_node(node: &Node) -> Overview {
     overview
 }
 
-fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Overview {
+fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config, now: Now) -> Overview {
     let is_live = |store: StoreId| stores.iter().any(|s| s.live && s.record.store == store.0);
     let present = stores
         .iter()
@@ -268,7 +269,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Over
         live.count() < wanted
     };
     let leaderless = |known: &&KnownRange| !known.leader.is_some_and(|hint| is_live(hint.store));
-    let info = |seen: &Seen| store_info(seen, &ranges);
+    let info = |seen: &Seen| store_info(seen, &ranges, now);
     Overview {
         status: Status {
             cluster: String::new(),
@@ -297,7 +298,7 @@ fn assemble(stores: Vec<Seen>, ranges: Vec<KnownRange>, config: &Config) -> Over
     }
 }
 
-fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
+fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
     let Seen {
         record,
         live,
@@ -334,8 +335,10 @@ fn store_info(seen: &Seen, ranges: &[KnownRange]) -> StoreInfo {
         replicas_behind: *behind,
         catching_up: *catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
-            .then(|| wall_ms().saturating_sub(record.removed_ms)),
-        heartbeat_age_ms: status.as_ref().map(|s| now_ms().saturating_sub(s.heard_ms)),
+            .then(|| now.wall_ms.saturating_sub(record.removed_ms)),
+        heartbeat_age_ms: status
+            .as_ref()
+            .map(|s| (now.mono_ms() as u64).saturating_sub(s.heard_ms)),
     }
 }
 
@@ -453,12 +456,16 @@ mod tests {
             behind: 0,
             catching_up: None,
         };
+        let now = Now {
+            mono_ns: 0,
+            wall_ms: 1 << 40,
+        };
         let stores = vec![
             store(1, StoreState::Up, 0),
-            store(2, StoreState::Removed, wall_ms()),
-            store(3, StoreState::Removed, wall_ms() - 2 * REMOVED_SHOWN_MS),
+            store(2, StoreState::Removed, now.wall_ms),
+            store(3, StoreState::Removed, now.wall_ms - 2 * REMOVED_SHOWN_MS),
         ];
-        let shown = without_old_stores(assemble(stores, Vec::new(), &Config::default()));
+        let shown = without_old_stores(assemble(stores, Vec::new(), &Config::default(), now));
         let shown: Vec<u64> = shown.status.stores.iter().map(|store| store.id).collect();
         assert_eq!(shown, [1, 2]);
     }

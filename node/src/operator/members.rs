@@ -10,7 +10,7 @@ use super::look::range_info;
 use super::wire::{Change, ManualChange, OperatorInfo};
 use super::{Cluster, CALL_TIME_MAX, LOOK};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// One call follows a change for so long; then it goes on by itself.
 const CHANGE_TIME_BUDGET: Duration = Duration::from_secs(2);
@@ -155,7 +155,7 @@ impl Cluster<'_> {
         wanted_change: MembershipChange,
         time_budget: Duration,
     ) -> Result<Pursuit, Failure> {
-        let until = Instant::now() + time_budget;
+        let until = self.node.world.uptime() + time_budget;
         let mut following: Option<OperatorInfo> = None;
         let mut given = 0;
         loop {
@@ -197,10 +197,10 @@ impl Cluster<'_> {
                 Err(Failure::Unavailable(why)) => why,
                 Err(failure) => return Err(failure),
             };
-            if Instant::now() >= until {
+            if self.node.world.uptime() >= until {
                 return Ok(Pursuit::UnderWay(problem));
             }
-            tokio::time::sleep(LOOK).await;
+            self.node.world.sleep(LOOK).await;
         }
     }
 }

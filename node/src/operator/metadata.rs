@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_redis::users;
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 impl Cluster<'_> {
     /// Undoes all changes of Redis's user `default`, for operators who have locked themselves out.
@@ -24,7 +23,7 @@ impl Cluster<'_> {
         mut edit: impl FnMut(&mut BTreeMap<String, Bytes>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let (node, metadata) = (self.node, &self.node.metadata);
-        let began = Instant::now();
+        let began = node.world.uptime();
         let edited = loop {
             let old = metadata.read(node, CALL_TIME_MAX).await?;
             let mut new = MetadataSet {
@@ -39,17 +38,17 @@ impl Cluster<'_> {
             {
                 break edited;
             }
-            if began.elapsed() > CALL_TIME_MAX {
+            if node.world.since(began) > CALL_TIME_MAX {
                 let why = "too many clients change users, keys and settings at the same time";
                 return Err(Failure::Unavailable(why.into()));
             }
         };
         while !metadata.spread(node).await {
-            if began.elapsed() > CALL_TIME_MAX {
+            if node.world.since(began) > CALL_TIME_MAX {
                 let why = "the change is stored, but no majority of the stores has confirmed it";
                 return Err(Failure::Unknown(why.into()));
             }
-            tokio::time::sleep(LOOK).await;
+            node.world.sleep(LOOK).await;
         }
         Ok(edited)
     }

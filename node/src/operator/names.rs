@@ -1,9 +1,9 @@
 //! What people call the keys of records, and the rows of the heat map.
 
-use crate::hex::unhex;
 use crate::Node;
 use rangekv_model_dynamo::keys as items;
 use rangekv_model_redis::layout::keys;
+use rangekv_proto::hex::unhex;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::json::item_json;

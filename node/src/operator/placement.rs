@@ -30,7 +30,11 @@ impl Cluster<'_> {
 
     /// An operator of the leader's present term, under way or ended.
     pub async fn operator(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
-        let here = || inspect(self.node, |leader, _| Ok(found(leader, OperatorId(id))));
+        let here = || {
+            inspect(self.node, |leader, _| {
+                Ok(found(leader, OperatorId(id), self.node.world.now_ms()))
+            })
+        };
         self.of_leader(CtlCommand::OperatorShow { id }, here).await
     }
 
@@ -38,7 +42,10 @@ impl Cluster<'_> {
     pub async fn operators(self) -> Result<Vec<OperatorInfo>, Failure> {
         let here = || {
             inspect(self.node, |leader, _| {
-                Ok(leader.operators().map(info).collect())
+                Ok(leader
+                    .operators()
+                    .map(|it| info(it, self.node.world.now_ms()))
+                    .collect())
             })
         };
         self.of_leader(CtlCommand::OperatorList, here).await
@@ -48,7 +55,10 @@ impl Cluster<'_> {
     pub async fn history(self) -> Result<Vec<OperatorInfo>, Failure> {
         let here = || {
             inspect(self.node, |leader, _| {
-                Ok(leader.history().map(info).collect())
+                Ok(leader
+                    .history()
+                    .map(|it| info(it, self.node.world.now_ms()))
+                    .collect())
             })
         };
         self.of_leader(CtlCommand::OperatorHistory, here).await
@@ -56,7 +66,11 @@ impl Cluster<'_> {
 
     /// Stops an operator.
     pub async fn cancel(self, id: u64) -> Result<Option<OperatorInfo>, Failure> {
-        let here = || inspect(self.node, |leader, _| cancel(leader, OperatorId(id)));
+        let here = || {
+            inspect(self.node, |leader, _| {
+                cancel(leader, OperatorId(id), self.node.world.now_ms())
+            })
+        };
         self.of_leader(CtlCommand::OperatorCancel { id }, here)
             .await
     }
@@ -77,7 +91,9 @@ impl Cluster<'_> {
                     about_range: reason.range == Some(range),
                     text: reason.text,
                 };
-                let reasons = leader.why(now_ms(), state, range).into_iter();
+                let reasons = leader
+                    .why(self.node.world.now_ms(), state, range)
+                    .into_iter();
                 Ok(reasons.map(reason).collect())
             })
         };
@@ -86,13 +102,9 @@ impl Cluster<'_> {
     }
 }
 
-async fn order(
-    node: &Node,
-    range: RangeId,
-    change: ManualChange,
-) -> Result<OperatorInfo, NotHere> {
+async fn order(node: &Node, range: RangeId, change: ManualChange) -> Result<OperatorInfo, NotHere> {
     inspect(node, |leader, state| {
-        begin(leader, state, now_ms(), operator(range, change))
+        begin(leader, state, node.world.now_ms(), operator(range, change))
     })
     .await
 }
@@ -107,7 +119,7 @@ fn begin(
     if let Some(busy) = by_hand(leader, wanted.range()) {
         // A split or a transfer says nothing of this change, and is soon over.
         return match busy.goal {
-            Goal::Place { .. } => Ok(info(busy)),
+            Goal::Place { .. } => Ok(info(busy, now_ms)),
             _ => Err(Failure::Unavailable(under_way(busy))),
         };
     }
@@ -119,7 +131,7 @@ fn begin(
         Failure::Unavailable
     };
     let id = leader.submit(now_ms, state, wanted).map_err(failure)?;
-    let begun = found(leader, id);
+    let begun = found(leader, id, now_ms);
     begun.ok_or_else(|| Failure::Unknown(format!("operator {id} is not known")))
 }
 
@@ -140,10 +152,14 @@ pub(super) fn under_way(busy: &Operator) -> String {
     )
 }
 
-fn cancel(leader: &mut Leader, id: OperatorId) -> Result<Option<OperatorInfo>, Failure> {
-    match leader.cancel(now_ms(), id) {
-        Ok(()) => Ok(found(leader, id)),
-        Err(why) => match found(leader, id) {
+fn cancel(
+    leader: &mut Leader,
+    id: OperatorId,
+    now_ms: u64,
+) -> Result<Option<OperatorInfo>, Failure> {
+    match leader.cancel(now_ms, id) {
+        Ok(()) => Ok(found(leader, id, now_ms)),
+        Err(why) => match found(leader, id, now_ms) {
             // It is as if it had been stopped.
             Some(ended) if ended.state == "cancelled" => Ok(Some(ended)),
             _ => Err(Failure::Refused(why)),
@@ -161,9 +177,9 @@ pub(super) fn schedulers(leader: &Leader) -> Vec<SchedulerInfo> {
     leader.scheduler_status().into_iter().map(info).collect()
 }
 
-fn found(leader: &Leader, id: OperatorId) -> Option<OperatorInfo> {
+fn found(leader: &Leader, id: OperatorId, now_ms: u64) -> Option<OperatorInfo> {
     let mut all = leader.operators().chain(leader.history());
-    all.find(|o| o.id == id).map(info)
+    all.find(|o| o.id == id).map(|it| info(it, now_ms))
 }
 
 fn operator(range: RangeId, change: ManualChange) -> ManualOperator {
@@ -194,8 +210,8 @@ fn operator(range: RangeId, change: ManualChange) -> ManualOperator {
 }
 
 /// An operator, for people.
-pub fn info(operator: &Operator) -> OperatorInfo {
-    let since = |ms: u64| now_ms().saturating_sub(ms);
+pub fn info(operator: &Operator, now_ms: u64) -> OperatorInfo {
+    let since = |ms: u64| now_ms.saturating_sub(ms);
     let (state, detail) = match &operator.progress {
         Progress::Running(_) => ("running", operator.waits_for()),
         Progress::Done => ("done", String::new()),

@@ -14,18 +14,18 @@ use super::look::{range_info, route_of};
 use super::placement::{self, by_hand};
 use super::stores::store_name;
 use super::wire::{CtlCommand, RangeInfo, SplitDone, TransferDone};
-use super::{direct, Cluster, CALL_TIME_MAX, LOOK};
-use crate::hex::hex;
+use super::{direct, Cluster, CALL_TIME_MAX};
 use crate::client::Target;
 use crate::Node;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
 use rangekv_pd::leader::{Leader, STOPPED_BY_HAND};
 use rangekv_pd::operator::{Goal, ManualOperator, Operator, OperatorId, Progress, Scheduler};
+use rangekv_proto::hex::hex;
 use rangekv_proto::internal::PlacementState;
 use rangekv_proto::{LeaderHint, RangeDescriptor, RangeId, Route, StoreId, PLACEMENT_RANGE};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A merge may take a transfer first, and each step waits for a heartbeat.
 const MERGE_TIME_MAX: Duration = Duration::from_secs(8);
@@ -129,9 +129,10 @@ async fn see_to<T>(
     time_budget: Duration,
     outlook: impl Fn(&Leader, &PlacementState) -> Result<Outlook<T>, Failure>,
 ) -> Result<T, NotHere> {
-    let until = Instant::now() + time_budget;
+    let until = node.world.uptime() + time_budget;
     let mut begun: Option<OperatorId> = None;
     loop {
+        let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
             let wanted = match outlook(leader, state)? {
                 Outlook::Order(wanted) => wanted,
@@ -149,7 +150,7 @@ async fn see_to<T>(
                 None => match in_the_way(leader, &wanted) {
                     Some(busy) => Failure::Refused(placement::under_way(busy)),
                     None => {
-                        let id = leader.submit(now_ms(), state, wanted);
+                        let id = leader.submit(node.world.now_ms(), state, wanted);
                         begun = Some(id.map_err(Failure::Refused)?);
                         Failure::Unknown("it is ordered".into())
                     }
@@ -159,8 +160,8 @@ async fn see_to<T>(
         });
         match seen.await? {
             Outlook::Met(done) => return Ok(done),
-            Outlook::Later(failure) if Instant::now() >= until => return Err(failure.into()),
-            _ => tokio::time::sleep(LOOK).await,
+            Outlook::Later(failure) if node.world.uptime() >= until => return Err(failure.into()),
+            _ => _ = changed.await,
         }
     }
 }

@@ -133,7 +133,7 @@ async fn can_stop(node: &Node, store: &str) -> Result<Stopping, NotHere> {
     inspect(node, |leader, state| {
         let record = find_store(state, store)?;
         let id = StoreId(record.store);
-        let obstacles = leader.obstacles_to_stop(now_ms(), id, state);
+        let obstacles = leader.obstacles_to_stop(node.world.now_ms(), id, state);
         Ok(Stopping {
             store: record.store,
             name: record.name.clone(),
@@ -162,7 +162,7 @@ async fn remove(node: &Node, store: &str) -> Result<StoreInfo, NotHere> {
     let record = inspect(node, |leader, state| {
         let record = find_store(state, store)?;
         if StoreState::of(record) != StoreState::Removed {
-            let check = leader.check_removal(now_ms(), StoreId(record.store), state);
+            let check = leader.check_removal(node.world.now_ms(), StoreId(record.store), state);
             check.map_err(Failure::Refused)?;
         }
         Ok(record.clone())

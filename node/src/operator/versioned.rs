@@ -10,8 +10,8 @@ use super::forward::NotHere;
 use super::members::{MembershipChange, Pursuit};
 use super::ranges::cut_at;
 use super::Cluster;
-use crate::hex::hex;
 use crate::Node;
+use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
 use std::time::Duration;
 

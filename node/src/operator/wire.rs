@@ -734,6 +734,17 @@ pub struct Setting {
     pub help: String,
 }
 
+/// What one process says of itself. It has no flags and no environment, which may hold secrets.
+#[derive(Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct NodeReport {
+    /// Its version, and its machine.
+    pub about: String,
+    /// The last lines of its log.
+    pub log: String,
+    /// As `/metrics` has them for Prometheus; empty while it starts.
+    pub metrics: String,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,18 +2,14 @@
 //!
 //! The `pd` crate decides when to report, and what ([`HeartbeatState`]). This module gathers the figures,
 //! sends them, and passes the answers on: routes go to the router's cache, addresses to the book, and orders
-//! to [`Hands`].
+//! to [`orders`](super::orders).
 
-use super::orders::Hands;
 use crate::client::Client;
-use crate::eviction::{self, Eviction};
+use crate::eviction::{self};
 use crate::identity::book::{AddressBook, StoreEntry};
-use crate::identity::membership::Membership;
+use crate::identity::Identity;
 use crate::identity::Versions;
-use crate::stores::NodeStores;
-use crate::worker::disk::DiskWatch;
-use crate::worker::pace::try_disk;
-use crate::trace::{Tracer, Work};
+use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -25,12 +21,11 @@ use rangekv_pd::schedule::split_ranges::is_burden;
 use rangekv_pd::state::StoreState;
 use rangekv_pd::version::StoreVersions;
 use rangekv_proto::internal::{
-    Heartbeat, HeartbeatReply, Missed, Pace, RangeReport, ReplicaReport, StoreRecord,
+    Heartbeat, HeartbeatReply, Missed, RangeReport, ReplicaReport, StoreRecord,
 };
 use rangekv_proto::{
     ClusterVersion, Epoch, Mark, PeerCall, RangeDescriptor, RangeId, ReplicaId, Route, StoreId,
 };
-use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
 use rangekv_store::engine::StateEngine;
 use rangekv_store::event::Event;
@@ -41,8 +36,8 @@ use rangekv_store::wire::{self, Envelope, Payload};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use std::time::Duration;
+use tokio::sync::watch;
 
 /// How often changes are looked for; also the resolution of all intervals.
 const LOOK: Duration = Duration::from_millis(50);
@@ -53,35 +48,15 @@ const TRIPS_EVERY: Duration = Duration::from_millis(250);
 
 /// See the module's documentation.
 pub struct Heartbeats {
-    /// Keeps what is heard of the cluster's version.
-    pub membership: Arc<Membership>,
-    /// Where requests go.
-    pub stores: Arc<NodeStores>,
-    /// How orders are carried out.
-    pub calls: Client,
     /// How heartbeats go. Their answers are read while the worker is busy, for instance with a snapshot. Without
     /// answers this store would look for another placement driver, and the present one would not hear of it.
     pub reports: Client,
-    /// Filled by the answers.
-    pub cache: Arc<SharedCache>,
-    /// Filled by the answers.
-    pub book: Arc<AddressBook>,
-    /// Asked for sizes.
-    pub engine: Arc<dyn StateEngine>,
-    /// Asked for free disk space.
-    pub disk: Arc<DiskWatch>,
-    /// Told of orders that are carried out.
-    pub tracer: Option<Arc<Tracer>>,
-    /// Told when the placement driver does not accept this store.
-    pub rejected: mpsc::Sender<String>,
     /// The protocol's state.
-    pub state: Arc<Mutex<HeartbeatState>>,
-    /// When the process started.
-    pub started: Instant,
+    pub state: Mutex<HeartbeatState>,
     /// What this store and the placement driver know of each other.
     pub standing: Standing,
-    /// Says how many bytes of Redis's data are here, and hears the sum.
-    pub eviction: Arc<Eviction>,
+    /// Why the placement driver has last rejected this store.
+    rejected: watch::Sender<String>,
 }
 
 /// How this process stands with the placement driver. It begins with nothing.
@@ -89,7 +64,7 @@ pub struct Heartbeats {
 pub struct Standing {
     /// Nothing is reported before this store is registered.
     pub registered: AtomicBool,
-    /// When the placement driver last answered, by [`now_ms`]; 0 = it has not yet.
+    /// When the placement driver last answered, in monotonic ms; 0 = it has not yet.
     answered_ms: AtomicU64,
     /// How far this store's replicas are, as the placement driver last said.
     pub behind: Mutex<Behind>,
@@ -121,59 +96,102 @@ struct RangeFigures {
 }
 
 impl Heartbeats {
-    /// Runs until the process ends.
-    pub async fn run(self: Arc<Self>) -> anyhow::Result<()> {
-        let mut figures = AllFigures::new();
-        let mut generation = None;
-        loop {
-            let now = self.stores.shared.routes_generation();
-            if generation != Some(now) {
-                generation = Some(now);
-                self.cache.apply_routes(self.stores.shared.routes());
-                self.state.lock().changed();
+    pub(crate) fn new(me: &Identity, reports: Client) -> Heartbeats {
+        Heartbeats {
+            reports,
+            state: Mutex::new(HeartbeatState::new(me.store_id(), me.incarnation)),
+            standing: Standing::default(),
+            rejected: watch::Sender::default(),
+        }
+    }
+
+    /// For how long the placement driver has not answered.
+    pub fn silence(&self) -> Duration {
+        match self.standing.answered_ms.load(Ordering::Relaxed) {
+            0 => Duration::MAX,
+            answered_ms => {
+                Duration::from_millis(self.reports.world.now_ms().saturating_sub(answered_ms))
             }
-            let registered = self.standing.registered.load(Ordering::Relaxed);
-            if registered && self.state.lock().due(now_ms()) {
-                let mut vitals;
-                (vitals, figures) = self.clone().gather(figures).await?;
-                let counted = self.add_counts(&mut vitals);
-                let (ticket, heartbeat) = self.state.lock().build(now_ms(), vitals);
-                let this = self.clone();
-                tokio::spawn(async move { this.send(ticket, heartbeat, counted).await });
-            }
-            tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
-                () = self.stores.routes_wanted.notified() => {
-                    self.state.lock().want_routes();
-                    tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Tells the placement driver, with the next heartbeat, that this process is about to stop.
+    pub fn announce_stop(&self) {
+        self.standing.stopping.store(true, Ordering::Relaxed);
+        self.state.lock().changed();
+    }
+
+    /// Whether the placement driver finds this store much slower than the others, so that it leads no data.
+    pub fn is_slow(&self) -> bool {
+        self.state.lock().slow().is_some()
+    }
+
+    /// Waits until the placement driver rejects a heartbeat, and returns its reason.
+    pub(crate) async fn rejection(&self) -> String {
+        self.rejected
+            .subscribe()
+            .changed()
+            .await
+            .expect("the sender lives in self");
+        self.rejected.borrow().clone()
+    }
+}
+
+/// Sends heartbeats. Ends only if the store can't be measured.
+pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
+    let Heartbeats {
+        state, standing, ..
+    } = &node.heartbeats;
+    let (mut figures, mut generation) = (AllFigures::new(), None);
+    loop {
+        let now = node.shared.routes_generation();
+        if generation.replace(now) != Some(now) {
+            node.cache.apply_routes(node.shared.routes());
+            state.lock().changed();
+        }
+        if node.machine.has_missed_route() {
+            state.lock().want_routes();
+        }
+        if standing.registered.load(Ordering::Relaxed) && state.lock().due(node.world.now_ms()) {
+            // Sizes are found by reading: not on a thread that serves connections.
+            let this = node.clone();
+            let measure = move || (this.vitals(&mut figures), figures);
+            let Ok((mut vitals, measured)) = node.world.blocking(measure).await else {
+                return anyhow::anyhow!("the ranges can't be measured for a heartbeat");
+            };
+            figures = measured;
+            let counted = node.add_counts(&mut vitals);
+            let (ticket, heartbeat) = state.lock().build(node.world.now_ms(), vitals);
+            node.world
+                .spawn(node.clone().send_heartbeat(ticket, heartbeat, counted));
+        }
+        node.world.sleep(LOOK).await;
+    }
+}
+
+/// Pings all other stores until the process ends. Only answers count: a store that is down is not far.
+pub(crate) async fn measure_round_trips(node: Arc<Node>) {
+    loop {
+        for store in node.stores.others() {
+            let this = node.clone();
+            node.world.spawn(async move {
+                let began = this.world.uptime();
+                if this
+                    .heartbeats
+                    .reports
+                    .ask(store, PeerCall::Ping)
+                    .await
+                    .is_ok()
+                {
+                    this.machine.note_round_trip(store, this.world.since(began));
                 }
-            }
+            });
         }
+        node.world.sleep(TRIPS_EVERY).await;
     }
+}
 
-    /// Measures the way to all other stores until the process ends. Only answers count: a store that is down is not far.
-    pub async fn measure_trips(self: Arc<Self>) {
-        loop {
-            for store in self.stores.others() {
-                let this = self.clone();
-                tokio::spawn(async move { this.measure_trip(store).await });
-            }
-            tokio::time::sleep(TRIPS_EVERY).await;
-        }
-    }
-
-    async fn measure_trip(&self, store: StoreId) {
-        let began_ns = mono_ns();
-        // An error comes from this end of a broken link.
-        let answer = self.reports.ask(store, PeerCall::Ping);
-        if answer.await.is_ok() {
-            let now_ns = mono_ns();
-            let took_us = (now_ns - began_ns) / 1_000;
-            let mut pacer = self.stores.mailbox.pacer.lock();
-            pacer.answered(now_ns / 1_000, store, took_us);
-        }
-    }
-
+impl Node {
     /// Adds the bytes of Redis's records, and the evicted keys.
     fn add_counts(&self, vitals: &mut Vitals) -> eviction::Report {
         let counted = self.eviction.report();
@@ -187,11 +205,16 @@ impl Heartbeats {
         counted
     }
 
-    async fn send(&self, ticket: u64, heartbeat: Heartbeat, counted: eviction::Report) {
+    async fn send_heartbeat(
+        self: Arc<Self>,
+        ticket: u64,
+        heartbeat: Heartbeat,
+        counted: eviction::Report,
+    ) {
         let stopping = heartbeat.stopping;
         let heartbeat = heartbeat.encode_to_vec().into();
         let within = Duration::from_millis(rangekv_pd::client::LOST_MS);
-        let reply = match self.reports.heartbeat(heartbeat, within).await {
+        let reply = match self.heartbeats.reports.heartbeat(heartbeat, within).await {
             Ok(bytes) => HeartbeatReply::decode(bytes).map_err(|e| e.to_string()),
             Err(e) => Err(e.to_string()),
         };
@@ -199,54 +222,56 @@ impl Heartbeats {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(error, "heartbeat failed");
-                return self.state.lock().failed(ticket);
+                return self.heartbeats.state.lock().failed(ticket);
             }
         };
-        let news = self.state.lock().reply(now_ms(), ticket, &reply);
+        let news = self
+            .heartbeats
+            .state
+            .lock()
+            .reply(self.world.now_ms(), ticket, &reply);
         match news {
             Ok(news) => {
-                self.standing.answered_ms.store(now_ms(), Ordering::Relaxed);
-                self.standing
+                self.heartbeats
+                    .standing
+                    .answered_ms
+                    .store(self.world.now_ms(), Ordering::Relaxed);
+                self.heartbeats
+                    .standing
                     .stop_is_known
                     .fetch_or(stopping, Ordering::Relaxed);
                 self.learn(news, &reply.stores);
-                self.eviction.hear(counted, &reply);
-                self.standing
+                self.eviction.hear(counted, &reply, self.world.now_ms());
+                self.heartbeats
+                    .standing
                     .has_sentinel_clients
                     .fetch_or(reply.has_sentinel_clients, Ordering::Relaxed);
                 if reply.gateway != 0 {
-                    self.standing
+                    self.heartbeats
+                        .standing
                         .gateway
                         .store(reply.gateway, Ordering::Relaxed);
                 }
             }
             // Registration finds out whether that is final; one attempt at a time is enough.
-            Err(error) => drop(self.rejected.try_send(error)),
+            Err(error) => drop(self.heartbeats.rejected.send_replace(error)),
         }
-    }
-
-    /// For how long the placement driver has not answered.
-    pub fn silence(&self) -> Duration {
-        match self.standing.answered_ms.load(Ordering::Relaxed) {
-            0 => Duration::MAX,
-            answered_ms => Duration::from_millis(now_ms().saturating_sub(answered_ms)),
-        }
-    }
-
-    /// Tells the placement driver, with the next heartbeat, that this process is about to stop.
-    pub fn announce_stop(&self) {
-        self.standing.stopping.store(true, Ordering::Relaxed);
-        self.state.lock().changed();
     }
 
     fn learn_progress(&self, behind: Behind) {
-        *self.standing.behind.lock() = behind;
-        if behind == Behind::Voters(0) && !self.standing.caught_up.swap(true, Ordering::Relaxed) {
-            tracing::info!(elapsed = ?self.started.elapsed(), "all replicas of this store have caught up");
+        *self.heartbeats.standing.behind.lock() = behind;
+        if behind == Behind::Voters(0)
+            && !self
+                .heartbeats
+                .standing
+                .caught_up
+                .swap(true, Ordering::Relaxed)
+        {
+            tracing::info!(elapsed = ?self.world.uptime(), "all replicas of this store have caught up");
         }
     }
 
-    fn learn(&self, news: News, stores: &[StoreRecord]) {
+    fn learn(self: &Arc<Self>, news: News, stores: &[StoreRecord]) {
         self.learn_progress(news.behind);
         if !news.routes.is_empty() {
             self.cache.apply_routes(news.routes);
@@ -254,43 +279,45 @@ impl Heartbeats {
         if let Err(e) = learn_stores(&self.book, stores) {
             tracing::error!(error = %e, "the addresses of the stores can't be kept");
         }
-        self.stores.transport.connect_all();
+        self.machine.connect_all();
         self.learn_versions(Versions {
             cluster: news.cluster_version,
             sealed: news.seal,
         });
-        if self.stores.shared.cluster_version() >= ClusterVersion::ZONES {
+        if self.shared.cluster_version() >= ClusterVersion::ZONES {
             self.follow_election_timeout();
             self.check_zone(stores);
         }
         news.orders
             .into_iter()
-            .for_each(|order| self.carry_out(order));
+            .for_each(|order| self.begin_order(order));
         news.gone.iter().for_each(|gone| self.remove_replica(gone));
     }
 
     fn follow_election_timeout(&self) {
-        let ms = self.state.lock().config().election_timeout_ms;
+        let ms = self.heartbeats.state.lock().config().election_timeout_ms;
         if self
+            .heartbeats
             .standing
             .election_timeout_ms
             .swap(ms, Ordering::Relaxed)
             != ms
         {
-            self.stores.mailbox.push(Event::ElectionTimeout(ms));
+            self.machine.push(Event::ElectionTimeout(ms));
         }
     }
 
     /// Registers again if the registry has another zone. A founder or an older placement driver has then written the record.
     fn check_zone(&self, stores: &[StoreRecord]) {
-        let own = self.membership.record(self.stores.me.0);
+        let own = self.membership.record(self.identity.store_id().0);
         if let Some(known) = stores
             .iter()
             .find(|it| it.store == own.store && it.zone != own.zone)
         {
             drop(
-                self.rejected
-                    .try_send(format!("it has the zone {:?} for this store", known.zone)),
+                self.heartbeats
+                    .rejected
+                    .send_replace(format!("it has the zone {:?} for this store", known.zone)),
             );
         }
     }
@@ -302,37 +329,32 @@ impl Heartbeats {
             Ok(true) => {
                 let Versions { cluster, sealed } = self.membership.versions();
                 tracing::info!(%cluster, %sealed, "what all nodes of the cluster support");
-                self.stores.shared.raise_cluster_version(cluster);
+                self.shared.raise_cluster_version(cluster);
                 // Others may wait for this one's seal.
-                self.state.lock().changed();
+                self.heartbeats.state.lock().changed();
             }
             // The next answer brings it again.
             Err(error) => tracing::error!(%error, "the cluster's version can't be kept"),
         }
     }
 
-    fn carry_out(&self, order: Order) {
-        let hands = Hands {
-            stores: self.stores.clone(),
-            calls: self.client.clone(),
-            cache: self.cache.clone(),
-            engine: self.engine.clone(),
-        };
-        let work = self.tracer.as_ref().map(|tracer| {
-            let work = tracer.begin(name(&order.step));
-            work.with("rangekv.range", order.range.0 as i64)
-                .with("rangekv.operator", order.operator.to_string())
-                .with("rangekv.step", order.step.to_string())
-                .with("rangekv.reason", order.reason.clone())
-        });
-        let state = self.state.clone();
-        tokio::spawn(async move {
-            let (operator, group) = (order.operator, order.range.0);
-            let (step, reason) = (order.step.to_string(), order.reason.clone());
-            let mark = work.as_ref().map_or(Mark::NONE, Work::mark);
-            let done = hands.carry_out(order, mark).await;
-            if let Some(work) = work {
-                work.end(done.clone().err());
+    fn begin_order(self: &Arc<Self>, order: Order) {
+        let (operator, group) = (order.operator, order.range.0);
+        let (step, reason) = (order.step.to_string(), order.reason.clone());
+        let attributes = [
+            ("rangekv.operator", operator.to_string()),
+            ("rangekv.step", step.clone()),
+            ("rangekv.reason", reason.clone()),
+        ];
+        let span = self
+            .machine
+            .begin_span(name(&order.step), order.range, &attributes);
+        let node = self.clone();
+        self.world.spawn(async move {
+            let mark = span.as_ref().map_or(Mark::NONE, |span| span.mark);
+            let done = node.carry_out(order, mark).await;
+            if let Some(span) = span {
+                (span.end)(done.clone().err());
             }
             match &done {
                 Ok(()) => tracing::info!(group, %operator, step, reason, "order carried out"),
@@ -341,7 +363,8 @@ impl Heartbeats {
                     tracing::info!(group, %operator, step, error, "order not carried out")
                 }
             }
-            state
+            node.heartbeats
+                .state
                 .lock()
                 .outcome(operator, done.err().unwrap_or_default());
         });
@@ -361,22 +384,14 @@ impl Heartbeats {
             payload: Payload::Gone,
         };
         let envelopes = wire::encode([&envelope]);
-        self.stores.mailbox.push_raft(self.stores.me, envelopes);
-    }
-
-    /// Sizes are found by reading: not on a thread that serves connections.
-    async fn gather(
-        self: Arc<Self>,
-        mut figures: AllFigures,
-    ) -> anyhow::Result<(Vitals, AllFigures)> {
-        let gather = move || (self.vitals(&mut figures), figures);
-        Ok(tokio::task::spawn_blocking(gather).await?)
+        let from = self.identity.store_id();
+        self.machine.push(Event::Raft { from, envelopes });
     }
 
     fn vitals(&self, figures: &mut AllFigures) -> Vitals {
-        let me = self.stores.me;
+        let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
-        for Route { range, leader } in self.stores.shared.routes() {
+        for Route { range, leader } in self.shared.routes() {
             match (leader, range.replica_on(me)) {
                 (Some(hint), _) if hint.store == me => led.push((range, hint.term)),
                 (_, Some(replica)) => followed.push(ReplicaReport {
@@ -393,8 +408,9 @@ impl Heartbeats {
             self.measure(d, figures.entry(d.id).or_default());
         }
         let led_qps = figures.values().map(|f| f.meter.qps()).sum();
-        let busy_percent = self.stores.mailbox.busy_percent.load(Ordering::Relaxed);
-        let split_qps = self.state.lock().config().range_split_qps;
+        let of_machine = self.machine.vitals(self.heartbeats.is_slow());
+        let busy_percent = of_machine.busy_percent;
+        let split_qps = self.heartbeats.state.lock().config().range_split_qps;
         let report = |(d, term): (RangeDescriptor, u64)| {
             let figures = &figures[&d.id];
             let meter = &figures.meter;
@@ -422,70 +438,49 @@ impl Heartbeats {
         Vitals {
             led: led.into_iter().map(report).collect(),
             followed,
-            disk_used_bytes: self.disk.used_bytes(),
-            disk_free_bytes: self.disk.free_bytes(),
-            uptime_ms: self.started.elapsed().as_millis() as u64,
-            clock_ahead_ms: self.stores.shared.own_clock_ahead_ms(),
-            troubles: self.troubles(),
+            uptime_ms: self.world.uptime().as_millis() as u64,
+            clock_ahead_ms: self.shared.own_clock_ahead_ms(),
             versions: StoreVersions {
-                supports: ClusterVersion::CURRENT,
+                supports: self.membership.supports,
                 sealed: self.membership.versions().sealed,
             },
-            stopping: self.standing.stopping.load(Ordering::Relaxed),
-            pace: self.pace(),
-            busy_percent,
-            evicted_keys: 0,
-            has_sentinel_clients: self.standing.has_sentinel_clients.load(Ordering::Relaxed),
+            stopping: self.heartbeats.standing.stopping.load(Ordering::Relaxed),
+            has_sentinel_clients: self
+                .heartbeats
+                .standing
+                .has_sentinel_clients
+                .load(Ordering::Relaxed),
+            ..of_machine
         }
-    }
-
-    /// How quick this store is. One that counts as slow tries its disk, if nothing else does.
-    fn pace(&self) -> Pace {
-        let mailbox = &self.stores.mailbox;
-        if self.is_slow() {
-            if let Err(error) = try_disk(mailbox, self.membership.path()) {
-                tracing::warn!(%error, "the disk can't be tried");
-            }
-        }
-        let now_us = mono_ns() / 1_000;
-        mailbox.pacer.lock().pace(now_us)
-    }
-
-    /// Whether the placement driver finds this store much slower than the others, so that it leads no data.
-    pub fn is_slow(&self) -> bool {
-        self.state.lock().slow().is_some()
-    }
-
-    /// Why this store does not do all of its work; empty = it does.
-    pub fn troubles(&self) -> Vec<String> {
-        let troubles = [self.disk.trouble(), self.stores.memory.trouble()];
-        troubles.into_iter().flatten().collect()
     }
 
     /// As [`Meter::load_key`].
     fn load_key(&self, d: &RangeDescriptor, meter: &Meter) -> Option<(Bytes, u64)> {
-        let cell = self.stores.shared.cell(d.id)?;
+        let cell = self.shared.cell(d.id)?;
         meter.load_key(&cell, d, &[&RedisModel, &DynamoModel])
     }
 
     /// Members of which the leader, which is here, doesn't know that they keep up.
     fn lagging(&self, d: &RangeDescriptor) -> Vec<u64> {
-        let cell = self.stores.shared.cell(d.id);
+        let cell = self.shared.cell(d.id);
         let current = cell.map_or(Vec::new(), |cell| cell.keeping_up());
-        let others = d.replicas.iter().filter(|r| r.store != self.stores.me);
+        let others = d
+            .replicas
+            .iter()
+            .filter(|r| r.store != self.identity.store_id());
         let lagging = others.filter(|r| !current.contains(&r.id));
         lagging.map(|r| r.id.0).collect()
     }
 
     fn missed(&self, d: &RangeDescriptor) -> Vec<Missed> {
-        let cell = self.stores.shared.cell(d.id);
+        let cell = self.shared.cell(d.id);
         let missed = cell.map_or(Vec::new(), |cell| cell.missed()).into_iter();
         let report = |(ReplicaId(replica), entries)| Missed { replica, entries };
         missed.map(report).collect()
     }
 
     fn measure(&self, d: &RangeDescriptor, figures: &mut RangeFigures) {
-        let now = now_ms();
+        let now = self.world.now_ms();
         let reshaped = figures.version != d.epoch.version;
         if reshaped || now >= figures.sized_ms + SIZES_EVERY_MS {
             let (start, end) = spans(d).data;
@@ -493,7 +488,7 @@ impl Heartbeats {
             figures.keys = approximate_keys(&*self.engine, d);
             (figures.version, figures.sized_ms) = (d.epoch.version, now);
         }
-        if let Some(cell) = self.stores.shared.cell(d.id) {
+        if let Some(cell) = self.shared.cell(d.id) {
             figures.meter.read(now, &cell);
         }
     }

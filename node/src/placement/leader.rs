@@ -4,8 +4,7 @@
 //! store believes to lead. So an answer proves that it does lead. The rest is soft state of that term, which
 //! the `pd` crate keeps.
 
-use crate::once::once;
-use crate::worker::mailbox::Mailbox;
+use crate::world::{Machine, World};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -20,16 +19,22 @@ use rangekv_proto::{
 use rangekv_router::control::PLACEMENT_VERSION;
 use rangekv_store::shared::StoreShared;
 use std::sync::Arc;
-use tokio::runtime::Handle;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Whoever waits for the leader notices within this time that it was deposed.
+const DEPOSED_WITHIN: Duration = Duration::from_millis(500);
 
 /// See the module's documentation.
 pub struct Placement {
     me: StoreId,
     shared: Arc<StoreShared>,
-    mailbox: Arc<Mailbox>,
-    runtime: Handle,
-    /// Held for one heartbeat, without waiting.
-    leader: Mutex<Leader>,
+    machine: Arc<dyn Machine>,
+    world: Arc<dyn World>,
+    /// The soft state of the last term in which this store has led. Held for one heartbeat, without waiting.
+    pub leader: Mutex<Leader>,
+    /// A heartbeat has arrived.
+    heard: Notify,
 }
 
 impl Placement {
@@ -37,14 +42,15 @@ impl Placement {
     pub fn new(
         me: StoreId,
         shared: Arc<StoreShared>,
-        mailbox: Arc<Mailbox>,
-        runtime: Handle,
+        machine: Arc<dyn Machine>,
+        world: Arc<dyn World>,
     ) -> Arc<Self> {
         Arc::new(Placement {
             me,
             shared,
-            mailbox,
-            runtime,
+            machine,
+            world,
+            heard: Notify::new(),
             leader: Mutex::default(),
         })
     }
@@ -52,7 +58,7 @@ impl Placement {
     /// Answers a heartbeat, or says who can.
     pub fn answer(self: &Arc<Self>, heartbeat: Bytes, sink: Arc<dyn ReplySink>, token: u64) {
         let this = self.clone();
-        self.runtime.spawn(async move {
+        self.world.spawn(async move {
             let response = this.heartbeat(heartbeat).await;
             sink.complete(token, response);
         });
@@ -65,8 +71,18 @@ impl Placement {
     ) -> Result<T, RequestError> {
         let (term, state) = self.state().await?;
         let mut leader = self.leader.lock();
-        leader.enter(now_ms(), term);
+        leader.enter(self.world.now_ms(), term);
         Ok(look(&mut leader, term, &state))
+    }
+
+    /// Ends when a heartbeat has changed the soft state after this call, or at `deadline`. A store that no longer leads gets none, so
+    /// it ends after [`DEPOSED_WITHIN`] at the latest.
+    pub fn changed(
+        &self,
+        deadline: Duration,
+    ) -> impl std::future::Future<Output = Option<()>> + '_ {
+        let deadline = deadline.min(self.world.uptime() + DEPOSED_WITHIN);
+        self.world.timeout_at(deadline, self.heard.notified())
     }
 
     async fn heartbeat(&self, heartbeat: Bytes) -> Response {
@@ -74,7 +90,7 @@ impl Placement {
         let heartbeat = Heartbeat::decode(heartbeat).map_err(invalid)?;
         let (mut reply, raise, note) = self
             .inspect(|leader, term, state| {
-                let reply = leader.heartbeat(now_ms(), term, &heartbeat, state);
+                let reply = leader.heartbeat(self.world.now_ms(), term, &heartbeat, state);
                 (
                     reply,
                     leader.version_to_raise(state),
@@ -82,6 +98,7 @@ impl Placement {
                 )
             })
             .await?;
+        self.heard.notify_waiters();
         if let Some(raise) = raise {
             match self.command(Kind::RaiseVersion(raise)).await {
                 Ok((_, state)) => {
@@ -134,8 +151,7 @@ impl Placement {
                 command: encode(kind),
             },
         };
-        let (sink, reply) = once();
-        self.mailbox.request(request, sink, 0);
+        let reply = self.machine.ask(request);
         let reply = PlacementReply::decode(reply.await?)
             .map_err(|e| RequestError::Unavailable(format!("the placement state: {e}")))?;
         match reply.state {

@@ -4,9 +4,7 @@
 //! An order becomes an admin request to this store's own replica, with ids from range 1 if it needs any. The
 //! replica compares epochs, and refuses an order that has been overtaken.
 
-use crate::client::Client;
-use crate::once::once;
-use crate::stores::NodeStores;
+use crate::Node;
 use bytes::Bytes;
 use prost::Message;
 use rangekv_model_dynamo::DynamoModel;
@@ -15,32 +13,16 @@ use rangekv_pd::operator::{Order, Step};
 use rangekv_proto::internal::placement_command::{AllocateIds, BumpCatalog, Kind};
 use rangekv_proto::internal::HeartbeatReply;
 use rangekv_proto::{Mark, RangeDescriptor, Request};
-use rangekv_router::cache::SharedCache;
-use rangekv_store::engine::StateEngine;
 use rangekv_store::measure::size::split_key;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Range 1 has this long to give out ids.
 const IDS_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// What carrying out an order takes.
-#[derive(Clone)]
-pub struct Hands {
-    /// This store's worker.
-    pub stores: Arc<NodeStores>,
-    /// Ids come from range 1.
-    pub calls: Client,
-    /// Told of new bounds.
-    pub cache: Arc<SharedCache>,
-    /// Asked where to cut.
-    pub engine: Arc<dyn StateEngine>,
-}
-
-impl Hands {
+impl Node {
     /// Under `mark` the request is traced. The error says why nothing, or perhaps nothing, was done.
-    pub async fn carry_out(&self, mut order: Order, mark: Mark) -> Result<(), String> {
-        let cell = self.stores.shared.cell(order.range);
+    pub(super) async fn carry_out(&self, mut order: Order, mark: Mark) -> Result<(), String> {
+        let cell = self.shared.cell(order.range);
         let route = cell.and_then(|cell| cell.route());
         let range = &route.ok_or("this store has no replica of the range")?.range;
         if let Step::Split(key) = &mut order.step {
@@ -53,12 +35,12 @@ impl Hands {
             None => 0,
             Some(ids) => self.allocate(ids).await?,
         };
-        let (sink, response) = once();
+
         let request = Request {
             mark,
             ..order.request(first_id, replicas)
         };
-        self.stores.mailbox.request(request, sink, 0);
+        let response = self.machine.ask(request);
         let reply = response.await.map_err(|e| e.to_string())?;
         if matches!(order.step, Step::Split(_) | Step::Merge(..)) {
             self.tell_of_bounds(reply).await;
@@ -70,7 +52,7 @@ impl Hands {
     async fn middle(&self, range: &RangeDescriptor) -> Result<Bytes, String> {
         let (engine, range) = (self.engine.clone(), range.clone());
         let find = move || split_key(&*engine, &range, &[&RedisModel, &DynamoModel], 0);
-        let found = tokio::task::spawn_blocking(find).await;
+        let found = self.world.blocking(find).await;
         let key = found.map_err(|e| e.to_string())?;
         key.ok_or_else(|| "no key divides the range".into())
     }

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A catalog of this age is as good as new.
 pub const FRESH: Duration = Duration::from_secs(1);
@@ -21,17 +21,17 @@ const STALE_MAX: Duration = Duration::from_secs(30);
 /// Reading the catalog takes no longer.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 
-type Tables = Arc<HashMap<String, Arc<TableRecord>>>;
+type Tables = Arc<BTreeMap<String, Arc<TableRecord>>>;
 
 /// See the module's documentation.
 #[derive(Default)]
 pub struct Catalog {
     /// When the read began that brought them. Held for a moment, never while waiting.
-    known: Mutex<Option<(Instant, Tables)>>,
+    known: Mutex<Option<(Duration, Tables)>>,
     /// One reader at a time; the others find what it brought.
     reading: tokio::sync::Mutex<()>,
     /// When the last read ended, and why, if it has failed.
-    failed: Mutex<Option<(Instant, DynamoError)>>,
+    failed: Mutex<Option<(Duration, DynamoError)>>,
 }
 
 impl Catalog {
@@ -45,7 +45,7 @@ impl Catalog {
         if let Some((at, tables)) = &known {
             // While the placement driver is away, one request at a time waits for it.
             let is_away = || self.failed.lock().is_some() && self.reading.try_lock().is_err();
-            let age = at.elapsed();
+            let age = client.world.since(*at);
             let serves = age < FRESH || age < STALE_MAX && is_away();
             match tables.get(name) {
                 Some(table) if serves && !table.creating => return Ok(Some(table.clone())),
@@ -55,7 +55,9 @@ impl Catalog {
         match Box::pin(self.refresh(client)).await {
             Ok(tables) => Ok(tables.get(name).cloned()),
             Err(error) => match known {
-                Some((at, tables)) if at.elapsed() < STALE_MAX && tables.contains_key(name) => {
+                Some((at, tables))
+                    if client.world.since(at) < STALE_MAX && tables.contains_key(name) =>
+                {
                     Ok(tables.get(name).cloned())
                 }
                 _ => Err(error),
@@ -77,9 +79,7 @@ impl Catalog {
         client: &Client,
         kind: Kind,
     ) -> Result<Result<TableRecord, String>, DynamoError> {
-        let reply = client
-            .placement_once(kind, super::ranges::REQUEST_TIME_MAX)
-            .await;
+        let reply = client.placement_once(kind, super::REQUEST_TIME_MAX).await;
         *self.known.lock() = None;
         let mut reply = reply?;
         if !reply.error.is_empty() {
@@ -95,7 +95,7 @@ impl Catalog {
     }
 
     async fn refresh(&self, client: &Client) -> Result<Tables, DynamoError> {
-        let asked = Instant::now();
+        let asked = client.world.uptime();
         let _alone = self.reading.lock().await;
         // Read by somebody else since we asked.
         if let Some((at, tables)) = &*self.known.lock() {
@@ -106,14 +106,14 @@ impl Catalog {
         if let Some((_, error)) = self.failed.lock().as_ref().filter(|(at, _)| *at >= asked) {
             return Err(error.clone());
         }
-        let began = Instant::now();
+        let began = client.world.uptime();
         let read = Kind::ReadTables(ReadTables {});
         let reply = client.placement(read, READ_TIME_MAX).await;
         let reply = reply.map_err(DynamoError::from);
         *self.failed.lock() = reply
             .as_ref()
             .err()
-            .map(|error| (Instant::now(), error.clone()));
+            .map(|error| (client.world.uptime(), error.clone()));
         let reply = reply?;
         if !reply.error.is_empty() {
             return Err(DynamoError::new(Exception::Internal, reply.error));

@@ -4,7 +4,7 @@
 //! begins another scan if the last one has ended long enough ago ([`rest`]). So a client that polls a large table keeps no
 //! node busy.
 
-use super::ranges::Ranges;
+use super::Ranges;
 use parking_lot::Mutex;
 use rangekv_model_dynamo::command::{Command, Expressions, Page, Reply};
 use rangekv_model_dynamo::keys;
@@ -12,8 +12,8 @@ use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::{not_understood, Backend, Destination};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::table;
-use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Between two scans over a small table.
 const REST_MIN: Duration = Duration::from_secs(30);
@@ -28,19 +28,19 @@ struct Count {
     bytes: u64,
     is_scanning: bool,
     /// No scan begins before this time.
-    due: Option<Instant>,
+    due: Option<Duration>,
 }
 
 impl Count {
     /// Whether a scan begins now.
-    fn begin(&mut self, now: Instant) -> bool {
+    fn begin(&mut self, now: Duration) -> bool {
         let begins = !self.is_scanning && self.due.is_none_or(|due| now >= due);
         self.is_scanning |= begins;
         begins
     }
 
     /// `found` has items and bytes, unless the scan has failed.
-    fn end(&mut self, began: Instant, now: Instant, found: Option<(u64, u64)>) {
+    fn end(&mut self, began: Duration, now: Duration, found: Option<(u64, u64)>) {
         (self.items, self.bytes) = found.unwrap_or((self.items, self.bytes));
         self.is_scanning = false;
         self.due = Some(now + rest(now - began));
@@ -54,7 +54,7 @@ fn rest(took: Duration) -> Duration {
 
 /// The last counts, by table id.
 #[derive(Default)]
-pub struct Counts(Mutex<HashMap<u32, Count>>);
+pub struct Counts(Mutex<BTreeMap<u32, Count>>);
 
 impl Counts {
     /// Items and bytes under the id of `table` or of an index, as last counted; (0, 0) before it was counted at all.
@@ -62,10 +62,10 @@ impl Counts {
         let mut counts = self.0.lock();
         let count = counts.entry(id).or_default();
         let known = (count.items, count.bytes);
-        let began = Instant::now();
+        let began = ranges.node.world.uptime();
         if !table.deleting && count.begin(began) {
             let (ranges, table) = (ranges.clone(), table.clone());
-            tokio::spawn(async move {
+            ranges.node.world.clone().spawn(async move {
                 let found = scan(&ranges, &table, id).await.inspect_err(|error| {
                     tracing::debug!(table = table.name, ?error, "the items were not counted");
                 });
@@ -73,7 +73,7 @@ impl Counts {
                 counts
                     .entry(id)
                     .or_default()
-                    .end(began, Instant::now(), found.ok());
+                    .end(began, ranges.node.world.uptime(), found.ok());
             });
         }
         known
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn scans_do_not_overlap_and_a_slow_one_is_followed_by_a_long_rest() {
-        let began = Instant::now();
+        let began = Duration::ZERO;
         let at = |seconds| began + Duration::from_secs(seconds);
         let mut count = Count::default();
         assert!(count.begin(began) && !count.begin(at(59)));

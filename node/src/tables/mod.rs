@@ -1,14 +1,16 @@
-//! The way from the door to the cluster's ranges and its catalog.
+//! DynamoDB's backend: the cluster's ranges and its catalog of tables, as this node reaches them.
 
-use super::catalog::Catalog;
-use super::count::Counts;
-use super::memory_budget;
+pub mod catalog;
+mod count;
+pub mod memory_budget;
+
 use crate::backups;
 use crate::client::Target;
 use crate::request_memory as request;
 use crate::Node;
-use crate::transactions;
 use bytes::Bytes;
+use catalog::Catalog;
+use count::Counts;
 use rand::Rng;
 use rangekv_model_dynamo::command::{Ended, Reply};
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
@@ -79,7 +81,7 @@ impl Backend for Ranges {
 
     async fn transact(&self, work: Box<dyn Work>) -> Result<Bytes, Failure> {
         let read_only = work.is_read_only();
-        let reply = transactions::run(&self.node, work, REQUEST_TIME_MAX).await?;
+        let reply = self.node.client.transact(work, REQUEST_TIME_MAX).await?;
         let long = Some(&reply).filter(|reply| reply.len() >= request::FREE_BYTES);
         let decoded = long.and_then(|reply| Reply::decode(reply));
         match decoded.filter(|decoded| !memory_budget::reserve_for_items(decoded, reply.len())) {
@@ -151,7 +153,7 @@ impl Backend for Ranges {
     }
 
     async fn pause(&self) {
-        tokio::time::sleep(PAUSE).await;
+        self.node.world.sleep(PAUSE).await;
     }
 
     fn cluster_version(&self) -> ClusterVersion {
@@ -159,11 +161,11 @@ impl Backend for Ranges {
     }
 
     fn now_ms(&self) -> u64 {
-        self.node.shared.time_ms(clock::now())
+        self.node.time_ms()
     }
 
     fn uuid(&self) -> String {
-        uuid()
+        uuid(u128::from(self.node.world.random()) << 64 | u128::from(self.node.world.random()))
     }
 }
 
@@ -184,8 +186,8 @@ fn no_memory_for(reply: &Reply, read_only: bool) -> DoorError {
 }
 
 /// Version 4 of RFC 9562.
-pub fn uuid() -> String {
-    let bits = uuid::Builder::from_random_bytes(rand::rng().random());
+pub fn uuid(random: u128) -> String {
+    let bits = uuid::Builder::from_random_bytes(random.to_le_bytes());
     let mut text = uuid::Uuid::encode_buffer();
     bits.as_uuid().hyphenated().encode_lower(&mut text).into()
 }

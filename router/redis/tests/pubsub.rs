@@ -61,7 +61,7 @@ impl Stores for Other {
         let ask = match call {
             PeerCall::PubSub(ask) => ask,
             PeerCall::Range(request) => return self.send(store, request, sink, token),
-            PeerCall::Heartbeat(_) | PeerCall::Home(_) => unreachable!("{call:?}"),
+            _ => unreachable!("{call:?}"),
         };
         if let Some(hub) = &*self.hub.lock() {
             sink.complete(token, hub.answer_encoded(&ask));

@@ -6,13 +6,12 @@
 use crate::backup::continuous::{remote, Continuous};
 use crate::backup::target::Location;
 use crate::backup::world;
-use crate::clock;
-use rangekv_node::backups::{replace_transfer, transfers};
 use crate::node::running::Running;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use prost::Message;
 use rangekv_backup::restore::Site;
 use rangekv_backup::time_text;
+use rangekv_node::backups::{replace_transfer, transfers};
 use rangekv_proto::backup::TableTransfer;
 use rangekv_router_dynamo::request::Parameters;
 use rangekv_router_dynamo::transfers::{request_of, Input, Output};
@@ -62,7 +61,7 @@ fn end(
     job: &TableTransfer,
     mut done: TableTransfer,
 ) -> Result<()> {
-    done.ended_ms = node.shared.time_ms(clock::now());
+    done.ended_ms = node.time_ms();
     tracing::info!(
         table = job.table_name,
         id = job.id,
@@ -103,11 +102,11 @@ fn import(
         .and_then(|it| it.bucket(false))
         .map_err(Error::Refused)?;
     let note = |noted: &TableTransfer| {
-        let replaced =
-            cluster
-                .process
-                .runtime
-                .block_on(replace_transfer(&node.client, Some(job), Some(noted)));
+        let replaced = cluster.process.runtime.block_on(replace_transfer(
+            &node.client,
+            Some(job),
+            Some(noted),
+        ));
         replaced.map_err(|error| Error::Unavailable(error.to_string()))
     };
     files::import(cluster, job, (&bucket, &input), note)
@@ -152,7 +151,7 @@ fn export(
                 .flat_map(|file| ["--backup-key".as_ref(), file.as_os_str()]),
         );
     };
-    Ok(match node.backups.exports.run(node, flags, &mut || true) {
+    Ok(match node.exports.run(node, flags, &mut || true) {
         Ok((result, _)) => {
             let number = |name: &str| result[name].as_u64().unwrap_or_default();
             Some(TableTransfer {

@@ -3,10 +3,10 @@
 use super::plan::{Fate, Plan};
 use super::survey::{Stopped, FORMAT};
 use super::ApplyArgs;
-use rangekv_node::identity::durable;
 use anyhow::Context;
 use prost::Message;
 use rangekv_model::eval::View;
+use rangekv_node::identity::durable;
 use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_pd::keys;
 use rangekv_pd::state::StoreState;
@@ -56,8 +56,8 @@ pub fn run(args: &ApplyArgs) -> anyhow::Result<String> {
     // All changes are in one record of the log, so a crash leaves either all or none of them.
     store.log.write().context("the raft log")?;
     store.log.sync().context("the raft log")?;
-    let note = store.data.path().join("RECOVERED");
-    durable::write(&note, "recovered", FORMAT, &id)?;
+
+    durable::write(&*store.data.files, "recovered", FORMAT, &id)?;
     Ok(format!(
         "{name}: {} ranges live on here alone, {} end here. Start it when every survivor has done \
          its part of plan {id}.",

@@ -11,7 +11,7 @@
 
 use super::survey::{ReplicaFound, Survey, FORMAT};
 use super::PlanArgs;
-use rangekv_node::hex::hex;
+use rangekv_proto::hex::hex;
 use rangekv_proto::{RangeDescriptor, StoreId, PLACEMENT_RANGE};
 use rangekv_store::recover::has_quorum;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,11 @@
 //! Records the contents of a stopped store's data directory.
 
-use rangekv_node::hex::hex;
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::{DataDir, Identity};
 use anyhow::Context;
 use rangekv_model::eval::View;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::{DataDir, Identity};
 use rangekv_pd::keys;
+use rangekv_proto::hex::hex;
 use rangekv_proto::internal::StoreRecord;
 use rangekv_proto::{RangeDescriptor, RangeId, StoreId};
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
@@ -131,7 +131,7 @@ impl Stopped {
 
     /// Records the contents of the store.
     pub fn survey(&self) -> anyhow::Result<Survey> {
-        let mut stores: BTreeMap<u64, String> = AddressBook::open(self.data.path())?
+        let mut stores: BTreeMap<u64, String> = AddressBook::open(self.data.files.clone())?
             .all()
             .into_iter()
             .map(|(id, entry)| (id.0, entry.name))
@@ -224,7 +224,7 @@ impl ReplicaFound {
 }
 
 fn decode(text: &str) -> anyhow::Result<RangeDescriptor> {
-    let bytes = rangekv_node::hex::unhex(text).context("a range in it is not hex")?;
+    let bytes = rangekv_proto::hex::unhex(text).context("a range in it is not hex")?;
     RangeDescriptor::decode(&bytes).map_err(|e| anyhow::anyhow!("a range in it: {e}"))
 }
 

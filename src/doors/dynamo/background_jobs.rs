@@ -9,14 +9,14 @@
 //!
 //! Transactions with tokens leave records where table 0 would lie.
 
-use rangekv_node::tables::catalog::FRESH;
-use rangekv_node::tables::Ranges;
 use crate::node::running::Running;
-use rangekv_node::operator::Cluster;
 use rangekv_backup::restore::table::is_left_over;
 use rangekv_model_dynamo::command::Command;
 use rangekv_model_dynamo::keys;
 use rangekv_model_dynamo::token::WINDOW_MS;
+use rangekv_node::operator::Cluster;
+use rangekv_node::tables::catalog::FRESH;
+use rangekv_node::tables::Ranges;
 use rangekv_proto::backup::{order, Restore, SetRestore};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::internal::TableRecord;
@@ -186,7 +186,7 @@ pub async fn run(node: Arc<Running>) {
         LEAVE_ALONE > 2 * FRESH,
         "a table is forgotten before it goes"
     );
-    let ranges = Ranges::new(node);
+    let ranges = Ranges::new(node.node.clone());
     let mut background_jobs = BackgroundJobs::default();
     let turns = Arc::new(Semaphore::new(EXPIRING_MAX));
     let mut swept = Instant::now();

@@ -1,7 +1,7 @@
 //! The DynamoDB door: takes HTTP requests and sends commands to ranges.
 //!
-//! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. `ranges.rs` reaches the ranges.
-//! `catalog.rs` caches the tables, and `count.rs` counts their items. `background_jobs.rs` removes deleted and expired records.
+//! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. [`rangekv_node::tables`] reaches the ranges.
+//! `background_jobs.rs` removes deleted and expired records.
 //!
 //! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `memory_budget.rs` bounds its
 //! memory. `audit.rs` records refusals.
@@ -9,11 +9,8 @@
 mod audit;
 mod background_jobs;
 mod body;
-mod catalog;
 mod compression;
-mod count;
 mod memory_budget;
-mod ranges;
 mod server;
 mod signature;
 mod verifier;

@@ -4,13 +4,11 @@
 //! since the header `X-Amz-Target` names the operation, and no HTML form can send it.
 
 use super::compression::{self, Coding};
-use super::memory_budget::{self, ParseBudget};
-use rangekv_node::tables::{uuid, Ranges};
+use super::memory_budget::ParseBudget;
 use super::verifier::Verifier;
 use super::{audit, signature};
 use crate::doors::http::door::{Counted, DoorCounters};
-use rangekv_node::identity::membership::Membership;
-use crate::node::memory::{request, Budget};
+use crate::node::memory::Budget;
 use crate::node::running::Running;
 use crate::pages::Pages;
 use crate::trace::Tracer;
@@ -18,6 +16,10 @@ use axum::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use axum::http::{Method, Response, StatusCode};
 use rangekv_net::audit::Outcome;
 use rangekv_net::gate::{Gate, Visitor};
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::request_memory;
+use rangekv_node::tables::{memory_budget, uuid, Ranges};
+use rangekv_proto::reservation::Reservation;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{answer, Caller, OPERATIONS};
 use rangekv_router_redis::metrics::DoorMetrics;
@@ -49,13 +51,16 @@ struct Door {
 
 impl Door {
     /// The cluster, once this store is a member of one.
-    fn ranges(&self) -> Result<&Ranges, DynamoError> {
+    fn ranges(&self) -> Result<(&Running, &Ranges), DynamoError> {
         match self.node.get() {
             Some(node) if node.backups.closed.has_cluster() => {
                 let why = "RangeKV is restoring the dataset from a backup";
                 Err(DynamoError::new(Exception::Unavailable, why))
             }
-            Some(node) => Ok(self.ranges.get_or_init(|| Ranges::new(node.clone()))),
+            Some(node) => Ok((
+                node,
+                self.ranges.get_or_init(|| Ranges::new(node.node.clone())),
+            )),
             None if self.membership.identity().is_some() => {
                 let why = format!("{} is starting", self.membership.name());
                 Err(DynamoError::new(Exception::Unavailable, why))
@@ -176,7 +181,7 @@ async fn respond(door: &Arc<Door>, visitor: &Arc<Visitor>, request: Request) -> 
         }
     };
     let headers = response.headers_mut();
-    if let Ok(id) = HeaderValue::try_from(uuid()) {
+    if let Ok(id) = HeaderValue::try_from(uuid(rand::random())) {
         headers.insert(REQUEST_ID, id);
     }
     if let Some(origin) = origin {
@@ -242,11 +247,11 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
     stripe.requests(index.unwrap_or(usize::MAX), 1);
     let mut json = Vec::new();
     let work = async {
-        let ranges = door.ranges()?;
+        let (node, ranges) = door.ranges()?;
         let work = async {
             let admitted = door
                 .verifier
-                .admit(&ranges.node, visitor, &parts, body, &mut caller.access)
+                .admit(node, visitor, &parts, body, &mut caller.access)
                 .await?;
             visitor.trust();
             let _permit = door.memory_budget.take(&admitted).await?;
@@ -254,7 +259,7 @@ async fn post(door: &Door, visitor: &Visitor, request: Request) -> Response<Body
             memory_budget::answering(operation, pin!(answer(ranges, &caller, target, &json))).await
         };
         // Pinned here, so that the futures around it don't each hold a copy.
-        request::run(&ranges.node.stores.memory, pin!(work)).await
+        request_memory::run(Reservation::new(node.stores.memory.clone()), pin!(work)).await
     };
     let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
     let name = index.map_or("unknown", |index| OPERATIONS[index]);

@@ -5,9 +5,9 @@
 //!
 //! Invariant: no error quotes the `Authorization` header. Somebody may have typed a secret into it.
 
-use rangekv_node::hex::{hex, unhex};
 use axum::http::request::Parts;
 use percent_encoding::{utf8_percent_encode, AsciiSet, NON_ALPHANUMERIC};
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use ring::{digest, hmac};
 use time::{Date, OffsetDateTime};

@@ -6,15 +6,15 @@
 
 use super::body;
 use super::signature::{sha256, Claim};
-use crate::clock;
-use crate::node::memory::{request, Budget};
+use crate::node::memory::Budget;
 use crate::node::running::Running;
-use rangekv_node::operator::access_keys;
 use anyhow::{bail, Context};
 use axum::body::Body;
 use axum::http::request::Parts;
 use parking_lot::Mutex;
 use rangekv_net::gate::Visitor;
+use rangekv_node::operator::access_keys;
+use rangekv_node::request_memory as request;
 use rangekv_proto::internal::MetadataSet;
 use rangekv_router_dynamo::access::{Access, Grant};
 use rangekv_router_dynamo::error::{DynamoError, Exception};
@@ -97,7 +97,7 @@ impl Verifier {
         node: &Running,
         head: &'a Parts,
     ) -> Result<Option<(Claim<'a>, Arc<Key>)>, DynamoError> {
-        let Some(metadata) = node.metadata.confirmed(KEYS_TIME_MAX).await else {
+        let Some(metadata) = node.metadata.confirmed(&*node.world, KEYS_TIME_MAX).await else {
             let why = "this node has not reached the cluster since it started, and does not know the access keys";
             return Err(DynamoError::new(Exception::Unavailable, why));
         };
@@ -105,7 +105,7 @@ impl Verifier {
         if keys.is_empty() {
             return Ok(None);
         }
-        let claim = Claim::of(head, (node.shared.time_ms(clock::now()) / 1000) as i64)?;
+        let claim = Claim::of(head, (node.time_ms() / 1000) as i64)?;
         let Some(Some(key)) = keys.get(claim.id) else {
             let why = "The security token included in the request is invalid.";
             return Err(DynamoError::new(Exception::UnrecognizedClient, why));

@@ -1,21 +1,19 @@
 //! The gRPC service for backups and restores: the answering end of `src/backup/remote.rs`.
 
 use super::guard::caller;
-use crate::clock;
-use rangekv_node::backups;
+use crate::node::rate_limiter::least_rate;
 use crate::node::running::{Here, Running};
+use rangekv_backup::page;
+use rangekv_node::backups;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::Cluster;
-use rangekv_backup::page;
 use rangekv_proto::backup::backup_server::Backup;
 use rangekv_proto::backup::{
-    answer, order, question, Answer, Description, Entries, Held, Order, Outcome, Page, Question,
-    ReadEntries, ReadPage,
+    answer, order, question, Answer, Entries, Held, Order, Outcome, Page, Question, ReadEntries,
+    ReadPage,
 };
 use rangekv_proto::internal::placement_command::Kind;
-use rangekv_proto::internal::StoreAddress;
 use rangekv_store::event::Event;
-use rangekv_store::meta::spans;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -50,16 +48,16 @@ impl Backup for BackupService {
         let node = self.node(question.cluster, question.store)?.clone();
         let kind = match question.kind.ok_or_else(unknown)? {
             question::Kind::Describe(_) => {
-                answer::Kind::Description(blocking(move || describe(&node)).await?)
+                answer::Kind::Description(blocking(move || backups::describe(&node)).await?)
             }
             question::Kind::Hold(hold) => {
-                let held = node.backups.holds.hold(&node.mailbox, hold).await;
+                let held = node.holds.hold(&node.mailbox, hold).await;
                 answer::Kind::Held(Held {
-                    time_ms: node.shared.time_ms(clock::now()),
+                    time_ms: node.time_ms(),
                     ..held.map_err(Status::unavailable)?
                 })
             }
-            question::Kind::Release(id) => answer::Kind::Released(node.backups.holds.release(id)),
+            question::Kind::Release(id) => answer::Kind::Released(node.holds.release(id)),
             question::Kind::Entries(wanted) => answer::Kind::Entries(entries(&node, wanted).await?),
             question::Kind::Page(wanted) => {
                 let page = blocking(move || page(&node, &wanted)).await?;
@@ -142,32 +140,6 @@ async fn blocking<T: Send + 'static>(
         .map_err(|error| Status::internal(error.to_string()))
 }
 
-fn describe(node: &Running) -> Description {
-    let me = node.identity.store_id();
-    let routes = node.shared.routes().into_iter();
-    let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
-    let led = led.map(|route| spans(&route.range).data);
-    let stores = node
-        .book
-        .all()
-        .into_iter()
-        .map(|(store, entry)| StoreAddress {
-            store: store.0,
-            name: entry.name,
-            grpc_address: entry.grpc,
-        });
-    Description {
-        cluster: node.identity.cluster,
-        cluster_version: node.shared.cluster_version().0,
-        time_ms: node.shared.time_ms(clock::now()),
-        stores: stores.collect(),
-        restores: node.backups.closed.restores(),
-        led_bytes: led
-            .map(|(start, end)| node.engine.approximate_size(&start, &end))
-            .sum(),
-    }
-}
-
 async fn entries(node: &Running, mut wanted: ReadEntries) -> Result<Entries, Status> {
     wanted.bytes_max = wanted.bytes_max.clamp(1, ENTRIES_BYTES_MAX);
     let (found, work) = oneshot::channel();
@@ -185,6 +157,7 @@ fn page(node: &Running, wanted: &ReadPage) -> Result<Page, String> {
     let mut page = page::read(&*node.engine.snapshot(), wanted)?;
     let start = wanted.span.as_ref().map_or(&[][..], |span| &span.start);
     page.disk_bytes = node.engine.approximate_size(start, &page.end);
-    node.backups.pace_page(page.writes.len(), wanted.is_urgent);
+    node.backup_pages
+        .wait(page.writes.len() as u64, least_rate(!wanted.is_urgent));
     Ok(page)
 }

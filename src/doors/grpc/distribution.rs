@@ -3,12 +3,13 @@
 
 use super::status;
 use crate::node::running::{Here, Running};
+use crate::node::world::{passed_on, PASSED_ON};
+use futures::Stream;
 use rangekv_node::operator::catalog::{Catalog, Entry, Table};
 use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::forward::{passed_on, NotHere, PASSED_ON};
+use rangekv_node::operator::forward::NotHere;
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::{versioned, Cluster, CALL_TIME_MAX};
-use futures::Stream;
 use rangekv_proto::admin as pb;
 use rangekv_proto::admin::distribution_client::DistributionClient;
 use rangekv_proto::admin::distribution_server::Distribution;
@@ -81,7 +82,14 @@ impl DistributionService {
         };
         let call = &call;
         let there = |leader| async move {
-            let leader = DistributionClient::new(leader);
+            let connected = node
+                .process
+                .dialer_of(&leader)
+                .connect(&leader.address)
+                .await;
+            let channel =
+                connected.map_err(|error| Failure::Unavailable(error.message().into()))?;
+            let leader = DistributionClient::new(channel);
             match call.clone().there(leader).await {
                 Err(error) if C::HARMLESS && error.code() == Code::Unavailable => {
                     Err(Failure::Unavailable(error.message().into()))

@@ -7,14 +7,9 @@
 
 use super::guard::caller;
 use crate::doors::ctl;
-use rangekv_node::client::Target;
-use rangekv_node::identity::join;
-use rangekv_node::identity::reunion;
 use crate::node::pubsub::Incoming;
 use crate::node::running::{Here, Running};
-use rangekv_node::operator::failure::Failure;
-use rangekv_node::operator::forward::PASSED_ON;
-use rangekv_node::operator::wire::LEADER_HINT;
+use crate::node::world::PASSED_ON;
 use crate::secure::access::Caller;
 use rangekv_net::dial::CONNECT_TIME_MAX;
 use rangekv_net::frame::Frame;
@@ -26,6 +21,11 @@ use rangekv_net::replies::Replies;
 use rangekv_net::stream::Stream;
 use rangekv_net::tls::Role;
 use rangekv_net::SentCall;
+use rangekv_node::client::Target;
+use rangekv_node::identity::join;
+use rangekv_node::identity::reunion;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::operator::wire::LEADER_HINT;
 use rangekv_proto::frame::get_call;
 use rangekv_proto::internal::internal_server::Internal;
 use rangekv_proto::internal::{
@@ -101,7 +101,7 @@ impl Service {
             sending: replies.clone(),
             session,
         };
-        let worker = running.worker.clone();
+        let (worker, dialer) = (running.worker.clone(), running.process.dialer.clone());
         let mut taker = Taker {
             from: greeting.from,
             running,
@@ -110,7 +110,7 @@ impl Service {
         };
         let ended = tokio::select! {
             ended = link::run(link, &worker, Reader::default(), move |frame| taker.take(frame), || false) => ended.to_string(),
-            why = self.here.membership.dialer().revoked(visitor.principal.clone()) => why,
+            why = dialer.revoked(visitor.principal.clone()) => why,
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
         replies.close();
@@ -201,13 +201,10 @@ impl Internal for Service {
         request: Request<Initialise>,
     ) -> Result<Response<InitialiseReply>, Status> {
         let (membership, offer) = (self.here.membership.clone(), request.into_inner());
-        let taken = tokio::task::spawn_blocking(move || membership.take(&offer)).await;
-        let taken = taken.map_err(|e| Status::internal(e.to_string()))?;
-        Ok(Response::new(InitialiseReply {
-            accepted: taken.is_ok(),
-            reason: taken.err().unwrap_or_default(),
-            identity: Some(self.here.membership.describe()),
-        }))
+        let reply = tokio::task::spawn_blocking(move || membership.answer(&offer)).await;
+        reply
+            .map(Response::new)
+            .map_err(|e| Status::internal(e.to_string()))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {

@@ -17,8 +17,8 @@
 //! The DynamoDB door has a rule of its own (`src/pages.rs`), because SDKs in web pages are meant to use it.
 
 use super::answer::Failure;
-use rangekv_node::identity::membership::Addresses;
 use axum::http::{header, HeaderMap, Method, Uri};
+use rangekv_node::identity::membership::Addresses;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Endings of names that nobody can register (RFC 6761; RFC 6762, appendix G; RFC 8375), and of

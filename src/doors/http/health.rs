@@ -12,9 +12,9 @@
 use super::answer::Answer;
 use super::snapshot::{hint, Snapshot};
 use crate::node::running::Running;
-use rangekv_node::operator::groups::replica_status;
 use axum::http::StatusCode;
 use futures::future::join_all;
+use rangekv_node::operator::groups::replica_status;
 use rangekv_pd::client::Behind;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeId, PLACEMENT_RANGE};
@@ -58,9 +58,9 @@ impl Vitals {
         Vitals {
             node: node.identity.name.clone(),
             store: Some(node.identity.store),
-            uptime_ms: node.started.elapsed().as_millis() as u64,
+            uptime_ms: node.process.started.elapsed().as_millis() as u64,
             stuck: node.pulse.is_stuck(),
-            disk_full: node.heartbeats.disk.trouble(),
+            disk_full: node.disk.trouble(),
             memory_short: node.stores.memory.trouble(),
             registered: node.heartbeats.standing.registered.load(Ordering::Relaxed),
             catching_up: (!node.heartbeats.standing.caught_up.load(Ordering::Relaxed))
@@ -176,7 +176,7 @@ pub async fn detailed(node: &Running, vitals: &Vitals, snapshot: Option<&Snapsho
         .collect();
     let placement = groups.iter().find(|g| g["group"] == PLACEMENT_RANGE.0);
     let (leaders, movable) = node.led();
-    let disk = &node.heartbeats.disk;
+    let disk = &node.disk;
     let stores = node.book.all();
     let others = stores.keys().filter(|store| **store != me);
     let details = json!({

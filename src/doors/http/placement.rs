@@ -51,7 +51,8 @@ pub fn range(snapshot: &Snapshot, mut detail: RangeDetail) -> Answer {
         (detail.range.reads, detail.range.writes) = (known.reads, known.writes);
         detail.range.keys = known.keys;
         for replica in &mut detail.range.replicas {
-            let lags = |r: &&rangekv_node::operator::wire::ReplicaInfo| r.id == replica.id && r.lagging;
+            let lags =
+                |r: &&rangekv_node::operator::wire::ReplicaInfo| r.id == replica.id && r.lagging;
             replica.lagging = known.replicas.iter().any(|r| lags(&r));
         }
     }

@@ -4,10 +4,10 @@
 use super::answer::{Answer, Failure};
 use super::snapshot::hint;
 use super::snapshot::Snapshot;
-use rangekv_node::hex::hex;
-use rangekv_node::client::Target;
 use crate::node::running::Running;
+use rangekv_node::client::Target;
 use rangekv_node::operator::groups::replica_status;
+use rangekv_proto::hex::hex;
 use rangekv_proto::internal::ReplicaStatus;
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId};
 use serde_json::{json, Value};

@@ -5,11 +5,11 @@
 //! Without a leader the snapshot shows what this store itself knows, and says so.
 
 use crate::doors::http::answer::Failure;
-use rangekv_node::hex::{hex, unhex};
 use crate::node::running::Running;
+use rangekv_model_redis::layout::keys;
 use rangekv_node::operator::wire::{Overview, RangeInfo, StoreInfo};
 use rangekv_node::operator::Cluster;
-use rangekv_model_redis::layout::keys;
+use rangekv_proto::hex::{hex, unhex};
 use rangekv_proto::internal::placement_command::{Kind, ReadTables};
 use rangekv_proto::PLACEMENT_RANGE;
 use rangekv_router_dynamo::indexes;

@@ -7,8 +7,6 @@ use crate::doors::http::body::next_bytes;
 use crate::doors::http::door::{Counted, DoorCounters};
 use crate::doors::http::query::Query;
 use crate::doors::http::{browsers, guard};
-use rangekv_node::identity::membership::Membership;
-use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use crate::node::running::{Here, Running};
 use crate::secure::access::Caller;
 use crate::trace::Tracer;
@@ -19,7 +17,10 @@ use axum::middleware::from_fn_with_state;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
 use rangekv_net::gate::Gate;
+use rangekv_node::identity::membership::Membership;
+use rangekv_node::request_memory::{self as memory, tree_bytes, FREE_BYTES, NO_MEMORY};
 use rangekv_proto::reservation::copies;
+use rangekv_proto::reservation::Reservation;
 use rangekv_router_redis::metrics::DoorMetrics;
 use rangekv_router_redis::users::default_is_unrestricted;
 use serde_json::{json, Map, Value};
@@ -86,7 +87,7 @@ async fn traced(door: &Door, request: Request) -> Result<Value, Failure> {
     let tracer = door.node.get().and_then(|node| node.tracer.as_ref());
     let work = Tracer::sampled(tracer, "kv", name, Failure::word, answer(door, request));
     match door.node.get() {
-        Some(node) => memory::run(&node.stores.memory, work).await,
+        Some(node) => memory::run(Reservation::new(node.stores.memory.clone()), work).await,
         None => work.await,
     }
 }
@@ -217,7 +218,8 @@ fn success(key: &[u8], more: impl FnOnce(&mut Map<String, Value>)) -> Value {
 impl Door {
     /// Refuses a caller without credentials unless Redis would let it do everything: both ports have the same keys.
     async fn check_anybody(&self, caller: &Caller, path: &str) -> Result<(), Failure> {
-        let metadata = self.node()?.metadata.confirmed(USERS_TIME_MAX).await;
+        let node = self.node()?;
+        let metadata = node.metadata.confirmed(&*node.world, USERS_TIME_MAX).await;
         let metadata = metadata.ok_or_else(|| {
             Failure::unavailable("this node has not reached the cluster since it started")
         })?;

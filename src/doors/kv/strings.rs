@@ -1,14 +1,14 @@
 //! Reads and writes strings of Redis's database 0 in the ranges that hold them.
 
 use crate::doors::http::answer::Failure;
-use rangekv_node::client::Target;
-use rangekv_node::request_memory as request;
 use crate::node::running::Running;
 use bytes::Bytes;
 use rangekv_model_redis::answer::Answer;
 use rangekv_model_redis::codec::{encode_command, Protocol};
 use rangekv_model_redis::internal::Internal;
 use rangekv_model_redis::layout::keys;
+use rangekv_node::client::Target;
+use rangekv_node::request_memory as request;
 use rangekv_proto::reservation::copies;
 use rangekv_proto::{EvaluatorId, Route};
 use rangekv_router::dispatch::Destination;

@@ -1,16 +1,16 @@
 //! Facts about the node for its Redis door: its part of `INFO`, the time for `TIME`, and the stores for `CLUSTER`.
 
 use crate::doors::redis::node_requests::{self, Responder};
-use rangekv_node::backups;
 use crate::node::running::Running;
 use crate::procfs;
 use bytes::Bytes;
 use rand::Rng;
+use rangekv_node::backups;
+use rangekv_node::sentinel::{self, cluster_view};
 use rangekv_proto::{ClusterVersion, ReplySink};
 use rangekv_router_redis::session::{
-    human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView, StoreView,
+    human_bytes, ClusterView, Lookups, Node, NodeRequest, SentinelView,
 };
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -34,15 +34,7 @@ impl Node for NodeInfo {
     }
 
     fn sentinel(&self) -> SentinelView {
-        let heartbeats = &self.node.heartbeats;
-        if !heartbeats
-            .standing
-            .has_sentinel_clients
-            .swap(true, Ordering::Relaxed)
-        {
-            heartbeats.state.lock().changed();
-        }
-        super::sentinel::view(&self.node)
+        sentinel::answer(&self.node)
     }
 
     fn cluster_version(&self) -> ClusterVersion {
@@ -129,7 +121,7 @@ impl Node for NodeInfo {
                 if let Ok(program) = std::env::current_exe() {
                     line("executable", program.display().to_string());
                 }
-                let uptime = node.started.elapsed().as_secs();
+                let uptime = node.process.started.elapsed().as_secs();
                 let port = node.membership.addresses().redis.rsplit(':').next();
                 line("tcp_port", port.unwrap_or_default().to_owned());
                 line("uptime_in_seconds", uptime.to_string());
@@ -213,58 +205,4 @@ fn memory(lines: &mut Vec<(String, String)>, data_bytes: Option<u64>) {
     // Of resident to used memory.
     lines.push(("mem_fragmentation_ratio".into(), "1.00".into()));
     lines.push(("mem_allocator".into(), "mimalloc".into()));
-}
-
-/// The stores as this one sees them.
-pub fn cluster_view(node: &Running) -> ClusterView {
-    let me = node.identity.store_id();
-    let book = node.book.all().into_iter();
-    let stores = book.filter_map(|(id, entry)| {
-        let redis = if id == me {
-            &node.membership.addresses().redis
-        } else {
-            &entry.redis
-        };
-        // The address of a store that has just joined comes with the next heartbeat.
-        let (host, port) = host_and_port(redis)?;
-        let is_up = id == me || node.stores.transport.is_connected(id);
-        Some(StoreView {
-            id,
-            host,
-            port,
-            bus_port: host_and_port(&entry.grpc).map_or(0, |(_, port)| port),
-            is_up,
-        })
-    });
-    ClusterView {
-        cluster: node.identity.cluster,
-        me,
-        epoch: node.heartbeats.state.lock().catalog_version(),
-        stores: stores.collect(),
-    }
-}
-
-/// Parts of an address; the host is empty if it is no address that a client could use.
-fn host_and_port(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
-    let host = match host {
-        "0.0.0.0" | "::" => "",
-        host => host,
-    };
-    Some((host.to_owned(), port.parse().ok()?))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn addresses_that_mean_nothing_to_others_have_no_host() {
-        let parts = |address| super::host_and_port(address);
-        assert_eq!(parts("10.0.0.1:6379"), Some(("10.0.0.1".into(), 6379)));
-        assert_eq!(parts("[::1]:6379"), Some(("::1".into(), 6379)));
-        assert_eq!(parts("node1:6379"), Some(("node1".into(), 6379)));
-        assert_eq!(parts("0.0.0.0:6379"), Some((String::new(), 6379)));
-        assert_eq!(parts("[::]:6379"), Some((String::new(), 6379)));
-        assert_eq!(parts(""), None);
-    }
 }

@@ -5,6 +5,5 @@
 
 pub mod info;
 pub mod node_requests;
-pub mod sentinel;
 mod snapshot;
 pub mod waiting;

@@ -55,7 +55,7 @@ fn send(node: &Running, is_only_functions: bool, chunks: &SyncSender<Bytes>) -> 
             .send(bytes)
             .map_err(|_| io::Error::other("it has hung up"))
     };
-    let mut file = match node.backups.exports.run(node, flags, &mut is_wanted) {
+    let mut file = match node.exports.run(node, flags, &mut is_wanted) {
         Ok((_, Some(file))) => file,
         failed => {
             return send(reply::error(&format!(

@@ -1,11 +1,11 @@
 //! The Redis port of a store that waits for its membership. Every command is answered at once, with an error that
 //! clients retry. Connections end when the store is a member, so that clients come again and find the real door.
 
-use rangekv_node::identity::membership::Membership;
 use bytes::BytesMut;
 use rangekv_model_redis::reply;
 use rangekv_net::gate::Gate;
 use rangekv_net::stream::Stream;
+use rangekv_node::identity::membership::Membership;
 use rangekv_router_redis::resp::{Limits, Parser};
 use rangekv_router_redis::server::admit;
 use std::sync::Arc;

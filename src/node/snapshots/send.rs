@@ -7,12 +7,13 @@
 
 use super::chunks::Encoder;
 use super::queue::Queue;
-use rangekv_node::identity::book::AddressBook;
-use rangekv_node::identity::Identity;
-use rangekv_node::placement::heartbeat::Heartbeats;
 use crate::node::rate_limiter::{least_rate, RateLimiter};
+use crate::node::running::Running;
 use crate::node::worker::mailbox::Mailbox;
 use crate::trace::Tracer;
+use rangekv_net::dial::Dialer;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::Identity;
 use rangekv_proto::internal::{SnapshotAck, SnapshotChunk};
 use rangekv_store::engine::rocks::threads::{lower_priority, BACKGROUND};
 use rangekv_store::engine::StateEngine;
@@ -50,6 +51,7 @@ pub struct SnapshotSender {
 struct Shared {
     me: Identity,
     book: Arc<AddressBook>,
+    dialer: Dialer,
     engine: Arc<dyn StateEngine>,
     mailbox: Arc<Mailbox>,
     metrics: Arc<Metrics>,
@@ -63,19 +65,19 @@ impl SnapshotSender {
     pub fn spawn(
         threads: usize,
         rate_limiter: Arc<RateLimiter>,
-        me: Identity,
-        parts: &Heartbeats,
-        runtime: Handle,
+        node: &Running,
     ) -> std::io::Result<Self> {
+        let runtime = node.process.runtime.clone();
         let queue = Arc::new(Queue::new(threads * WAITING_PER_THREAD));
-        let mailbox = parts.stores.mailbox.clone();
+        let mailbox = node.stores.mailbox.clone();
         let shared = Arc::new(Shared {
-            me,
-            book: parts.book.clone(),
-            engine: parts.engine.clone(),
+            me: node.identity.clone(),
+            dialer: node.process.dialer.clone(),
+            book: node.book.clone(),
+            engine: node.engine.clone(),
             mailbox: mailbox.clone(),
-            metrics: parts.stores.shared.metrics.clone(),
-            tracer: parts.tracer.clone(),
+            metrics: node.stores.shared.metrics.clone(),
+            tracer: node.tracer.clone(),
             runtime: runtime.clone(),
             rate_limiter,
         });
@@ -171,7 +173,8 @@ impl Shared {
         let greeting = self.me.greeting(snapshot.to, entry.incarnation);
         // Two chunks under way: one is read from disk while the other travels.
         let (chunks, stream) = mpsc::channel::<SnapshotChunk>(2);
-        let dialer = self.book.dialer_of(snapshot.to);
+        let name = self.book.get(snapshot.to).unwrap_or_default().name;
+        let dialer = self.dialer.expecting(&name);
         let call = self.runtime.spawn(async move {
             let mut request = tonic::Request::new(ReceiverStream::new(stream));
             greeting.put(request.metadata_mut());

@@ -1,7 +1,6 @@
 //! Opens a store's data: the state engine, the raft log, and the worker over both.
 
 use crate::clock;
-use rangekv_node::identity::membership::Membership;
 use crate::node::memory::Budget;
 use crate::node::search::Search;
 use anyhow::Context;
@@ -9,15 +8,15 @@ use rangekv_backup::closed::{Closed, GuardedRedis};
 use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::Evaluator;
 use rangekv_model_dynamo::DynamoModel;
-use rangekv_pd::bootstrap::preferred_leader;
+use rangekv_node::create_initial_ranges;
+use rangekv_node::identity::membership::Membership;
 use rangekv_pd::state::PlacementModel;
-use rangekv_proto::{EvaluatorId, RangeDescriptor, RangeId, StoreId};
+use rangekv_proto::{EvaluatorId, StoreId};
 use rangekv_store::config::{Config, DrawElectionTicks};
 use rangekv_store::engine::cached::Cached;
 use rangekv_store::engine::rocks::{RocksConfig, RocksEngine};
 use rangekv_store::engine::write_buffer::{Bounds, Buffered};
 use rangekv_store::engine::StateEngine;
-use rangekv_store::event::Event;
 use rangekv_store::journal::StoreJournals;
 use rangekv_store::log::disk::FileDisk;
 use rangekv_store::log::segmented::{LogConfig, SegmentedLog};
@@ -103,28 +102,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         evaluators.clone(),
         clock::now(),
     )?;
-    let initial = membership.with_data(|data| data.initial_ranges())?;
-    if !initial.is_empty() {
-        // Durable when it returns; skips what an interrupted start has made already.
-        worker.handle(clock::now(), Event::Initialise(initial.clone()));
-        membership.with_data(|data| data.forget_initial_ranges())?;
-    }
-    // Nobody waits for an election timeout where it is known who shall lead: in new ranges the
-    // first replica, so that leaders are spread, and in ranges of one replica that one.
-    let preferred = initial
-        .iter()
-        .filter(|d| preferred_leader(d) == Some(me.store_id()));
-    let mut campaigns: Vec<RangeId> = preferred.map(|d| d.id).collect();
-    campaigns.extend(
-        shared
-            .routes()
-            .iter()
-            .map(|route| &route.range)
-            .filter_map(only_replica),
-    );
-    for range in campaigns {
-        campaign(&mut worker, range);
-    }
+    let is_new = create_initial_ranges(&mut worker, membership, &shared, clock::now)?;
     Ok(Opened {
         worker,
         engine,
@@ -133,7 +111,7 @@ pub fn open(membership: &Membership, memory: Budget) -> anyhow::Result<Opened> {
         closed,
         search,
         boot_id,
-        is_new: !initial.is_empty(),
+        is_new,
     })
 }
 
@@ -154,22 +132,6 @@ fn with_write_buffer(engine: RocksEngine) -> std::io::Result<Arc<Buffered<RocksE
         .name("mover".into())
         .spawn(run)?;
     Ok(buffer)
-}
-
-/// The range, if it has one replica, which then is this store's.
-fn only_replica(d: &RangeDescriptor) -> Option<RangeId> {
-    (d.replicas.len() == 1).then_some(d.id)
-}
-
-fn campaign(worker: &mut Worker, range: RangeId) {
-    let now = clock::now();
-    worker.with_replica(now, range, |replica, _| match replica.raw.campaign() {
-        Ok(()) => {
-            replica.note_campaign(now);
-            replica.after_step(now);
-        }
-        Err(error) => tracing::warn!(group = range.0, %error, "no campaign"),
-    });
 }
 
 fn draw_election_ticks(least: usize) -> DrawElectionTicks {

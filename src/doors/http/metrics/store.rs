@@ -31,7 +31,7 @@ pub(super) struct Facts {
 /// The metrics of a store that has its place in a cluster.
 pub fn families(node: &Running) -> Vec<Family> {
     let me = node.identity.store_id();
-    let disk = &node.heartbeats.disk;
+    let disk = &node.disk;
     let transport = &node.stores.transport;
     let routes = node.client.routes();
     let others = node.book.all().into_keys().filter(|store| *store != me);

@@ -4,9 +4,9 @@
 //! copy for [`FRESH_MS`] at most, so the client waits that long instead.
 
 use crate::node::running::Running;
-use rangekv_node::operator::failure::Failure;
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys;
+use rangekv_node::operator::failure::Failure;
 use rangekv_proto::{EvaluatorId, PeerCall};
 use rangekv_router::dispatch::Destination;
 use rangekv_router::stores::Stores;

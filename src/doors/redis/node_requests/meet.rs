@@ -3,13 +3,13 @@
 //! A store can also ask for its place itself, with `--join`. Both end in the same registration and the same
 //! offer.
 
-use rangekv_node::client::identify;
-use rangekv_node::identity::join;
 use crate::node::running::Running;
-use rangekv_node::operator::failure::Failure;
 use bytes::Bytes;
 use rangekv_model_redis::reply;
 use rangekv_net::dial::Dialer;
+use rangekv_node::identity::join;
+use rangekv_node::operator::failure::Failure;
+use rangekv_node::rpc::Peer;
 use rangekv_proto::internal::{Identity, JoinRequest};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,14 +41,12 @@ pub(super) async fn meet(
         return Ok(reply::ok());
     }
     let me = &node.membership.addresses().grpc;
-    let (grpc, identity) = find(&node.book.dialer, &address, bus)
-        .await
-        .map_err(|why| {
-            Failure::Refused(format!(
+    let (grpc, identity) = find(node, &address, bus).await.map_err(|why| {
+        Failure::Refused(format!(
             "no RangeKV store answers at {address}: {why}; start it with `--join {me}`, and it \
              comes by itself"
         ))
-        })?;
+    })?;
     let ours = node.identity.cluster;
     match identity.cluster {
         0 => {}
@@ -68,7 +66,7 @@ pub(super) async fn meet(
             identity.name
         )));
     }
-    let dialer = node.book.dialer.expecting(&identity.name);
+    let dialer = node.process.dialer.expecting(&identity.name);
     let request = JoinRequest {
         identity: Some(identity),
         ..JoinRequest::default()
@@ -97,21 +95,21 @@ pub(super) async fn meet(
 
 /// Where the store takes a place, and who it is.
 async fn find(
-    dialer: &Dialer,
+    node: &Running,
     address: &str,
     bus: Option<String>,
 ) -> Result<(String, Identity), String> {
     if let Some(bus) = bus {
-        let identity = identify(dialer, &bus, None).await;
+        let identity = Peer::at(&bus).identify(&*node.world, None).await;
         let identity = identity.map_err(|status| status.message().to_owned())?;
         return Ok((bus, identity));
     }
-    let grpc = match grpc_by_redis(dialer, address).await {
+    let grpc = match grpc_by_redis(&node.process.dialer, address).await {
         Ok(Some(grpc)) => grpc,
         // Perhaps the port that stores use.
         Ok(None) | Err(_) => address.to_owned(),
     };
-    let identity = identify(dialer, &grpc, None).await;
+    let identity = Peer::at(&grpc).identify(&*node.world, None).await;
     let identity = identity.map_err(|status| status.message().to_owned())?;
     Ok((grpc, identity))
 }

@@ -1,15 +1,15 @@
 //! `CLUSTER METARAFT`: the placement driver's group.
 
-use crate::doors::redis::info::cluster_view;
 use crate::node::running::Running;
+use bytes::Bytes;
+use rangekv_model_redis::codec::Protocol;
+use rangekv_model_redis::reply::{self, Reply};
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::groups::leader_status;
 use rangekv_node::operator::members::{MembershipChange, Pursuit};
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::Cluster;
-use bytes::Bytes;
-use rangekv_model_redis::codec::Protocol;
-use rangekv_model_redis::reply::{self, Reply};
+use rangekv_node::sentinel::cluster_view;
 use rangekv_proto::{ReplicaRole, StoreId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::Metaraft;
 use std::time::Duration;

@@ -9,11 +9,11 @@ mod migrate;
 mod wait;
 
 use crate::node::running::Running;
+use bytes::Bytes;
+use rangekv_model_redis::reply;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::stores::store_name;
 use rangekv_node::operator::Cluster;
-use bytes::Bytes;
-use rangekv_model_redis::reply;
 use rangekv_proto::{ReplicaRole, ReplySink, Route, StoreId, PLACEMENT_RANGE};
 use rangekv_router_redis::session::NodeRequest;
 use rustix::process::Signal;

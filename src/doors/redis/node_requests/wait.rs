@@ -4,13 +4,13 @@
 //! have it. The leader is asked where its log ends, which is after the write, and then which replicas have
 //! reached that index.
 
-use rangekv_node::client::Target;
 use crate::node::running::Running;
-use rangekv_node::operator::groups::leader_status;
 use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::reply::{self, Reply};
+use rangekv_node::client::Target;
+use rangekv_node::operator::groups::leader_status;
 use rangekv_proto::RangeId;
 use std::sync::Weak;
 use std::time::Duration;

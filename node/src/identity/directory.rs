@@ -1,0 +1,99 @@
+//! A data directory on a real disk. No other file of this crate touches the file system.
+
+use super::durable::DurableError;
+use super::{DataDir, DataDirError};
+use crate::world::Files;
+use rangekv_proto::ClusterVersion;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+struct Directory {
+    path: PathBuf,
+    /// Released by the system when the process ends, however it ends.
+    _lock: File,
+}
+
+impl DataDir {
+    /// Opens `path`, creating it if need be, and locks it.
+    #[allow(clippy::disallowed_methods, reason = "the simulation has other files")]
+    pub fn open(path: &Path) -> Result<Self, DataDirError> {
+        let io_error = |e| DurableError::from_io(path, e);
+        fs::create_dir_all(path).map_err(io_error)?;
+        let lock = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(path.join("LOCK"))
+            .map_err(io_error)?;
+        if !try_lock(&lock).map_err(io_error)? {
+            return Err(DataDirError::InUse(path.to_path_buf()));
+        }
+
+        if !path.join("IDENTITY").try_exists().map_err(io_error)? {
+            for sub in ["log", "state"] {
+                if !is_empty(&path.join(sub)).map_err(io_error)? {
+                    return Err(DataDirError::NoIdentity(path.to_path_buf()));
+                }
+            }
+        }
+        let directory = Directory {
+            path: path.to_path_buf(),
+            _lock: lock,
+        };
+        DataDir::read(Arc::new(directory), ClusterVersion::CURRENT, rand::random())
+    }
+}
+
+impl Files for Directory {
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        match fs::read(self.path.join(name)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    fn write(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        let path = self.path.join(name);
+        let temporary = path.with_extension("tmp");
+        // Some of these files hold secrets.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(&temporary)?;
+        file.write_all(contents)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        match fs::remove_file(self.path.join(name)) {
+            Ok(()) => File::open(&self.path)?.sync_all(),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(e) => Err(e),
+        }
+    }
+}
+
+fn is_empty(dir: &Path) -> io::Result<bool> {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => Ok(entries.next().is_none()),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(e) => Err(e),
+    }
+}
+
+fn try_lock(file: &File) -> io::Result<bool> {
+    use rustix::fs::{flock, FlockOperation};
+    match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(true),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
+        Err(e) => Err(e.into()),
+    }
+}

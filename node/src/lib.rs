@@ -1,0 +1,47 @@
+//! All that a node decides outside its replicas: async code without a clock, a socket or a thread of its own.
+//!
+//! It meets the outside through the traits of [`world`]. The binary implements them with tokio, and the simulation with its
+//! schedule. So seeds run this very code under faults, as FoundationDB runs its server in its simulator.
+//!
+//! In reading order:
+//! - [`identity`] gets an empty store its membership, by [`rpc`]s. A member is a [`Node`].
+//! - [`client`] sends commands and [`transactions`] to ranges. [`tables`] is DynamoDB's backend over it.
+//! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
+//! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the records about backups.
+//! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
+//! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
+
+#![allow(
+    missing_docs,
+    reason = "fields whose names say everything have no comment"
+)]
+
+pub mod world;
+
+pub mod identity;
+mod node;
+pub mod rpc;
+
+pub mod client;
+pub mod tables;
+pub mod transactions;
+
+pub mod gateway;
+pub mod placement;
+pub mod sentinel;
+
+pub mod backups;
+pub mod metadata;
+
+pub mod activity;
+pub mod eviction;
+pub mod sweep;
+
+pub mod operator;
+
+pub mod bugs;
+pub mod request_memory;
+pub mod responses;
+pub mod trace;
+
+pub use node::{create_initial_ranges, Node, Parts, Task};

@@ -1,0 +1,278 @@
+//! A store that is a member of a cluster: the state that its tasks and doors share.
+
+use crate::activity::Activity;
+use crate::backups::{self, Backups};
+use crate::client::Client;
+use crate::eviction::{self, Eviction};
+use crate::identity::book::AddressBook;
+use crate::identity::membership::Membership;
+use crate::identity::{bootstrap, join, reunion, Contacts, DataDirError, Identity};
+use crate::metadata::Metadata;
+use crate::placement::heartbeat::{self, Heartbeats};
+use crate::placement::Placement;
+use crate::sweep;
+use crate::transactions::{self, RecoveryQueue};
+use crate::world::{Machine, World};
+use anyhow::Context;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rangekv_backup::closed::Closed;
+use rangekv_pd::bootstrap::preferred_leader;
+use rangekv_proto::{
+    Body, EvaluatorId, LaneTag, Mark, RangeDescriptor, RangeId, Request, Route, PLACEMENT_RANGE,
+};
+use rangekv_router::cache::SharedCache;
+use rangekv_router::retry::Policy;
+use rangekv_router::stores::Stores;
+use rangekv_router::txn::Transactions;
+use rangekv_store::engine::StateEngine;
+use rangekv_store::event::{Event, Now};
+use rangekv_store::shared::StoreShared;
+use rangekv_store::worker::Worker;
+use std::collections::BTreeMap;
+use std::future::{pending, Future};
+use std::sync::Arc;
+
+/// Work that runs as long as the process. If it ends, the process must end with this error.
+pub type Task = BoxFuture<'static, anyhow::Error>;
+
+/// What a [`Node`] is made of. Fields without a comment are as in that.
+pub struct Parts {
+    pub world: Arc<dyn World>,
+    pub machine: Arc<dyn Machine>,
+    pub membership: Arc<Membership>,
+    pub shared: Arc<StoreShared>,
+    pub engine: Arc<dyn StateEngine>,
+    pub stores: Arc<dyn Stores>,
+    /// The same stores, over links whose replies are read while the worker is busy.
+    pub heartbeat_stores: Arc<dyn Stores>,
+    pub placement: Arc<Placement>,
+    /// What the store's data models heed of restores.
+    pub closed: Arc<Closed>,
+    /// Identifies this process to other stores.
+    pub boot_id: u64,
+    /// The targets of `--dynamo-bucket`, by name.
+    pub buckets: BTreeMap<String, String>,
+    pub has_own_keys: bool,
+}
+
+/// See the module's documentation.
+pub struct Node {
+    pub world: Arc<dyn World>,
+    pub machine: Arc<dyn Machine>,
+    /// The store's name and ids.
+    pub identity: Identity,
+    /// Its data directory and its addresses.
+    pub membership: Arc<Membership>,
+    /// Addresses of all stores.
+    pub book: Arc<AddressBook>,
+    /// What the worker publishes.
+    pub shared: Arc<StoreShared>,
+    /// What this store's replicas have applied.
+    pub engine: Arc<dyn StateEngine>,
+    /// Sends single requests to any store, without retries.
+    pub stores: Arc<dyn Stores>,
+    /// The router's routes.
+    pub cache: Arc<SharedCache>,
+    /// Transactions across ranges. Their times are milliseconds of [`World::uptime`].
+    pub transactions: Arc<Transactions>,
+    /// Takes in the transactions that their own doors may never end.
+    pub recovery: RecoveryQueue,
+    /// Sends commands and transactions to ranges.
+    pub client: Client,
+    /// The placement driver, while this store leads range 1.
+    pub placement: Arc<Placement>,
+    pub heartbeats: Heartbeats,
+    pub metadata: Arc<Metadata>,
+    pub backups: Backups,
+    pub eviction: Arc<Eviction>,
+    /// Which keys are used, and the history of the cluster.
+    pub activity: Activity,
+    /// Whether this node has access keys of its own, from `--dynamo-credentials-file`.
+    pub has_own_keys: bool,
+}
+
+impl Node {
+    /// Reads the node's copy of the metadata. Nothing runs until the caller spawns the node's tasks.
+    pub fn new(parts: Parts) -> anyhow::Result<Arc<Node>> {
+        let Parts {
+            world,
+            machine,
+            membership,
+            ..
+        } = parts;
+        let identity = membership
+            .identity()
+            .context("a store without a membership")?;
+        let (cache, recovery) = (Arc::new(SharedCache::new()), RecoveryQueue::default());
+        let transactions = Arc::new(Transactions::new(
+            identity.store_id(),
+            parts.boot_id,
+            cache.clone(),
+            Policy::default(),
+            recovery.responses.clone(),
+        ));
+        let client = Client {
+            world: world.clone(),
+            machine: machine.clone(),
+            stores: parts.stores.clone(),
+            cache: cache.clone(),
+            book: membership.book.clone(),
+            transactions: transactions.clone(),
+        };
+        let reports = Client {
+            stores: parts.heartbeat_stores,
+            ..client.clone()
+        };
+        let metadata = Metadata::open(membership.files.clone())?;
+        Ok(Arc::new(Node {
+            heartbeats: Heartbeats::new(&identity, reports),
+            backups: Backups::new(parts.buckets, parts.closed, &metadata),
+            eviction: Eviction::new(&metadata, machine.clone()),
+            activity: Activity::default(),
+            book: membership.book.clone(),
+            shared: parts.shared,
+            engine: parts.engine,
+            stores: parts.stores,
+            placement: parts.placement,
+            has_own_keys: parts.has_own_keys,
+            world,
+            machine,
+            identity,
+            membership,
+            cache,
+            transactions,
+            recovery,
+            client,
+            metadata,
+        }))
+    }
+
+    /// The tasks by which the cluster learns of this store: its registration, its heartbeats, and the search for stores that have
+    /// moved. A founder also offers the other members their memberships.
+    pub fn membership_tasks(self: &Arc<Self>, contacts: Contacts) -> Vec<Task> {
+        vec![
+            Box::pin(join::keep_registered(self.clone())),
+            Box::pin(heartbeat::run(self.clone())),
+            forever(heartbeat::measure_round_trips(self.clone())),
+            forever(reunion::run(self.clone(), contacts)),
+            Box::pin(bootstrap::offer_memberships(self.clone())),
+        ]
+    }
+
+    /// The tasks that look after the data.
+    pub fn data_tasks(self: &Arc<Self>) -> Vec<Task> {
+        vec![
+            forever(transactions::resolve(self.clone())),
+            forever(Metadata::run(self.clone())),
+            forever(sweep::run(self.clone())),
+            forever(eviction::run(self.clone())),
+            forever(backups::run(self.clone())),
+        ]
+    }
+
+    /// The cluster's time, by which keys expire: ms since the Unix epoch.
+    pub fn time_ms(&self) -> u64 {
+        self.shared.time_ms(self.world.now())
+    }
+
+    /// The ranges of data that this store leads, with its terms.
+    pub fn led_data(&self) -> Vec<(RangeDescriptor, u64)> {
+        let led = |Route { range, leader }| {
+            let hint = leader.filter(|hint| hint.store == self.identity.store_id())?;
+            (range.id != PLACEMENT_RANGE).then_some((range, hint.term))
+        };
+        self.shared.routes().into_iter().filter_map(led).collect()
+    }
+
+    /// The reply to a Redis command that may write. `None` unless this store still leads `range` within these bounds, in `term`.
+    pub async fn write_redis(
+        &self,
+        range: &RangeDescriptor,
+        term: u64,
+        command: Bytes,
+    ) -> Option<Bytes> {
+        let body = Body::Command {
+            evaluator: EvaluatorId::REDIS,
+            read_only: false,
+            command,
+        };
+        let request = Request {
+            range: range.id,
+            version: range.epoch.version,
+            term,
+            mark: Mark::NONE,
+            lane: LaneTag::NONE,
+            body,
+        };
+        self.machine.ask(request).await.ok()
+    }
+
+    /// Ranges that this store leads, and how many of them another store could be handed.
+    pub fn led(&self) -> (usize, usize) {
+        let me = self.identity.store_id();
+        let routes = self.shared.routes().into_iter();
+        let led = routes.filter(|route| route.leader.is_some_and(|hint| hint.store == me));
+        let (mut all, mut movable) = (0, 0);
+        for route in led {
+            all += 1;
+            let takes = |store| store != me && self.shared.is_taker(store);
+            movable += usize::from(route.range.replicas.iter().any(|r| takes(r.store)));
+        }
+        (all, movable)
+    }
+}
+
+fn forever(task: impl Future<Output = ()> + Send + 'static) -> Task {
+    Box::pin(async {
+        task.await;
+        pending().await
+    })
+}
+
+/// Creates the ranges that came with the store's membership, unless an earlier start has. Returns whether there were any.
+/// Blocks on the disk.
+pub fn create_initial_ranges(
+    worker: &mut Worker,
+    membership: &Membership,
+    shared: &StoreShared,
+    now: impl Fn() -> Now,
+) -> Result<bool, DataDirError> {
+    let me = membership.identity().map(|it| it.store_id());
+    let initial = membership.with_data(|data| data.initial_ranges())?;
+    if !initial.is_empty() {
+        // Durable when it returns; skips what an interrupted start has made already.
+        worker.handle(now(), Event::Initialise(initial.clone()));
+        membership.with_data(|data| data.forget_initial_ranges())?;
+    }
+    // Nobody waits for an election timeout where it is known who shall lead: in new ranges the
+    // first replica, so that leaders are spread, and in ranges of one replica that one.
+    let preferred = initial.iter().filter(|d| preferred_leader(d) == me);
+    let mut campaigns: Vec<RangeId> = preferred.map(|d| d.id).collect();
+    campaigns.extend(
+        shared
+            .routes()
+            .iter()
+            .map(|route| &route.range)
+            .filter_map(only_replica),
+    );
+    for range in campaigns {
+        campaign(worker, range, now());
+    }
+    Ok(!initial.is_empty())
+}
+
+/// The range, if it has one replica, which then is this store's.
+fn only_replica(d: &RangeDescriptor) -> Option<RangeId> {
+    (d.replicas.len() == 1).then_some(d.id)
+}
+
+fn campaign(worker: &mut Worker, range: RangeId, now: Now) {
+    worker.with_replica(now, range, |replica, _| match replica.raw.campaign() {
+        Ok(()) => {
+            replica.note_campaign(now);
+            replica.after_step(now);
+        }
+        Err(error) => tracing::warn!(group = range.0, %error, "no campaign"),
+    });
+}

@@ -4,11 +4,6 @@
 #[cfg(feature = "planted-bugs")]
 const OWN: [&str; 1] = ["deposed_placement_leader"];
 
-#[cfg(feature = "planted-bugs")]
-thread_local! {
-    static PLANTED: std::cell::Cell<Option<&'static str>> = const { std::cell::Cell::new(None) };
-}
-
 /// Bugs that only runs with items ([`crate::workloads::items`]) can find.
 #[cfg(feature = "planted-bugs")]
 pub const OF_ITEMS: [&str; 4] = [
@@ -22,16 +17,7 @@ pub const OF_ITEMS: [&str; 4] = [
 #[cfg(feature = "planted-bugs")]
 pub const OF_TABLES: [&str; 1] = ["plan_not_copied"];
 
-/// Whether this bug is planted in the simulation's own code.
-pub(crate) fn is_planted(name: &str) -> bool {
-    #[cfg(feature = "planted-bugs")]
-    return PLANTED.with(|planted| planted.get()) == Some(name);
-    #[cfg(not(feature = "planted-bugs"))]
-    return {
-        let _ = name;
-        false
-    };
-}
+pub(crate) use rangekv_node::bugs::is_planted;
 
 /// Names of the bugs in this build that ordinary runs find: not those in `OF_ITEMS`, nor those of transactions across
 /// ranges and of queues.
@@ -114,7 +100,7 @@ pub fn plant(name: Option<&str>) -> Result<(), String> {
     {
         use rangekv_router::bugs as router;
         use rangekv_store::bugs as store;
-        PLANTED.with(|p| {
+        rangekv_node::bugs::PLANTED.with(|p| {
             p.set({
                 let mut own = OWN.into_iter().chain(OF_ITEMS).chain(OF_TABLES);
                 own.find(|own| name == Some(own))

@@ -8,9 +8,9 @@
 //!
 //! Some clients leave their operations on items to a door instead ([`crate::workloads::once`]).
 
+use crate::door::DoorRequest;
 use crate::history::{Op, OpId, Reply};
 use crate::workloads::items::{ItemOp, Once};
-use crate::workloads::once::DoorRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use rand::rngs::SmallRng;

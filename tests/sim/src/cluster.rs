@@ -13,11 +13,11 @@ use crate::checker::refusals::Refusals;
 use crate::checks::{Changed, Checks};
 use crate::client::Client;
 use crate::connection::Connection;
-use crate::door::DoorCall;
+use crate::effects::RpcMessage;
+use crate::effects::StoreCall;
 use crate::faults::{Class, Faults};
 use crate::history::History;
 use crate::node::{Node, Tuning};
-use crate::placement::NO_CONNECTION;
 use crate::snapshots::Transfers;
 use crate::timing::{Timeouts, TimingEvent};
 use crate::workloads::cross_range::CrossRange;
@@ -27,13 +27,14 @@ use crate::workloads::workload::Workload;
 use crate::world::clock::Clock;
 use crate::world::net::Net;
 use crate::world::random::{stream, stream_of, Fnv};
+use crate::world::runtime::RpcSender;
 use crate::world::schedule::{Schedule, Time, MS};
 use crate::world::streams::Streams;
 use bytes::Bytes;
+use futures::future::AbortHandle;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_pd::bootstrap::{Bootstrap, Member, FIRST_ALLOCATED_ID};
-use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::bootstrap::FIRST_ALLOCATED_ID;
 use rangekv_proto::{Request, Response, Route, StoreId};
 use rangekv_router_redis::session::Config as DoorConfig;
 use rangekv_store::event::Event as StoreEvent;
@@ -47,21 +48,8 @@ pub(crate) enum Caller {
     Admin,
     /// A task of [`crate::tasks`].
     Tasks,
-    Door(DoorCall),
-    /// A request of a store to itself: an order, or a read of the placement state. With the store's
-    /// incarnation.
-    Order(usize, u64),
-}
-
-impl Caller {
-    /// Whether this is a request that stores repeat as long as they run.
-    pub(crate) fn is_a_store(&self) -> bool {
-        match self {
-            Caller::Door(call) => call.connection == NO_CONNECTION,
-            Caller::Order(..) => true,
-            Caller::Client(_) | Caller::Admin | Caller::Tasks => false,
-        }
-    }
+    /// A session or a task of a process.
+    Store(StoreCall),
 }
 
 /// An event of the schedule.
@@ -134,7 +122,16 @@ pub(crate) enum Event {
     },
     /// Requests on a stream between stores arrive.
     Stream { from: usize, to: usize, stream: u64 },
-    /// A store checks for changed routes.
+    /// A timer of a process's tasks goes off.
+    Alarm { node: usize },
+    /// A message of a call to an address arrives.
+    Rpc {
+        from: usize,
+        to: usize,
+        message: Box<RpcMessage>,
+        sender: RpcSender,
+    },
+    /// A process looks at its links.
     Look { node: usize, incarnation: u64 },
     /// A flush that a store started in the background is complete.
     Flushed { node: usize },
@@ -249,6 +246,14 @@ pub struct Counts {
     pub heartbeats: u64,
     /// Orders of the placement driver that were passed to replicas.
     pub orders: u64,
+    /// Pages that the sweep has sent to a worker.
+    pub sweeps: u64,
+    /// Keys that were evicted.
+    pub evicted: u64,
+    /// Stores that were told to join.
+    pub joins: u64,
+    /// Founders that were started again without their directories.
+    pub wiped_founders: u64,
     /// Restore points that were judged,
     pub points: u64,
     /// and their bases.
@@ -316,10 +321,12 @@ pub struct Cluster {
     hash: Fnv,
     trace: bool,
     pub(crate) changed: Vec<Changed>,
-    /// Heartbeats that have arrived and wait for a reply: node, token and content.
-    pub(crate) heartbeats_due: Vec<(usize, u64, Bytes)>,
-    /// The same of transactions for homes.
-    pub(crate) forwarded_due: Vec<(usize, u64, Bytes)>,
+    /// The commands of the administrator.
+    pub(crate) commands: Vec<AbortHandle>,
+    /// The id of the cluster, once it has a member.
+    pub(crate) cluster_id: Option<u64>,
+    /// The number of data ranges with which it begins.
+    pub(crate) data_ranges: usize,
 }
 
 fn draw_tuning(seed: u64, faults: &Faults, workload: &Workload, rng: &mut SmallRng) -> Tuning {
@@ -436,8 +443,9 @@ impl Cluster {
             hash: Fnv::default(),
             trace,
             changed: Vec::new(),
-            heartbeats_due: Vec::new(),
-            forwarded_due: Vec::new(),
+            commands: Vec::new(),
+            cluster_id: None,
+            data_ranges: 0,
             rng: stream(seed, "happenings"),
             faults,
         };
@@ -449,9 +457,7 @@ impl Cluster {
             cluster.add_node();
         }
         cluster.bootstrap(&mut rng)?;
-        if cluster.has_placement() {
-            cluster.begin_placement();
-        }
+
         cluster.begin_trouble();
         cluster.begin_timing();
         for client in 0..cluster.clients.len() {
@@ -465,7 +471,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Adds an empty machine. The id of its store is its index in `nodes` plus 1.
+    /// Adds an empty machine.
     pub(crate) fn add_node(&mut self) -> usize {
         let n = self.nodes.len();
         let mut rng = stream_of(self.seed, "machine", n as u64);
@@ -475,16 +481,15 @@ impl Cluster {
         let offset = rng.random_range(-jump..=jump);
         let mut clock = Clock::new(rate, offset);
         clock.reboot(self.schedule.now(), rng.random_range(0..1_000_000_000_000));
-        let store = StoreId(n as u64 + 1);
+
         self.nodes.push(Node::new(
             self.seed,
-            store,
             clock,
             self.faults.sync_mean,
             self.tuning,
             self.door_config,
         ));
-        self.begin_version(n);
+
         self.note_clocks();
         self.net.add_node();
         self.checks.add_node();
@@ -502,47 +507,16 @@ impl Cluster {
         self.history.clocks.note(self.schedule.now(), offsets);
     }
 
-    /// Starts all stores and gives them their first ranges.
-    fn bootstrap(&mut self, rng: &mut SmallRng) -> Result<(), String> {
-        let members: Vec<Member> = (0..self.nodes.len())
-            .map(|n| Member {
-                name: format!("n{n}"),
-                grpc_address: format!("n{n}:1"),
-            })
-            .collect();
-        let has_zones = !self.faults.zones.is_empty();
-        let factor = if self.nodes.len() == 5 && !has_zones && rng.random_bool(0.4) {
-            5
-        } else {
-            3
-        };
-        let plan = Bootstrap::plan(
-            &members,
-            if has_zones { 5 } else { rng.random_range(1..6) },
-            ReplicationFactor::Fixed(factor),
-        )
-        .map_err(|e| e.to_string())?;
-        for n in 0..self.nodes.len() {
-            self.start_node(n)?;
-            self.deliver(n, StoreEvent::Initialise(plan.ranges.clone()));
-        }
-        Ok(())
-    }
-
     // ---- the loop ----------------------------------------------------------------------
 
     /// Runs all events up to `until`. An error is a bug that was found.
     pub fn run_until(&mut self, until: Time) -> Result<(), String> {
+        self.run_woken()?;
         while let Some(event) = self.schedule.next(until) {
             self.counts.events += 1;
             self.position += 1;
             self.happen(event)?;
-            for (node, token, heartbeat) in std::mem::take(&mut self.heartbeats_due) {
-                if self.nodes[node].process.is_some() {
-                    self.heartbeat(node, token, heartbeat)?;
-                }
-            }
-            self.take_in_forwarded()?;
+            self.run_woken()?;
         }
         Ok(())
     }
@@ -623,6 +597,13 @@ impl Cluster {
             } => self.doorbell(connection, generation)?,
             Event::Stream { from, to, stream } => self.turn(from, to, stream),
             Event::Look { node, incarnation } => self.look(node, incarnation)?,
+            Event::Alarm { node } => self.run_program(node)?,
+            Event::Rpc {
+                from,
+                to,
+                message,
+                sender,
+            } => self.rpc(from, to, message, sender),
             Event::Timer { client } => {
                 if let Some(step) = self.clients[client].on_timer(now) {
                     self.step(client, step)?;
@@ -717,7 +698,7 @@ impl Cluster {
     pub(crate) fn lasting_stores(&self) -> Vec<StoreId> {
         self.nodes
             .iter()
-            .filter(|n| !n.wiped)
+            .filter(|n| !n.wiped && n.store != StoreId(0))
             .map(|n| n.store)
             .collect()
     }
@@ -739,13 +720,14 @@ fn event_node(event: &Event) -> Option<usize> {
         | Event::Request { node, .. }
         | Event::Validate { node, .. }
         | Event::Doorbell { node, .. }
+        | Event::Alarm { node }
         | Event::Backup(BackupEvent::Question { node, .. })
         | Event::Look { node, .. } => Some(*node),
         Event::Response {
-            caller: Caller::Door(call),
+            caller: Caller::Store(call),
             ..
         } => Some(call.node),
-        Event::Frame { to, .. } | Event::Stream { to, .. } => Some(*to),
+        Event::Frame { to, .. } | Event::Stream { to, .. } | Event::Rpc { to, .. } => Some(*to),
         _ => None,
     }
 }

@@ -290,7 +290,9 @@ impl Cluster {
         if process.paused_until > now {
             return false;
         }
-        let session = process.front.open(clock, seed);
+        let session = process
+            .front
+            .open(clock, (c, self.connections[c].generation), seed);
         trace!(self, "connection {c} is made to n{node}");
         let connection = &mut self.connections[c];
         connection.session = Some(session);

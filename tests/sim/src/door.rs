@@ -1,135 +1,55 @@
-//! A store's front door: the product's own sessions, and the path of their requests.
+//! The doors of a process: the product's own Redis sessions, and the requests that clients leave to its node.
 //!
-//! A session is driven as in `router/redis/src/server.rs`: inputs, one pump, then its requests and replies are taken.
-//! Requests to the local store go into its mailbox. Those to another store go onto the stream between the two
-//! ([`crate::world::streams`]).
+//! A session is driven as in `router/redis/src/server/`: inputs, one pump, then its replies are taken.
 
 use crate::cluster::{trace, Caller, Cluster, Event};
-use crate::finisher::{answered, asked};
-use crate::placement::NO_CONNECTION;
+use crate::effects::Responder;
 use crate::requests::is_final;
-use crate::workloads::once::{Doing, NO_SESSION};
-use crate::world::home::{self, HOME};
+use crate::world::runtime::{Effect, SimWorld};
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rand::seq::IteratorRandom;
 use rand::Rng;
-use rangekv_model_redis::codec::decode_command;
-use rangekv_model_redis::internal::Internal;
-use rangekv_proto::{
-    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Response, Route, StoreId,
-};
-use rangekv_router::cache::SharedCache;
+use rangekv_node::responses::Responses;
+use rangekv_node::sentinel;
+use rangekv_node::tables::Ranges;
+use rangekv_proto::{ClusterVersion, EvaluatorId, ReplySink, RequestError, Response, StoreId};
+use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::doubt::WriteNames;
+use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::finisher::Finisher;
-use rangekv_router::txn::home::Home;
-use rangekv_router::txn::run::Io;
-use rangekv_router::txn::{is_finishers, Transactions};
+use rangekv_router::txn::home::{Decoder, Home};
+use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::work::Work;
+use rangekv_router::txn::Failure;
+use rangekv_router_dynamo::Items;
+use rangekv_router_redis::cross_range::member;
 use rangekv_router_redis::session::{Config, Door, HangUp, Node, Session};
 use rangekv_store::event::Now;
-use rangekv_store::reader::LocalReader;
 use rangekv_store::shared::StoreShared;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// How often a store checks for changed and missing routes.
+/// How often a process learns which links are up, and wakes its sessions.
 const LOOK: Time = 50 * MS;
 
-/// A session's request in progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DoorCall {
-    /// The store of the session.
-    pub node: usize,
-    /// The connection, and the number of its session.
-    pub connection: usize,
-    pub generation: u64,
-    /// The session's token for the request.
-    pub token: u64,
-    /// The store that receives the request.
-    pub at: usize,
-    /// The stream that carries the request; 0 = none, as the request is local.
-    pub stream: u64,
-}
+/// A door tries a client's command or transaction for so long.
+const TIME_BUDGET: Duration = Duration::from_millis(2_500);
 
-/// A call that a process makes: to which store, and under which token.
-pub(crate) type Sent = (StoreId, PeerCall, u64);
+/// Async work for a node, which it reaches through its backend for DynamoDB.
+pub type NodeWork = Box<dyn FnOnce(Ranges) -> BoxFuture<'static, Response> + Send>;
 
-/// Connects the sessions of a store with all stores.
-pub struct Gateway {
-    me: StoreId,
-    reader: LocalReader,
-    shared: Arc<StoreShared>,
-    /// The clock, and what a session did, during one call.
-    state: Mutex<GatewayState>,
-}
-
-#[derive(Default)]
-struct GatewayState {
-    now: Now,
-    sent: Vec<Sent>,
-    route_wanted: bool,
-    local_reads: u64,
-    uploaded_chunks: u64,
-    downloads: u64,
-}
-
-impl Stores for Gateway {
-    fn local(&self) -> StoreId {
-        self.me
-    }
-
-    fn send(&self, store: StoreId, request: Request, _: &Arc<dyn ReplySink>, token: u64) {
-        let mut state = self.state.lock();
-        if let Some((_, _, command)) = request.body.command() {
-            // A question about the leader of a range has no command.
-            if let Ok(command) = decode_command(command) {
-                state.uploaded_chunks += u64::from(command.args[0][..] == *Internal::Upload.name());
-                state.downloads += u64::from(command.args[0][..] == *Internal::Seal.name());
-            }
-        }
-        state.sent.push((store, request.into(), token));
-    }
-
-    fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
-        match call {
-            PeerCall::Range(request) => self.send(store, request, sink, token),
-            call => self.state.lock().sent.push((store, call, token)),
-        }
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.shared.cluster_version()
-    }
-
-    fn read_local(
-        &self,
-        range: RangeId,
-        version: u64,
-        evaluator: EvaluatorId,
-        command: &Bytes,
-    ) -> Option<Bytes> {
-        let now = self.state.lock().now;
-        let read = self.reader.begin(range, version, evaluator, command, now)?;
-        let reply = read.validate(now)?;
-        self.state.lock().local_reads += 1;
-        Some(reply)
-    }
-
-    fn local_routes(&self) -> Vec<Route> {
-        self.shared.routes()
-    }
-
-    fn want_route(&self, _key: &[u8]) {
-        self.state.lock().route_wanted = true;
-    }
-}
-
-impl Gateway {
-    /// Whether somebody has missed a route since the last call.
-    fn takes_subscriptions(&self) -> bool {
-        std::mem::take(&mut self.state.lock().route_wanted)
-    }
+/// What a client asks of a door. If it hears nothing, it may ask another door while the first one is still at work.
+pub enum DoorRequest {
+    /// A command of one range.
+    Command(RangeCommand),
+    /// A transaction across ranges.
+    Transaction(Box<dyn Work>),
+    /// Anything else, for this store or for any.
+    Work(Option<StoreId>, NodeWork),
 }
 
 /// What the front door knows of its process. The rest is left out, as no checked reply depends on it.
@@ -145,18 +65,6 @@ impl Node for Process {
     }
 }
 
-struct Nobody;
-
-impl ReplySink for Nobody {
-    fn complete(&self, _: u64, _: Response) {
-        unreachable!("responses are handed over by the simulation");
-    }
-
-    fn at_work(&self, _: u64) {
-        unreachable!("responses are handed over by the simulation");
-    }
-}
-
 /// Whether a session has asked for another one's turn.
 #[derive(Default)]
 struct Bell(AtomicBool);
@@ -169,120 +77,133 @@ impl HangUp for Bell {
     }
 }
 
-/// The front door of one process.
+/// A connection, and the number of its session.
+type SessionId = (usize, u64);
+
+/// Responses that their sessions have not seen yet, with their tokens.
+type SessionMail = Arc<Mutex<Vec<(SessionId, u64, Response)>>>;
+
+struct SessionSink(SessionId, SessionMail);
+
+impl ReplySink for SessionSink {
+    fn complete(&self, token: u64, response: Response) {
+        self.1.lock().push((self.0, token, response));
+    }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
+    }
+}
+
+/// What waits for the home: forwarded transactions with their tokens, and responses.
+#[derive(Default)]
+struct HomeMail {
+    requests: Mutex<Vec<(Bytes, u64)>>,
+    responses: Arc<Responses>,
+}
+
+/// The doors of one process.
 pub struct Front {
-    door: Arc<Door>,
-    /// The process's transactions across ranges.
-    pub transactions: Arc<Transactions>,
-    /// The routes that this process knows.
-    pub cache: Arc<SharedCache>,
-    /// Requests that clients have left to this process.
-    pub(crate) doing: Vec<Doing>,
+    pub(crate) door: Arc<Door>,
+    ranges: Ranges,
     bell: Arc<Bell>,
-    home: Home,
-    /// What the home has answered.
-    pub(crate) home_answers: Arc<home::Answers>,
-    gateway: Arc<Gateway>,
-    routes_generation: Option<u64>,
+    sessions: SessionMail,
+    home: Arc<HomeMail>,
+    /// Each request that a client has left to the node holds a clone.
+    busy: Arc<()>,
 }
 
 impl Front {
-    /// Creates the front door of a new process, which `boot` identifies.
-    pub fn new(
-        me: StoreId,
-        boot: u64,
-        reader: LocalReader,
-        shared: Arc<StoreShared>,
-        config: Config,
-    ) -> Self {
-        let cache = Arc::new(SharedCache::new());
-        let process = Arc::new(Process(shared.clone()));
-        let sink = Arc::new(Nobody);
-        let transactions = Transactions::new(me, boot, cache.clone(), config.policy, sink);
-        let transactions = Arc::new(transactions);
-        let door = Door::new(config, cache.clone(), transactions.clone(), process);
+    pub(crate) fn new(node: &Arc<rangekv_node::Node>, world: &SimWorld, config: Config) -> Self {
+        let process = Arc::new(Process(node.shared.clone()));
+        let door = Arc::new(Door::new(
+            config,
+            node.cache.clone(),
+            node.transactions.clone(),
+            process,
+        ));
+        let home = Arc::<HomeMail>::default();
+        world.spawn(run_home(
+            node.clone(),
+            home.clone(),
+            Arc::new(Responder(world.clone())),
+        ));
+        world.spawn(sentinel::watch(node.clone(), door.clone()));
         Front {
-            door: Arc::new(door),
-            home: home::new(transactions.clone()),
-            home_answers: Arc::default(),
+            door,
+            ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
-            transactions,
-            cache,
-            doing: Vec::new(),
-            gateway: Arc::new(Gateway {
-                me,
-                reader,
-                shared,
-                state: Mutex::default(),
-            }),
-            routes_generation: None,
+            sessions: Arc::default(),
+            home,
+            busy: Arc::default(),
         }
     }
 
     /// Opens a session for a new connection.
-    pub fn open(&self, now: Now, seed: u64) -> Session {
-        let now_ms = now.mono_ns / MS;
+    pub fn open(&self, now: Now, id: SessionId, seed: u64) -> Session {
         let clients = &self.door.clients;
         let client = clients
             .open(
                 "client".into(),
                 "door".into(),
                 self.bell.clone(),
-                now_ms,
+                now.mono_ns / MS,
                 usize::MAX,
             )
             .expect("without a limit");
-        Session::new(self.door.clone(), client, Arc::new(Nobody), seed)
+        Session::new(
+            self.door.clone(),
+            client,
+            Arc::new(SessionSink(id, self.sessions.clone())),
+            seed,
+        )
+    }
+
+    /// Takes in a transaction for the home.
+    pub(crate) fn forward(&self, request: Bytes, token: u64) {
+        self.home.requests.lock().push((request, token));
+        self.home.responses.nudge();
+    }
+
+    /// The number of [`DoorRequest`]s that have not ended.
+    pub(crate) fn open_requests(&self) -> usize {
+        Arc::strong_count(&self.busy) - 1
     }
 }
 
-impl Front {
-    /// Passes an input to the requests that clients have left to this process. Returns the requests that they send.
-    pub(crate) fn transact(
-        &mut self,
-        now: Now,
-        input: impl FnOnce(&mut Vec<Doing>, Io<'_>),
-    ) -> Vec<Sent> {
-        let sink: Arc<dyn ReplySink> = Arc::new(Nobody);
-        self.gateway.state.lock().now = now;
+/// Stands for the home's thread. Its receipts begin at number 0, as if its clock had been set back.
+async fn run_home(node: Arc<rangekv_node::Node>, mail: Arc<HomeMail>, answers: Arc<Responder>) {
+    let decoders: Vec<(EvaluatorId, Decoder)> = vec![
+        (EvaluatorId::REDIS, member::decode),
+        (EvaluatorId::DYNAMO, Items::decode),
+    ];
+    let mut home = Home::new(node.transactions.clone(), decoders, Box::new(|| 0));
+    let sink: Arc<dyn ReplySink> = mail.responses.clone();
+    loop {
+        let wait_ms = home
+            .next_timer()
+            .map_or(60_000, |due| due.saturating_sub(node.world.now_ms()));
+        let heard = mail
+            .responses
+            .next(&*node.world, Duration::from_millis(wait_ms))
+            .await;
         let io = Io {
-            now_ms: now.mono_ns / MS,
-            stores: &*self.gateway,
+            now_ms: node.world.now_ms(),
+            stores: &*node.stores,
             sink: &sink,
         };
-        input(&mut self.doing, io);
-        std::mem::take(&mut self.gateway.state.lock().sent)
-    }
-
-    /// Passes an input to the home, and lets it do what is due. Returns the requests that it sends.
-    pub(crate) fn at_home(&mut self, now: Now, input: impl FnOnce(&mut Home, Io<'_>)) -> Vec<Sent> {
-        let sink: Arc<dyn ReplySink> = Arc::new(Nobody);
-        self.gateway.state.lock().now = now;
-        let io = Io {
-            now_ms: now.mono_ns / MS,
-            stores: &*self.gateway,
-            sink: &sink,
-        };
-        input(&mut self.home, io);
-        self.home.on_timer(io);
-        std::mem::take(&mut self.gateway.state.lock().sent)
-    }
-
-    /// Passes an input to the part of transactions that belongs to no session. Returns the requests that it sends.
-    pub(crate) fn finish(
-        &self,
-        now: Now,
-        input: impl FnOnce(&Finisher, u64, &dyn Stores),
-    ) -> Vec<Sent> {
-        let gateway = &*self.gateway;
-        gateway.state.lock().now = now;
-        input(&self.transactions.finisher, now.mono_ns / MS, gateway);
-        std::mem::take(&mut gateway.state.lock().sent)
+        if let Some((token, response)) = heard {
+            home.on_response(token, &response, io);
+        }
+        for (request, token) in mail.requests.lock().drain(..) {
+            home.on_request(request, answers.clone(), token, io.now_ms);
+        }
+        home.on_timer(io);
     }
 }
 
 impl Cluster {
-    /// Passes an input to a session, and carries out the results.
+    /// Passes an input to a session, and takes its replies.
     pub(crate) fn drive(
         &mut self,
         connection: usize,
@@ -295,20 +216,12 @@ impl Cluster {
             return Ok(());
         };
         let clock = self.nodes[node].now(now);
-        let gateway = self.nodes[node].process().front.gateway.clone();
-        let now_ms = clock.mono_ns / MS;
-        gateway.state.lock().now = clock;
-        input(session, now_ms, &*gateway);
-        session.pump(now_ms, &*gateway);
+        let (machine, now_ms) = (&*self.nodes[node].process().machine, clock.mono_ns / MS);
+        machine.world.set_clock(clock);
+        input(session, now_ms, machine);
+        session.pump(now_ms, machine);
         let replies = session.replies().split().freeze();
         let timer = session.next_timer();
-        let state = std::mem::take(&mut *gateway.state.lock());
-        self.counts.local_reads += state.local_reads;
-        self.counts.uploaded_chunks += state.uploaded_chunks;
-        self.counts.downloads += state.downloads;
-        if state.route_wanted {
-            gateway.state.lock().route_wanted = true;
-        }
         if let Some(at_ms) = timer {
             // The timer may fire early, but never late. If it is due already, it fires soon.
             let due = self.nodes[node].clock.when(at_ms * MS);
@@ -326,9 +239,6 @@ impl Cluster {
                 );
             }
         }
-        for (store, request, token) in state.sent {
-            self.send_for_session(connection, store, request, token);
-        }
         self.hear(connection, &replies)
     }
 
@@ -337,10 +247,12 @@ impl Cluster {
         let Some(process) = &self.nodes[node].process else {
             return;
         };
-        let names = process.front.transactions.names.clone();
-        let metrics = &process.front.transactions.metrics;
+        let names = process.node.transactions.names.clone();
+        let metrics = &process.node.transactions.metrics;
         let counts = &mut self.counts;
         counts.forwarded += metrics.forwarded.load(Ordering::Relaxed);
+        counts.local_reads += process.machine.gauges.lock().local_reads;
+        counts.evicted += process.node.eviction.evicted_here();
         counts.fenced += metrics.fenced.load(Ordering::Relaxed);
         counts.batches += metrics.batches.load(Ordering::Relaxed);
         counts.members += metrics.members.load(Ordering::Relaxed);
@@ -368,153 +280,113 @@ impl Cluster {
         })
     }
 
-    fn send_for_session(&mut self, connection: usize, store: StoreId, request: PeerCall, own: u64) {
-        let c = &self.connections[connection];
-        if is_finishers(own) {
-            return self.send_for_finisher(c.node, store, request, own);
-        }
-        let call = DoorCall {
-            node: c.node,
-            connection,
-            generation: c.generation,
-            token: own,
-            at: c.node,
-            stream: 0,
-        };
-        trace!(
-            self,
-            "connection {connection} at n{} asks s{store} ({own}) {}",
-            call.node,
-            asked(&request)
-        );
-        self.send_from(call, store, request);
-    }
-
-    /// Sends what a store asks: to itself, or onto a stream.
-    pub(crate) fn send_from(&mut self, mut call: DoorCall, store: StoreId, sent: PeerCall) {
-        if store == self.nodes[call.node].store {
-            let token = self.token();
-            return self.arrive(call.node, Caller::Door(call), token, sent);
-        }
-        match self.node_of(store) {
-            Some(at) => {
-                call.at = at;
-                self.send_on_stream(call, sent);
+    /// Delivers the responses that have arrived for the sessions of a process.
+    pub(crate) fn answer_sessions(&mut self, node: usize) -> Result<(), String> {
+        let mail = std::mem::take(&mut *self.nodes[node].process().front.sessions.lock());
+        for ((connection, generation), token, response) in mail {
+            if self.connections[connection].generation != generation {
+                continue;
             }
-            None => self.answer_soon(
-                call,
-                Err(rangekv_proto::RequestError::Unavailable(format!(
-                    "the address of store {store} is unknown"
-                ))),
-            ),
+            if !is_final(&response) {
+                self.give_more_time(connection);
+            }
+            self.drive(connection, |session, now_ms, stores| {
+                session.on_response(token, response, now_ms, stores);
+            })?;
         }
+        Ok(())
     }
 
-    /// Delivers a response that comes from no store.
-    pub(crate) fn answer_soon(&mut self, mut call: DoorCall, response: Response) {
-        call.stream = 0;
-        let delay = self.rng.random_range(1_000..MS);
-        self.schedule.after(
-            delay,
-            Event::Response {
-                caller: Caller::Door(call),
-                token: 0,
-                response,
-            },
+    /// A client asks the door of a node that runs, as through a load balancer.
+    pub(crate) fn ask_door(&mut self, caller: Caller, token: u64, request: DoorRequest) {
+        let now = self.schedule.now();
+        let is_asked = |node: &usize| {
+            let machine = &self.nodes[*node];
+            machine
+                .process
+                .as_ref()
+                .is_some_and(|process| match request {
+                    DoorRequest::Work(Some(store), _) => machine.store == store,
+                    _ => process.paused_until <= now,
+                })
+        };
+        let Some(node) = (0..self.nodes.len()).filter(is_asked).choose(&mut self.rng) else {
+            return;
+        };
+        if self.rng.random_bool(self.client_loss()) {
+            return;
+        }
+        trace!(self, "{caller:?} asks the door of n{node} ({token})");
+        self.counts.single_calls += u64::from(matches!(request, DoorRequest::Command(_)));
+        self.counts.cross_range += u64::from(matches!(request, DoorRequest::Transaction(_)));
+        let process = self.nodes[node].process();
+        let (ranges, busy, world) = (
+            process.front.ranges.clone(),
+            process.front.busy.clone(),
+            process.machine.world.clone(),
         );
+        process.machine.world.spawn(async move {
+            let client = &ranges.node.client;
+            let response = match request {
+                DoorRequest::Command(it) => {
+                    let reply =
+                        client.command(it.to, it.evaluator, it.read_only, it.command, TIME_BUDGET);
+                    response(reply.await.map_err(Failure::Door))
+                }
+                DoorRequest::Transaction(work) => {
+                    response(client.transact(work, TIME_BUDGET).await)
+                }
+                DoorRequest::Work(_, work) => work(ranges).await,
+            };
+            world.emit(Effect::Reply(caller, token, response));
+            drop(busy);
+        });
     }
 
-    /// Delivers a response to a session.
-    pub(crate) fn answered(&mut self, call: DoorCall, response: Response) -> Result<(), String> {
-        self.counts.at_work += u64::from(!is_final(&response));
-        if is_finishers(call.token) {
-            self.finisher_hears(call, response);
-            return Ok(());
-        }
-        if call.connection == NO_CONNECTION {
-            return self.placement_hears(call, response);
-        }
-        if call.connection == HOME {
-            return self.home_hears(call, &response);
-        }
-        if call.connection == NO_SESSION {
-            self.door_hears(call, response);
-            return Ok(());
-        }
-        let c = &self.connections[call.connection];
-        if c.generation != call.generation {
-            return Ok(());
-        }
-        trace!(
-            self,
-            "connection {} hears ({}) {}",
-            call.connection,
-            call.token,
-            answered(&response)
-        );
-        if !is_final(&response) {
-            self.give_more_time(call.connection);
-        }
-        self.drive(call.connection, |session, now_ms, stores| {
-            session.on_response(call.token, response, now_ms, stores);
-        })
-    }
-
-    /// A store checks for changes of its own routes, and for routes that a session needs.
+    /// A process learns which of its links are up, and wakes the sessions that others have asked for.
     pub(crate) fn look(&mut self, node: usize, incarnation: u64) -> Result<(), String> {
-        let Some(process) = self.running(node, incarnation) else {
+        if self.running(node, incarnation).is_none() {
             return Ok(());
-        };
-        let front = &mut process.front;
-        let generation = front.gateway.shared.routes_generation();
-        let changed = front.routes_generation != Some(generation);
-        if changed {
-            front.routes_generation = Some(generation);
-            front.cache.apply_routes(front.gateway.shared.routes());
         }
-        let wanted = front.gateway.takes_subscriptions();
-        if self.has_placement() {
-            if wanted || changed {
-                self.nodes[node].process().placement.changed();
-            }
-            self.look_at_placement(node);
-        } else {
-            if wanted {
-                self.fetch_routes(node);
-            }
-            self.hear_version(node);
-        }
-        self.finish_transactions(node);
-        self.look_at_transactions(node);
         self.schedule.after(LOOK, Event::Look { node, incarnation });
-        if self.nodes[node]
-            .process()
-            .front
-            .bell
-            .0
-            .swap(false, Ordering::Relaxed)
-        {
+        self.check_version(node)?;
+        if !self.has_placement() {
+            self.tell_routes(node);
+        }
+        let connected = self.reached_from(node).map(|it| it.machine.me).collect();
+        let process = self.nodes[node].process();
+        process.machine.gauges.lock().connected = connected;
+        if process.front.bell.0.swap(false, Ordering::Relaxed) {
             for connection in 0..self.connections.len() {
                 if self.connections[connection].node == node {
                     self.drive(connection, |_, _, _| {})?;
                 }
             }
         }
-        self.at_home(node, |_, _| {})
+        Ok(())
     }
 
-    /// Takes over the routes of all stores that can be reached.
-    fn fetch_routes(&mut self, node: usize) {
-        let now = self.schedule.now();
-        for other in 0..self.nodes.len() {
-            let reached = self.net.is_open(node, other) && self.net.is_open(other, node);
-            let routes = match &self.nodes[other].process {
-                Some(process) if reached && process.paused_until <= now => {
-                    process.shared().routes()
-                }
-                _ => continue,
-            };
-            self.nodes[node].process().front.cache.apply_routes(routes);
-        }
+    /// The processes that run, and whose links with `node` are not cut.
+    pub(crate) fn reached_from(&self, node: usize) -> impl Iterator<Item = &crate::node::Process> {
+        let is_linked =
+            move |other: &usize| self.net.is_open(node, *other) && self.net.is_open(*other, node);
+        let processes = (0..self.nodes.len())
+            .filter(is_linked)
+            .filter_map(|other| self.nodes[other].process.as_ref());
+        processes.filter(|process| process.paused_until <= self.schedule.now())
     }
+}
+
+/// What the client hears.
+fn response(ended: Ended) -> Response {
+    let why = match ended {
+        Ok(reply) => return Ok(reply),
+        Err(Failure::Conflict(unit)) => format!("{unit:?} was held"),
+        Err(Failure::Door(DoorError::OutcomeUnknown(why) | DoorError::ReplyLost(why))) => {
+            return Err(RequestError::OutcomeUnknown(why));
+        }
+        Err(Failure::Door(DoorError::Invalid(why))) => return Err(RequestError::Invalid(why)),
+        Err(Failure::Door(error)) => error.to_string(),
+    };
+    Err(RequestError::Unavailable(why))
 }

@@ -80,7 +80,7 @@ impl Cluster {
             self.disk_free(node);
             self.announce_timeout(node);
             // A paused process continues at its planned time, because its events were postponed until then.
-            if self.nodes[node].process.is_none() && !self.nodes[node].wiped {
+            if self.nodes[node].program.is_none() && !self.nodes[node].wiped {
                 self.start_node(node)?;
             }
         }
@@ -102,9 +102,9 @@ impl Cluster {
     fn run_until_well(&mut self, deadline: Time) -> Result<(), String> {
         let mut well_since = None;
         loop {
-            let next = self.schedule.now() + LOOK_EVERY;
+            let (next, last_token) = (self.schedule.now() + LOOK_EVERY, self.next_token);
             self.run_until(next)?;
-            match self.ailment() {
+            match self.ailment(last_token) {
                 // With a placement driver, the cluster must also stay in this state.
                 None if self.has_placement() => {
                     let since = *well_since.get_or_insert(next);
@@ -140,16 +140,27 @@ impl Cluster {
             .collect()
     }
 
-    /// The first reason why the cluster has not recovered; `None` = it has.
-    fn ailment(&self) -> Option<String> {
+    /// The first reason why the cluster has not recovered; `None` = it has. Requests after `last_token` may still be open.
+    fn ailment(&self, last_token: u64) -> Option<String> {
         if let Some(client) = self.clients.iter().find(|c| c.busy.is_some()) {
             return Some(format!("client {} waits: {:?}", client.number, client.busy));
         }
         if let Some(connection) = self.connections.iter().find(|c| c.is_waiting()) {
             return Some(connection.show());
         }
-        let open = self.open_requests.iter().flat_map(BTreeMap::values);
-        let open = open.filter(|(caller, _)| !caller.is_a_store()).count();
+        if let Some(node) = self
+            .nodes
+            .iter()
+            .position(|it| !it.wiped && it.process.is_none())
+        {
+            return Some(format!("n{node} is no member"));
+        }
+        // Stores make calls as long as they run.
+        let open = self
+            .open_requests
+            .iter()
+            .flat_map(|it| it.range(..=last_token))
+            .count();
         let views = self.views();
         let mut leaders: BTreeMap<RangeId, &GroupView> = BTreeMap::new();
         for group in views
@@ -244,7 +255,7 @@ impl Cluster {
             let Some(process) = &node.process else {
                 continue;
             };
-            let open = process.front.transactions.finisher.len() + process.front.doing.len();
+            let open = process.node.transactions.finisher.len() + process.front.open_requests();
             if open > 0 {
                 return Some(format!("node {n} still ends {open} transactions"));
             }

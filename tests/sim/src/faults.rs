@@ -92,6 +92,8 @@ classes! {
     ElectionTimeout = "election-timeout",
     /// Links between stores end although both processes live.
     LinkReset = "link-reset",
+    /// The machines begin empty, start at different times, and found their cluster.
+    Bootstrap = "bootstrap",
 }
 
 impl fmt::Display for Class {
@@ -237,6 +239,9 @@ impl Faults {
         let mut rng = stream(seed, "faults");
         let mut classes = Faults::draw_classes(&mut rng);
         classes.retain(|class| !without.contains(class));
+        if !classes.contains(&Class::Placement) {
+            classes.retain(|class| ![Class::Upgrade, Class::Bootstrap].contains(class));
+        }
         let on = |class| classes.contains(&class);
         let every = |on: bool, time: Time| if on { time } else { 0 };
         let share = |on: bool, share: f64| if on { share } else { 0.0 };
@@ -344,7 +349,10 @@ impl Faults {
                     // These classes hide other bugs, or end the run's chances to find any.
                     Class::CrashAll | Class::DiskFull | Class::Wipe => density / 2.5,
                     Class::Amnesia | Class::Deafen => 0.3,
-                    Class::Upgrade | Class::WrongClock | Class::ElectionTimeout => 0.4,
+                    Class::Upgrade
+                    | Class::Bootstrap
+                    | Class::WrongClock
+                    | Class::ElectionTimeout => 0.4,
                     Class::Placement | Class::LinkReset => 0.5,
                     // Merges need many other faults to go wrong.
                     Class::Merge => 0.7,

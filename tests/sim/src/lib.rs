@@ -1,6 +1,6 @@
 //! The simulation: a whole cluster of stores in one thread, from one seed, in virtual time.
 //!
-//! It runs the product's own workers, logs, state records, data models, route cache and retry policy over a simulated
+//! It runs the product's own node, workers, logs, state records, data models, route cache and retry policy over a simulated
 //! network, disks and clocks. The seed decides which faults happen. At the end, the simulation checks that no data
 //! was lost or invented, and that the cluster has recovered.
 //!
@@ -11,7 +11,8 @@
 //! - [`client`] and [`connection`] are the clients, [`workload`](workloads::workload) chooses their operations, and [`items`](workloads::items) has those of
 //!   DynamoDB clients. [`cross_range`](workloads::cross_range), [`queues`](workloads::queues) and [`groups`](workloads::groups) are workloads of their own. [`door`] and [`streams`](world::streams) connect
 //!   the clients with the stores. `tasks` has a DynamoDB table with indexes and Redis's search, and `backups` a continuous backup.
-//! - [`placement`] is the placement driver. [`versions`] simulates rolling upgrades. [`admin`] changes ranges, too.
+//! - `startup` founds, joins and upgrades. `effects` runs the tasks of the product's node. [`placement`] configures and checks the
+//!   placement driver. [`admin`] changes ranges, too.
 //! - [`checks`] has the invariants that hold at every moment, [`ending`] those that hold at the end. [`history`] and
 //!   [`checker`] show whether clients got correct replies.
 //! - [`failover`](measures::failover) measures how soon a lost leader is replaced, [`reshape`](measures::reshape) how long clients wait while ranges change,
@@ -34,9 +35,9 @@ pub mod client;
 pub mod cluster;
 pub mod connection;
 pub mod door;
+mod effects;
 pub mod ending;
 pub mod faults;
-mod finisher;
 pub mod history;
 pub mod measures;
 pub mod nemesis;
@@ -45,9 +46,9 @@ pub mod placement;
 pub mod requests;
 pub mod run;
 pub mod snapshots;
+mod startup;
 pub mod stores;
 mod tasks;
 pub mod timing;
-pub mod versions;
 pub mod workloads;
 pub mod world;

@@ -6,6 +6,8 @@ use crate::world::random::exponential;
 use crate::world::schedule::{Time, MS, SEC};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::Rng;
+use rand::{rngs::SmallRng, SeedableRng};
+use rangekv_node::identity::FirstStart;
 use rangekv_proto::Response;
 use rangekv_store::event::Event as StoreEvent;
 use rangekv_store::meta::Merging;
@@ -30,6 +32,8 @@ pub enum Trouble {
     Crash,
     /// Restarts this store.
     Restart(usize),
+    /// Installs the newest program on this machine.
+    Upgrade(usize),
     /// Pauses a process for a while.
     Pause,
     /// Pauses this process.
@@ -153,12 +157,13 @@ impl Cluster {
     pub(crate) fn trouble(&mut self, trouble: Trouble) -> Result<(), String> {
         match &trouble {
             Trouble::Restart(node) => {
-                if self.nodes[*node].process.is_none() && !self.nodes[*node].wiped {
+                if self.nodes[*node].program.is_none() && !self.nodes[*node].wiped {
                     return self.start_node(*node);
                 }
                 return Ok(());
             }
-            Trouble::Mend(_)
+            Trouble::Upgrade(_)
+            | Trouble::Mend(_)
             | Trouble::Unclog(..)
             | Trouble::FastDisk(_)
             | Trouble::DiskFree(_) => {}
@@ -242,6 +247,7 @@ impl Cluster {
             }
             Trouble::Drain => self.drain(),
             Trouble::Wipe => self.wipe()?,
+            Trouble::Upgrade(node) => self.upgrade(node)?,
             Trouble::Restart(_) | Trouble::Repair => {}
         }
         if trouble != Trouble::Deafen {
@@ -561,6 +567,7 @@ impl Cluster {
         let node = self.any_node();
         trace!(self, "n{node}: the disk is full");
         self.nodes[node].engine.set_full(true);
+        *self.nodes[node].files.full.lock() = Some(SmallRng::from_rng(&mut self.rng));
         // The product watches free space and reports a full disk in time. Sometimes the report is too late.
         if self.rng.random_bool(0.3) {
             self.nodes[node].disk.set_bytes_max(Some(0));
@@ -573,24 +580,28 @@ impl Cluster {
 
     pub(crate) fn disk_free(&mut self, node: usize) {
         self.nodes[node].engine.set_full(false);
+        *self.nodes[node].files.full.lock() = None;
         self.nodes[node].disk.set_bytes_max(None);
         self.deliver(node, StoreEvent::DiskFull(false));
     }
 
     fn wipe(&mut self) -> Result<(), String> {
-        let node = self.any_node();
-        // A store that is lost before it has registered counts as a member that will still come. So wait until it has
-        // registered.
-        let process = self.nodes[node].process.as_ref();
-        if self.has_placement() && process.is_none_or(|p| !p.placement.is_registered()) {
+        let founder = self
+            .nodes
+            .iter()
+            .position(|it| matches!(it.first_start, FirstStart::Bootstrap(_)));
+        let node = founder
+            .filter(|_| self.rng.random())
+            .unwrap_or_else(|| self.any_node());
+        // A store that is lost before it has registered counts as a member that will still come. And only the founder can give the
+        // others their memberships.
+        let is_founded = founder != Some(node) || self.nodes.iter().all(|it| it.has_registered);
+        if self.has_placement() && !(self.nodes[node].has_registered && is_founded) {
             self.schedule.after(300 * MS, Event::Trouble(Trouble::Wipe));
             return Ok(());
         }
         trace!(self, "n{node} is lost for ever");
-        self.crash_node(node, true);
-        self.nodes[node].wiped = true;
-        let new = self.add_node();
-        self.start_node(new)
+        self.replace_machine(node)
     }
 
     // ---- ranges ------------------------------------------------------------------------

@@ -6,18 +6,24 @@
 
 use crate::backups::Serving;
 use crate::door::Front;
-use crate::placement::Placement;
+use crate::effects::OpenCall;
+use crate::startup::Program;
 use crate::workloads::items::Items;
 use crate::world::clock::Clock;
 use crate::world::log::{DiskFailure, LogCopy, ObservedLog, SharedLogCopy};
+use crate::world::machine::SimMachine;
 use crate::world::random::{stream_of, Fnv};
+use crate::world::runtime::{Effect, SimFiles};
 use crate::world::schedule::Time;
 use rand::rngs::SmallRng;
 use rand::Rng;
+use rangekv_backup::closed::{Closed, GuardedRedis};
+use rangekv_backup::load::LoadModel;
 use rangekv_model::eval::View;
-use rangekv_model_redis::RedisModel;
 use rangekv_model_search::{Indexes, SearchModel};
-use rangekv_pd::pace::Pacer;
+use rangekv_node::identity::{Contacts, FirstStart};
+use rangekv_node::placement::Placement;
+use rangekv_node::{create_initial_ranges, Parts};
 use rangekv_pd::state::PlacementModel;
 use rangekv_proto::{
     ClusterVersion, EvaluatorId, RangeId, ReplySink, RequestError, Response, StoreId,
@@ -93,7 +99,6 @@ pub struct Process {
     state: Arc<Buffered<MemEngine>>,
     /// The same, behind the record cache.
     cached: Arc<Cached<Buffered<MemEngine>>>,
-    reader: LocalReader,
     /// Its shards of search indexes.
     pub indexes: Arc<Indexes>,
     shared: Arc<StoreShared>,
@@ -112,21 +117,26 @@ pub struct Process {
     pub called_at: Time,
     /// When the last sync began for which a round waits.
     pub sync_began: Time,
-    /// How quick the store is.
-    pub pacer: Pacer,
+    pub(crate) machine: Arc<SimMachine>,
     /// Local reads that wait for their validation.
     reads: BTreeMap<u64, PendingRead>,
     /// The front door, where client connections end.
     pub front: Front,
-    /// The process's part of the placement driver.
-    pub placement: Placement,
+    /// The product's node.
+    pub node: Arc<rangekv_node::Node>,
+    /// Its calls that have no response yet.
+    pub(crate) calls: BTreeMap<u64, OpenCall>,
+    /// When the heartbeats that it has not answered yet have arrived, by token.
+    pub(crate) heartbeats: BTreeMap<u64, Time>,
+    /// Of the routes that it has last taken from its own store, in runs without heartbeats.
+    pub(crate) routes_generation: Option<u64>,
     /// Its part in a backup.
     pub(crate) serving: Serving,
 }
 
 /// See the module's documentation.
 pub struct Node {
-    /// Id of the store on this machine.
+    /// Id of the store on this machine; 0 = it has not joined yet.
     pub store: StoreId,
     /// The machine's clock.
     pub clock: Clock,
@@ -136,7 +146,12 @@ pub struct Node {
     pub disk: SimDisk,
     /// A copy of the log's contents.
     pub log_copy: SharedLogCopy,
+    pub(crate) files: Arc<SimFiles>,
+    /// What its command line tells an empty store to do.
+    pub first_start: FirstStart,
     /// The running process, if any.
+    pub(crate) program: Option<Program>,
+    /// The store in that process, once it is a member.
     pub process: Option<Process>,
     /// Number of processes started so far. Events for an earlier process are ignored.
     pub incarnation: u64,
@@ -148,12 +163,10 @@ pub struct Node {
     pub wiped: bool,
     /// A background flush is in progress.
     pub flushing: bool,
-    /// When the program is upgraded to the newest version of the run.
-    pub upgraded_at: Time,
-    /// The cluster's version, on the store's disk.
+    /// The newest cluster version that the installed program supports.
+    pub supports: ClusterVersion,
+    /// The cluster's version, as the store has last used it.
     pub cluster: ClusterVersion,
-    /// The version for which the data directory is sealed.
-    pub sealed: ClusterVersion,
     /// The store has heard, in this or an earlier process, that range 1 has registered it.
     pub has_registered: bool,
     seed: u64,
@@ -181,16 +194,9 @@ fn guarded<T>(f: impl FnOnce() -> T) -> Ran<T> {
 
 impl Node {
     /// Creates an empty machine without a running process.
-    pub fn new(
-        seed: u64,
-        store: StoreId,
-        clock: Clock,
-        sync_mean: Time,
-        tuning: Tuning,
-        door: DoorConfig,
-    ) -> Node {
+    pub fn new(seed: u64, clock: Clock, sync_mean: Time, tuning: Tuning, door: DoorConfig) -> Node {
         Node {
-            store,
+            store: StoreId(0),
             clock,
             engine: Arc::new(MemEngine::new()),
             disk: SimDisk::new(),
@@ -201,9 +207,12 @@ impl Node {
             core_wait: 0,
             wiped: false,
             flushing: false,
-            upgraded_at: 0,
+            supports: ClusterVersion::CURRENT,
+            files: Arc::default(),
+            first_start: FirstStart::Wait,
+            program: None,
             cluster: ClusterVersion::CURRENT,
-            sealed: ClusterVersion::CURRENT,
+
             has_registered: false,
             seed,
             tuning,
@@ -238,14 +247,10 @@ impl Node {
         }
     }
 
-    /// Starts the process with the contents of the disks. An error is a bug that was found.
-    pub fn start(&mut self, now: Time) -> Result<(), String> {
-        assert!(
-            self.process.is_none() && !self.wiped,
-            "store {} runs",
-            self.store
-        );
-        self.incarnation += 1;
+    /// Starts the store in the running program, with the contents of the disks. An error is a bug that was found.
+    pub fn start(&mut self, now: Time, sends_heartbeats: bool) -> Result<(), String> {
+        let program = self.program.as_ref().expect("it runs");
+        let (membership, world) = (program.membership.clone(), program.runtime.world.clone());
         let sizes = LogConfig {
             segment_bytes: self.tuning.segment_bytes,
             target_bytes: self.tuning.segment_bytes * 4,
@@ -257,7 +262,8 @@ impl Node {
         self.log_copy = Arc::new(Mutex::new(LogCopy::recovered(&recovered)));
         let log = Box::new(ObservedLog::new(log, self.log_copy.clone()));
         let shared = Arc::new(StoreShared::default());
-        shared.raise_cluster_version(self.cluster);
+        shared.raise_cluster_version(membership.versions().cluster);
+        let closed = Arc::<Closed>::default();
         let seed = self.seed ^ self.incarnation;
         let bounds = Bounds {
             records: MEMTABLE_RECORDS[(self.seed / 3 % 3) as usize],
@@ -273,7 +279,11 @@ impl Node {
         };
         let evaluators = Evaluators::new([
             (EvaluatorId::PLACEMENT, Arc::new(PlacementModel) as _),
-            (EvaluatorId::REDIS, Arc::new(RedisModel) as _),
+            (
+                EvaluatorId::REDIS,
+                Arc::new(GuardedRedis(closed.clone())) as _,
+            ),
+            (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone())) as _),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
             (EvaluatorId::SEARCH, Arc::new(search) as _),
         ]);
@@ -291,18 +301,26 @@ impl Node {
             self.clock.read(now),
         )
         .map_err(|e| format!("store {} can't start: {e}", self.store))?;
+        create_initial_ranges(&mut worker, &membership, &shared, || self.clock.read(now))
+            .map_err(|e| e.to_string())?;
         let helpers = (0..self.tuning.helpers).map(|_| worker.add_helper(|_| {}));
         let helpers = helpers.collect();
         worker.use_helpers(self.tuning.helpers);
-        let reader = LocalReader::new(shared.clone(), engine.clone(), evaluators);
-        let boot = self.config().boot_id;
-        let front = Front::new(self.store, boot, reader.clone(), shared.clone(), self.door);
+        let machine = Arc::new(SimMachine {
+            me: self.store,
+            world,
+            reader: LocalReader::new(shared.clone(), engine.clone(), evaluators),
+            shared: shared.clone(),
+            book: membership.book.clone(),
+            gauges: Default::default(),
+        });
+        let node = self.start_node(&machine, engine.clone(), closed, sends_heartbeats)?;
+        let front = Front::new(&node, &machine.world, self.door);
         self.process = Some(Process {
             worker,
             helpers,
             state,
             cached: engine,
-            reader,
             indexes,
             shared,
             sink: Arc::default(),
@@ -314,13 +332,64 @@ impl Node {
             round_at: None,
             called_at: 0,
             sync_began: 0,
-            pacer: Pacer::default(),
+            machine,
             reads: BTreeMap::new(),
             front,
-            placement: Placement::new(self.store),
+            node,
+            calls: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
+            routes_generation: None,
             serving: Serving::default(),
         });
         Ok(())
+    }
+
+    /// Makes the product's node, and spawns its tasks.
+    fn start_node(
+        &self,
+        machine: &Arc<SimMachine>,
+        engine: Arc<dyn StateEngine>,
+        closed: Arc<Closed>,
+        sends_heartbeats: bool,
+    ) -> Result<Arc<rangekv_node::Node>, String> {
+        let (world, shared) = (Arc::new(machine.world.clone()), machine.shared.clone());
+        let parts = Parts {
+            placement: Placement::new(self.store, shared.clone(), machine.clone(), world.clone()),
+            machine: machine.clone(),
+            membership: self.program.as_ref().expect("it runs").membership.clone(),
+            stores: machine.clone(),
+            heartbeat_stores: machine.clone(),
+            boot_id: self.config().boot_id,
+            buckets: BTreeMap::new(),
+            has_own_keys: false,
+            world,
+            shared,
+            engine,
+            closed,
+        };
+        let node = rangekv_node::Node::new(parts).map_err(|e| e.to_string())?;
+        let mut tasks = node.data_tasks();
+        if sends_heartbeats {
+            tasks.extend(node.membership_tasks(Contacts::default()));
+        }
+        for task in tasks {
+            let world = machine.world.clone();
+            machine
+                .world
+                .spawn(async move { world.emit(Effect::Exit(task.await.to_string())) });
+        }
+        Ok(node)
+    }
+
+    /// Whether a task of its process can run now.
+    pub(crate) fn has_woken(&self, now: Time) -> bool {
+        self.program
+            .as_ref()
+            .is_some_and(|it| it.runtime.has_work())
+            && self
+                .process
+                .as_ref()
+                .is_none_or(|it| it.paused_until <= now)
     }
 
     /// In some seeds, shards soon run out of memory.
@@ -459,6 +528,15 @@ impl Process {
         }
     }
 
+    /// Whether range 1 has registered this process.
+    pub fn is_registered(&self) -> bool {
+        self.node
+            .heartbeats
+            .standing
+            .registered
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Number of ranges absorbed since the process started.
     pub fn absorbed(&self) -> u64 {
         self.shared.metrics.merges.get()
@@ -575,7 +653,7 @@ impl Process {
     }
 
     /// Completes a sync for which no round waited.
-    pub fn end_job(&mut self, now: Time, sequence: u64) -> Ran<()> {
+    pub fn end_job(&mut self, (clock, now): (Now, Time), sequence: u64) -> Ran<()> {
         let Some((job, began)) = self.jobs.remove(&sequence) else {
             return Ran::Done(());
         };
@@ -583,7 +661,11 @@ impl Process {
             return Ran::Died(error.to_string());
         }
         let took_ns = now - began;
-        self.pacer.synced(now / 1_000, took_ns / 1_000);
+        self.machine
+            .gauges
+            .lock()
+            .pacer
+            .synced(clock.mono_ns / 1_000, took_ns / 1_000);
         self.inbox.push(Event::Synced { sequence, took_ns });
         Ran::Done(())
     }
@@ -618,9 +700,10 @@ impl Process {
         else {
             return false;
         };
-        let pending = self
-            .reader
-            .begin(request.range, request.version, *evaluator, command, now);
+        let pending =
+            self.machine
+                .reader
+                .begin(request.range, request.version, *evaluator, command, now);
         let begun = pending.is_some();
         self.reads.extend(pending.map(|read| (token, read)));
         begun

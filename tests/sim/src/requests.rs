@@ -6,7 +6,7 @@ use crate::history::{Op, Outcome, Reply};
 use crate::world::random::{exponential, Fnv};
 use crate::world::schedule::{Time, MS};
 use rand::Rng;
-use rangekv_proto::{PeerCall, Request, RequestError, Response, Route, StoreId};
+use rangekv_proto::{Request, RequestError, Response, Route, StoreId};
 
 /// Whether `response` ends its request. Otherwise it only says that the store is still at work.
 pub(crate) fn is_final(response: &Response) -> bool {
@@ -114,22 +114,6 @@ impl Cluster {
         }
     }
 
-    /// Takes in a call from a store: requests go to the mailbox.
-    pub(crate) fn arrive(&mut self, node: usize, caller: Caller, token: u64, call: PeerCall) {
-        let open = (caller, call.is_harmless());
-        self.open_requests[node].insert(token, open);
-        match call {
-            PeerCall::Range(request) => {
-                self.refusals.asked(node, token, &request);
-                self.nodes[node].process().request(request, token);
-                self.arm(node);
-            }
-            PeerCall::Heartbeat(heartbeat) => self.heartbeats_due.push((node, token, heartbeat)),
-            PeerCall::Home(request) => self.forwarded_due.push((node, token, request)),
-            _ => unreachable!("sessions of the simulation know no other nodes"),
-        }
-    }
-
     /// Processes the response of a store.
     pub(crate) fn respond(
         &mut self,
@@ -145,21 +129,14 @@ impl Cluster {
         if is_final(&response) {
             self.open_requests[node].remove(&token);
             self.refusals.answered(token, &response)?;
-        } else if !matches!(caller, Caller::Door(_)) {
+        } else if !matches!(caller, Caller::Store(_)) {
             // Only doors wait longer for a store that is at work.
             return Ok(());
         }
-        if let Caller::Order(of, incarnation) = caller {
-            // The request came from the same process: an order, or a read of the placement state.
-            if self.running(of, incarnation).is_some() && !self.state_read(of, token, &response)? {
-                self.order_answered(of, token, response);
-            }
-            return Ok(());
-        }
-        if let Caller::Door(call) = caller {
+        if let Caller::Store(call) = caller {
             let delay = match call.stream {
                 0 => self.rng.random_range(500..20_000),
-                _ => 20_000 + exponential(&mut self.rng, 200_000),
+                _ => 20_000 + self.net.detour_of(node) + exponential(&mut self.rng, 200_000),
             };
             self.schedule.after(
                 delay,
@@ -193,7 +170,7 @@ impl Cluster {
         response: Response,
     ) -> Result<(), String> {
         let now = self.schedule.now();
-        if let Caller::Door(call) = caller {
+        if let Caller::Store(call) = caller {
             match self.comes_back(call, token, is_final(&response)) {
                 Some(true) => {}
                 Some(false) => return Ok(()),
@@ -234,8 +211,7 @@ impl Cluster {
                 self.admin_heard(token, response);
                 Ok(())
             }
-            Caller::Door(call) => self.answered(call, response),
-            Caller::Order(..) => unreachable!("answered at once"),
+            Caller::Store(call) => self.answered(call, response),
         }
     }
 

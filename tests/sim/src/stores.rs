@@ -15,22 +15,6 @@ use rangekv_store::wire;
 use std::collections::BTreeMap;
 
 impl Cluster {
-    /// Starts the process of a store.
-    pub(crate) fn start_node(&mut self, node: usize) -> Result<(), String> {
-        let now = self.schedule.now();
-        self.nodes[node].start(now)?;
-        trace!(
-            self,
-            "n{node} starts, incarnation {}",
-            self.nodes[node].incarnation
-        );
-        let incarnation = self.nodes[node].incarnation;
-        self.note(3, node, incarnation);
-        self.announce_timeout(node);
-        self.arm(node);
-        self.look(node, incarnation)
-    }
-
     /// Adds an event to a store's mailbox, if its process runs.
     pub(crate) fn deliver(&mut self, node: usize, event: StoreEvent) {
         if let Some(process) = self.nodes[node].process.as_mut() {
@@ -84,7 +68,15 @@ impl Cluster {
             return Ok(());
         }
         process.round_at = None;
-        process.pacer.waited(now / 1_000, process.called_at / 1_000);
+        let called_ns = clock
+            .mono_ns
+            .saturating_sub(now.saturating_sub(process.called_at));
+        process
+            .machine
+            .gauges
+            .lock()
+            .pacer
+            .waited(clock.mono_ns / 1_000, called_ns / 1_000);
         if !self.serve_backup(node)? {
             return Ok(());
         }
@@ -183,10 +175,11 @@ impl Cluster {
         sequence: u64,
     ) -> Result<(), String> {
         let now = self.schedule.now();
+        let clock = self.nodes[node].now(now);
         let Some(process) = self.running(node, incarnation) else {
             return Ok(());
         };
-        match process.end_job(now, sequence) {
+        match process.end_job((clock, now), sequence) {
             Ran::Done(()) => {
                 self.arm(node);
                 Ok(())
@@ -202,7 +195,12 @@ impl Cluster {
             return Ok(());
         };
         let took = now - process.sync_began;
-        process.pacer.synced(now / 1_000, took / 1_000);
+        process
+            .machine
+            .gauges
+            .lock()
+            .pacer
+            .synced(clock.mono_ns / 1_000, took / 1_000);
         match process.sync(clock) {
             Ran::Done(()) => self.finish(node),
             Ran::Died(why) => self.died(node, &why),
@@ -287,7 +285,9 @@ impl Cluster {
             self.call_helper(node, helper);
         }
         for orphan in out.orphans {
-            self.adopt(node, orphan);
+            trace!(self, "n{node} is to end {orphan:?}");
+            self.counts.orphans += 1;
+            self.nodes[node].process().node.recovery.push(orphan);
         }
         self.send_frames(node, out.envelopes);
         for snapshot in out.snapshots {
@@ -314,8 +314,7 @@ impl Cluster {
     }
 
     pub(crate) fn node_of(&self, store: StoreId) -> Option<usize> {
-        let n = store.0.checked_sub(1)? as usize;
-        (n < self.nodes.len()).then_some(n)
+        self.nodes.iter().position(|node| node.store == store)
     }
 
     pub(crate) fn send_frame(&mut self, from: usize, to: usize, bytes: Bytes) {
@@ -356,6 +355,8 @@ impl Cluster {
 
     /// Ends a store's process. The callers of its open requests learn of it soon, or never.
     pub(crate) fn crash_node(&mut self, node: usize, power_cut: bool) {
+        // Its tasks end after its sessions, which may leave them something.
+        let _program = self.nodes[node].program.take();
         if self.nodes[node].process.is_none() {
             return;
         }
@@ -380,7 +381,7 @@ impl Cluster {
         }
         for (token, (caller, read_only)) in std::mem::take(&mut self.open_requests[node]) {
             // These callers learn of it in another way: their stream broke, or they belonged to this process.
-            if matches!(caller, Caller::Door(_) | Caller::Order(..)) {
+            if matches!(caller, Caller::Store(_)) {
                 continue;
             }
             if self.rng.random_bool(0.7) {

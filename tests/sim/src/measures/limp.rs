@@ -174,7 +174,7 @@ impl Cluster {
     pub(crate) fn slow_stores(&self) -> Vec<StoreId> {
         let is_slow = |node: &&Node| {
             let process = node.process.as_ref();
-            process.is_some_and(|p| p.placement.is_slow())
+            process.is_some_and(|p| p.node.heartbeats.is_slow())
         };
         self.nodes.iter().filter(is_slow).map(|n| n.store).collect()
     }
@@ -182,8 +182,15 @@ impl Cluster {
     /// What the stores have measured.
     fn paces(&self) -> String {
         let pace = |node: &Node| {
-            let now_us = self.schedule.now() / 1_000;
-            let pace = node.process.as_ref()?.pacer.pace(now_us);
+            let now_us = node.now(self.schedule.now()).mono_ns / 1_000;
+            let pace = node
+                .process
+                .as_ref()?
+                .machine
+                .gauges
+                .lock()
+                .pacer
+                .pace(now_us);
             Some(format!("\n  store {}: {pace:?}", node.store))
         };
         self.nodes.iter().filter_map(pace).collect()

@@ -65,10 +65,8 @@ pub fn drain_slowly(seed: u64) -> Result<Time, String> {
 impl Cluster {
     /// The time between the oldest and the newest of the stores' last heartbeats, at the placement driver's leader.
     fn longest_silence(&self) -> Time {
-        let processes = self.nodes.iter().filter_map(|n| n.process.as_ref());
-        let leader = processes
-            .map(|p| &p.placement.leader)
-            .max_by_key(|leader| leader.term());
+        let leader = self.placement_leader();
+        let leader = leader.as_deref();
         let heard = self
             .nodes
             .iter()

@@ -4,7 +4,7 @@
 //! A door may stand still for seconds before any call, and a stale door never reads the catalog again.
 
 use crate::admin::Led;
-use crate::workloads::once::DoorRequest;
+use crate::door::DoorRequest;
 use crate::world::random::stream;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;

@@ -7,7 +7,7 @@
 
 use super::clients::Notes;
 use super::door::{Call, Door};
-use crate::workloads::once::DoorRequest;
+use crate::door::DoorRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
 use futures::future::join_all;

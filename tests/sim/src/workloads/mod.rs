@@ -6,7 +6,6 @@ pub mod items;
 pub mod jobs;
 pub mod keyspace_scans;
 pub mod lease;
-pub(crate) mod once;
 pub mod queues;
 pub mod transactions;
 pub mod workload;

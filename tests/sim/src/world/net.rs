@@ -126,6 +126,11 @@ impl Net {
         Some(way(from, to)? + way(to, from)?)
     }
 
+    /// The extra delay of all that a node sends.
+    pub fn detour_of(&self, from: usize) -> Time {
+        self.detours[from]
+    }
+
     /// Whether the link is not cut.
     pub fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from][to].cuts == 0

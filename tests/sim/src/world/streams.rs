@@ -4,7 +4,7 @@
 use super::random::exponential;
 use super::schedule::MS;
 use crate::cluster::{trace, Caller, Cluster, Event};
-use crate::door::DoorCall;
+use crate::effects::StoreCall;
 use rand::Rng;
 use rangekv_proto::{PeerCall, RequestError};
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ pub(crate) struct Stream {
     /// A delivery is scheduled.
     turning: bool,
     /// Requests without a response, by the receiver's token.
-    open: BTreeMap<u64, (DoorCall, bool)>,
+    open: BTreeMap<u64, (StoreCall, bool)>,
 }
 
 /// All streams, by sender and receiver.
@@ -30,7 +30,7 @@ pub(crate) struct Streams {
 
 impl Cluster {
     /// Adds `sent` to the stream to `call.at`.
-    pub(crate) fn send_on_stream(&mut self, mut call: DoorCall, sent: PeerCall) {
+    pub(crate) fn send_on_stream(&mut self, mut call: StoreCall, sent: PeerCall) {
         let (from, to) = (call.node, call.at);
         let token = self.token();
         let streams = &mut self.streams;
@@ -43,7 +43,10 @@ impl Cluster {
         stream.open.insert(token, (call, sent.is_harmless()));
         stream.queue.push_back((token, sent));
         if !std::mem::replace(&mut stream.turning, true) {
-            let delay = 20_000 + exponential(&mut self.rng, 200_000) + self.stall();
+            let delay = 20_000
+                + exponential(&mut self.rng, 200_000)
+                + self.net.detour_of(from)
+                + self.stall();
             self.turn_after(delay, from, to, call.stream);
         }
     }
@@ -105,14 +108,14 @@ impl Cluster {
             self.turn_after(delay, from, to, id);
         }
         for ((token, sent), (call, _)) in arrived.into_iter().zip(calls) {
-            self.arrive(to, Caller::Door(call), token, sent);
+            self.arrive(to, Caller::Store(call), token, sent);
         }
     }
 
     /// Whether the response under `token` reaches the sender; `None` = not yet.
     pub(crate) fn comes_back(
         &mut self,
-        call: DoorCall,
+        call: StoreCall,
         token: u64,
         is_final: bool,
     ) -> Option<bool> {
@@ -162,7 +165,7 @@ impl Cluster {
             self.schedule.after(
                 notices,
                 Event::Response {
-                    caller: Caller::Door(call),
+                    caller: Caller::Store(call),
                     token: 0,
                     response: Err(error),
                 },

@@ -1,0 +1,369 @@
+//! Runs the tasks of each process, and carries their calls: those on streams between stores, and those to addresses.
+
+use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::requests::is_final;
+use crate::world::random::exponential;
+use crate::world::runtime::{Effect, RpcSender, SimWorld};
+use crate::world::schedule::MS;
+use bytes::Bytes;
+use prost::Message;
+use rand::Rng;
+use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::internal::Internal;
+use rangekv_node::identity::{join, reunion};
+use rangekv_node::rpc::Rpc;
+use rangekv_node::world::World;
+use rangekv_proto::internal::{HomeRequest, TxnReply, TxnRequest};
+use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
+use std::sync::Arc;
+use tonic::Status;
+
+/// A call from one process to a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreCall {
+    /// The sender.
+    pub node: usize,
+    /// Its key among the sender's [`OpenCall`]s. No other call of the run has it.
+    pub id: u64,
+    /// The receiver.
+    pub at: usize,
+    /// The stream that carries the call; 0 = none, as it is local.
+    pub stream: u64,
+}
+
+/// A call whose sender waits for the response.
+pub(crate) struct OpenCall {
+    sink: Arc<dyn ReplySink>,
+    token: u64,
+    /// How many ids it asks of range 1.
+    ids: Option<u64>,
+}
+
+/// A message of a call to an address.
+pub(crate) enum RpcMessage {
+    Request(Rpc),
+    Reply(Result<Bytes, Status>),
+}
+
+/// Takes the responses that a process gives outside its worker.
+pub(crate) struct Responder(pub SimWorld);
+
+impl ReplySink for Responder {
+    fn complete(&self, token: u64, response: Response) {
+        self.0.emit(Effect::Respond(token, response));
+    }
+
+    fn at_work(&self, token: u64) {
+        self.complete(token, Err(RequestError::AtWork));
+    }
+}
+
+impl Cluster {
+    /// Runs the tasks that the last event has woken, in all processes that are not paused.
+    pub(crate) fn run_woken(&mut self) -> Result<(), String> {
+        let now = self.schedule.now();
+        while let Some(node) = self.nodes.iter().position(|it| it.has_woken(now)) {
+            self.run_program(node)?;
+        }
+        Ok(())
+    }
+
+    /// Runs the tasks of a process until they all wait.
+    pub(crate) fn run_program(&mut self, node: usize) -> Result<(), String> {
+        let (now, machine) = (self.schedule.now(), &mut self.nodes[node]);
+        let Some(program) = &mut machine.program else {
+            return Ok(());
+        };
+        let (effects, timer) = program
+            .runtime
+            .run(machine.clock.read(now), machine.sync_mean);
+        program.alarms.retain(|at| *at > now);
+        if let Some(at) = timer.map(|mono_ns| machine.clock.when(mono_ns)) {
+            if program.alarms.iter().all(|set| at < *set) {
+                program.alarms.push(at);
+                self.schedule.at(at, Event::Alarm { node });
+            }
+        }
+        for effect in effects {
+            if self.nodes[node].program.is_some() {
+                self.carry_out(node, effect)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn carry_out(&mut self, node: usize, effect: Effect) -> Result<(), String> {
+        match effect {
+            Effect::Call(store, call, sink, token) => self.call(node, store, call, sink, token),
+            Effect::Respond(token, response) => {
+                self.check_heartbeat(node, token, &response)?;
+                self.respond(node, token, response)?;
+            }
+            Effect::Push(event) => self.deliver(node, event),
+            Effect::Rpc(peer, rpc, sender) => {
+                let to = self.node_at(&peer.address);
+                self.send_rpc(node, to, RpcMessage::Request(rpc), sender);
+            }
+            Effect::RpcReply(to, sender, reply) => {
+                self.send_rpc(node, to, RpcMessage::Reply(reply), sender)
+            }
+            Effect::Reply(caller, token, response) => {
+                if !self.rng.random_bool(self.client_loss()) {
+                    let delay = self.rng.random_range(20_000..MS);
+                    self.schedule.after(
+                        delay,
+                        Event::Response {
+                            caller,
+                            token,
+                            response,
+                        },
+                    );
+                }
+            }
+            Effect::Member => self.open_store(node)?,
+            Effect::Exit(why) => self.exited(node, &why)?,
+        }
+        Ok(())
+    }
+
+    /// Sends a call of a process: to its own store, or onto a stream.
+    fn call(
+        &mut self,
+        node: usize,
+        store: StoreId,
+        sent: PeerCall,
+        sink: Arc<dyn ReplySink>,
+        token: u64,
+    ) {
+        let id = self.token();
+        trace!(self, "n{node} asks s{store} ({id}) {}", asked(&sent));
+        if let Some(stale) = self.planted_placement_reply(node, &sent) {
+            return sink.complete(token, Ok(stale));
+        }
+        self.count_call(&sent);
+        let (ids, process) = (
+            crate::placement::ids_asked(&sent),
+            self.nodes[node].process(),
+        );
+        process.calls.insert(id, OpenCall { sink, token, ids });
+        let call = StoreCall {
+            node,
+            id,
+            at: node,
+            stream: 0,
+        };
+        let is_known = process.node.book.grpc(store).is_some();
+        match self.node_of(store) {
+            Some(at) if at == node => self.arrive(node, Caller::Store(call), id, sent),
+            Some(at) if is_known => self.send_on_stream(StoreCall { at, ..call }, sent),
+            _ => {
+                let why = format!("the address of store {store} is unknown");
+                let (caller, response) = (Caller::Store(call), Err(RequestError::Unavailable(why)));
+                let delay = self.rng.random_range(1_000..MS);
+                self.schedule.after(
+                    delay,
+                    Event::Response {
+                        caller,
+                        token: 0,
+                        response,
+                    },
+                );
+            }
+        }
+    }
+
+    fn count_call(&mut self, call: &PeerCall) {
+        let PeerCall::Range(request) = call else {
+            return;
+        };
+        self.counts.orders += u64::from(matches!(request.body, Body::Admin(_)));
+        let command = request
+            .body
+            .command()
+            .and_then(|it| decode_command(it.2).ok());
+        match command.and_then(|it| Internal::parse(it.args.first()?)) {
+            Some(Internal::Upload) => self.counts.uploaded_chunks += 1,
+            Some(Internal::Seal) => self.counts.downloads += 1,
+            Some(Internal::Sweep) => self.counts.sweeps += 1,
+            _ => {}
+        }
+    }
+
+    /// A call arrives at a store.
+    pub(crate) fn arrive(&mut self, node: usize, caller: Caller, token: u64, call: PeerCall) {
+        self.open_requests[node].insert(token, (caller, call.is_harmless()));
+        let process = self.nodes[node].process();
+        let sink = Responder(process.machine.world.clone());
+        match call {
+            PeerCall::Range(request) => {
+                self.refusals.asked(node, token, &request);
+                process.request(request, token);
+                self.arm(node);
+            }
+            PeerCall::Heartbeat(heartbeat) => {
+                process.heartbeats.insert(token, self.schedule.now());
+                process
+                    .node
+                    .placement
+                    .answer(heartbeat, Arc::new(sink), token);
+            }
+            PeerCall::Metadata(copy) => {
+                let metadata = process.node.metadata.clone();
+                let answer = move || sink.complete(token, metadata.answer(&copy));
+                process.machine.world.spawn_blocking(Box::new(answer));
+            }
+            PeerCall::Ping => sink.complete(token, Ok(Bytes::new())),
+            PeerCall::Home(request) => process.front.forward(request, token),
+            PeerCall::PubSub(message) => {
+                sink.complete(token, process.front.door.pubsub.answer_encoded(&message))
+            }
+            PeerCall::Quarantine(_) => unreachable!("only the binary handles signals"),
+        }
+    }
+
+    /// A response arrives at the process that has made the call, unless that has ended.
+    pub(crate) fn answered(
+        &mut self,
+        call: StoreCall,
+        mut response: Response,
+    ) -> Result<(), String> {
+        let Some(process) = &mut self.nodes[call.node].process else {
+            return Ok(());
+        };
+        let Some(open) = process.calls.remove(&call.id) else {
+            return Ok(());
+        };
+        if is_final(&response) {
+            trace!(
+                self,
+                "n{} hears ({}) {}",
+                call.node,
+                call.id,
+                answered(&response)
+            );
+            if let (Some(count), Ok(reply)) = (open.ids, &mut response) {
+                self.replace_ids(count, reply);
+            }
+            open.sink.complete(open.token, response);
+        } else {
+            self.counts.at_work += 1;
+            open.sink.at_work(open.token);
+            process.calls.insert(call.id, open);
+        }
+        self.answer_sessions(call.node)
+    }
+
+    fn send_rpc(&mut self, from: usize, to: usize, message: RpcMessage, sender: RpcSender) {
+        let delay = 20_000 + exponential(&mut self.rng, self.faults.delay_mean);
+        self.schedule.after(
+            delay,
+            Event::Rpc {
+                from,
+                to,
+                message: Box::new(message),
+                sender,
+            },
+        );
+    }
+
+    /// A message of a call to an address arrives, waits for its link, or is lost with its connection.
+    pub(crate) fn rpc(
+        &mut self,
+        from: usize,
+        to: usize,
+        message: Box<RpcMessage>,
+        sender: RpcSender,
+    ) {
+        if self.net.trip(from, to).is_none() {
+            if self.rng.random_bool(0.8) {
+                let again = self.rng.random_range(10 * MS..800 * MS);
+                self.schedule.after(
+                    again,
+                    Event::Rpc {
+                        from,
+                        to,
+                        message,
+                        sender,
+                    },
+                );
+            }
+            return;
+        }
+        if self.rng.random_bool(self.client_loss()) {
+            return;
+        }
+        match *message {
+            RpcMessage::Request(rpc) => self.serve_rpc(from, to, rpc, sender),
+            RpcMessage::Reply(reply) => {
+                if sender.send(reply.clone()).is_ok() && reply.is_ok() {
+                    self.note_rpc_reply(to);
+                }
+            }
+        }
+    }
+
+    /// As `src/doors/grpc/stores.rs`.
+    fn serve_rpc(&mut self, from: usize, to: usize, rpc: Rpc, sender: RpcSender) {
+        trace!(self, "n{from} calls n{to}: {rpc:?}");
+        let Some(program) = &self.nodes[to].program else {
+            return;
+        };
+        let (membership, world) = (program.membership.clone(), program.runtime.world.clone());
+        let node = self.nodes[to].process.as_ref().map(|it| it.node.clone());
+        program.runtime.world.spawn(async move {
+            let reply = match (rpc, node) {
+                (Rpc::Identify(caller), _) => {
+                    Ok(
+                        reunion::answer(&membership, &membership.book, caller.as_ref())
+                            .encode_to_vec(),
+                    )
+                }
+                (Rpc::Initialise(offer), _) => Ok(membership.answer(&offer).encode_to_vec()),
+                (Rpc::Join(request), Some(node)) => join::answer(&node.client, &node.book, request)
+                    .await
+                    .map(|it| it.encode_to_vec()),
+                (Rpc::Join(_), None) => Err(Status::unavailable("it waits to be initialised")),
+                (rpc @ (Rpc::Introduce | Rpc::Ctl(_)), _) => unreachable!("no run sends {rpc:?}"),
+            };
+            world.emit(Effect::RpcReply(from, sender, reply.map(Bytes::from)));
+        });
+    }
+}
+
+/// A call, for a trace.
+fn asked(call: &PeerCall) -> String {
+    match call {
+        PeerCall::Range(request) => {
+            let (range, version, term) = (request.range, request.version, request.term);
+            format!(
+                "range {range} version {version} term {term} {}",
+                about(&request.body)
+            )
+        }
+        PeerCall::Home(request) => format!("{:?}", HomeRequest::decode(request.clone())),
+        other => format!("{other:?}"),
+    }
+}
+
+/// A message about a transaction or a named write; empty for other requests.
+fn about(body: &Body) -> String {
+    match body {
+        Body::Txn(message) => TxnRequest::decode(message.clone())
+            .map(|request| format!("{:?} {:?}", request.attempt, request.kind))
+            .unwrap_or_default(),
+        Body::Write { id, .. } => format!("write {id:?}"),
+        Body::Outcome { id, term } => format!("what became of {id:?} of term {term}"),
+        _ => String::new(),
+    }
+}
+
+/// The answer to a message about a transaction, for a trace.
+fn answered(response: &Response) -> String {
+    let reply = response
+        .as_ref()
+        .map(|reply| TxnReply::decode(reply.clone()));
+    match reply {
+        Ok(Ok(reply)) => format!("{:?}", reply.kind),
+        _ => format!("{response:?}"),
+    }
+}

@@ -1,0 +1,304 @@
+//! Starts the program on each machine, with the command line that its operator would give it.
+//!
+//! With [`Class::Bootstrap`] the machines begin empty, and found their cluster under the run's faults. Otherwise their directories are
+//! prepared, so that the run's time goes to a cluster that serves. With a placement driver, a machine that replaces a lost one joins by
+//! itself. A rolling upgrade restarts each store with a pretended next version, which has no new formats.
+//!
+//! Checked:
+//! - All members belong to one cluster, and no two directories ever get the same id.
+//! - A founder that was wiped, and has had an answer of any member, founds no second cluster.
+//! - No store uses a cluster version for which another member is not sealed.
+//! - A process ends itself only for a full disk, or because it was wiped.
+
+use crate::admin::Led;
+use crate::cluster::{trace, Cluster, Event};
+use crate::faults::Class;
+use crate::nemesis::Trouble;
+use crate::node::Node;
+use crate::world::random::stream_of;
+use crate::world::runtime::{Effect, Runtime};
+use crate::world::schedule::{Time, MS, SEC};
+use rand::rngs::SmallRng;
+use rand::Rng;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::identity::membership::{Addresses, Membership};
+use rangekv_node::identity::{self, DataDir, DataDirError, FirstStart, Member};
+use rangekv_pd::bootstrap::{self, Bootstrap};
+use rangekv_pd::config::ReplicationFactor;
+use rangekv_pd::state::StoreRole;
+use rangekv_proto::internal::Initialise;
+use rangekv_proto::{ClusterVersion, StoreId};
+use std::sync::Arc;
+
+/// The id of a cluster whose directories were prepared.
+const PREPARED: u64 = 1;
+
+/// The part of a process that exists before its store is a member.
+pub(crate) struct Program {
+    pub runtime: Runtime,
+    pub membership: Arc<Membership>,
+    /// The times of its alarms in the schedule.
+    pub alarms: Vec<Time>,
+    /// Another process has answered one of its calls to an address.
+    was_answered: bool,
+}
+
+/// The address of a machine for other stores.
+pub(crate) fn address(node: usize) -> String {
+    format!("n{node}:1")
+}
+
+fn member(node: usize) -> Member {
+    Member {
+        name: format!("n{node}"),
+        address: address(node),
+    }
+}
+
+impl Cluster {
+    pub(crate) fn node_at(&self, at: &str) -> usize {
+        (0..self.nodes.len())
+            .find(|node| address(*node) == at)
+            .expect("the address of a machine")
+    }
+
+    /// The newest version that programs support in this run.
+    pub(crate) fn newest(&self) -> ClusterVersion {
+        ClusterVersion(ClusterVersion::CURRENT.0 + u32::from(self.has(Class::Upgrade)))
+    }
+
+    /// Starts the first stores.
+    pub(crate) fn bootstrap(&mut self, rng: &mut SmallRng) -> Result<(), String> {
+        let all = 0..self.nodes.len();
+        let has_zones = !self.faults.zones.is_empty();
+        self.data_ranges = if has_zones { 5 } else { rng.random_range(1..6) };
+        for node in all.clone() {
+            self.nodes[node].store = StoreId(node as u64 + 1);
+            if self.has(Class::Upgrade) {
+                let at = rng.random_range(0..self.faults.duration);
+                self.schedule.at(at, Event::Trouble(Trouble::Upgrade(node)));
+            }
+        }
+        if self.has(Class::Bootstrap) {
+            let members = all.clone().map(member).collect();
+            self.nodes[rng.random_range(all.clone())].first_start = FirstStart::Bootstrap(members);
+            for node in all {
+                let late = [MS, 200 * MS, 2 * SEC][rng.random_range(0..3)];
+                self.schedule.at(
+                    rng.random_range(0..late),
+                    Event::Trouble(Trouble::Restart(node)),
+                );
+            }
+            return Ok(());
+        }
+        let planned = |Member { name, address }| bootstrap::Member {
+            name,
+            grpc_address: address,
+        };
+        let members = Vec::from_iter(all.clone().map(member).map(planned));
+        let factor = if all.len() == 5 && !has_zones && rng.random_bool(0.4) {
+            5
+        } else {
+            3
+        };
+        let plan = Bootstrap::plan(&members, self.data_ranges, ReplicationFactor::Fixed(factor))
+            .map_err(|e| e.to_string())?;
+        for node in all {
+            let offer =
+                plan.initialise(PREPARED, ClusterVersion::CURRENT, self.nodes[node].store, 0);
+            self.prepare_and_start(node, offer.expect("it is in the plan"))?;
+        }
+        Ok(())
+    }
+
+    fn prepare_and_start(&mut self, node: usize, mut offer: Initialise) -> Result<(), String> {
+        let membership = self.read_directory(node).map_err(|e| e.to_string())?;
+        offer.incarnation = membership.incarnation();
+        membership.take(&offer)?;
+        self.start_node(node)
+    }
+
+    /// Empties the disk of a machine, and adds another machine. The old one is started again if it was the founder.
+    pub(crate) fn replace_machine(&mut self, node: usize) -> Result<(), String> {
+        self.crash_node(node, true);
+        (self.nodes[node].wiped, self.nodes[node].files) = (true, Arc::default());
+        if matches!(self.nodes[node].first_start, FirstStart::Bootstrap(_)) {
+            self.counts.wiped_founders += 1;
+            self.start_node(node)?;
+        }
+        let new = self.add_node();
+        self.nodes[new].supports = self.newest();
+        if self.has_placement() {
+            self.counts.joins += 1;
+            self.nodes[new].first_start = FirstStart::Join((0..new).map(address).collect());
+            return self.start_node(new);
+        }
+        let offer = Initialise {
+            cluster: PREPARED,
+            store: new as u64 + 1,
+            name: member(new).name,
+            cluster_version: self.newest().0,
+            ..Initialise::default()
+        };
+        self.prepare_and_start(new, offer)
+    }
+
+    /// Installs the newest program, and restarts a process that runs.
+    pub(crate) fn upgrade(&mut self, node: usize) -> Result<(), String> {
+        let newest = self.newest();
+        let machine = &mut self.nodes[node];
+        if std::mem::replace(&mut machine.supports, newest) == newest
+            || machine.wiped
+            || machine.program.is_none()
+        {
+            return Ok(());
+        }
+        self.crash_node(node, false);
+        self.start_node(node)
+    }
+
+    fn read_directory(&mut self, node: usize) -> Result<Arc<Membership>, DataDirError> {
+        let Node {
+            files, supports, ..
+        } = &self.nodes[node];
+        let data = DataDir::read(files.clone(), *supports, self.rng.random())?;
+        let me = data.identity().map(|it| it.store_id());
+        let book = AddressBook::open(files.clone())?.count_start(me)?;
+        let Member { name, address } = member(node);
+        let addresses = Addresses {
+            grpc: address,
+            redis: format!("{name}:6379"),
+            zone: self
+                .faults
+                .zones
+                .get(node)
+                .copied()
+                .unwrap_or_default()
+                .into(),
+            ..Addresses::default()
+        };
+        Ok(Membership::new(
+            data,
+            Some(name.clone()),
+            name,
+            StoreRole::Store,
+            addresses,
+            Arc::new(book),
+        ))
+    }
+
+    /// Starts the process of a machine.
+    pub(crate) fn start_node(&mut self, node: usize) -> Result<(), String> {
+        assert!(self.nodes[node].program.is_none(), "n{node} runs");
+        let membership = match self.read_directory(node) {
+            Ok(membership) => membership,
+            Err(error) => return self.exited(node, &error.to_string()),
+        };
+        let machine = &mut self.nodes[node];
+        machine.incarnation += 1;
+        let rng = stream_of(
+            self.seed,
+            "tasks",
+            (node as u64) << 32 | machine.incarnation,
+        );
+        let runtime = Runtime::new(machine.now(self.schedule.now()), rng);
+        let (world, first_start, ranges) = (
+            runtime.world.clone(),
+            machine.first_start.clone(),
+            Some(self.data_ranges),
+        );
+        machine.program = Some(Program {
+            runtime,
+            membership: membership.clone(),
+            alarms: Vec::new(),
+            was_answered: false,
+        });
+        trace!(
+            self,
+            "n{node} starts, incarnation {}",
+            self.nodes[node].incarnation
+        );
+        if membership.identity().is_some() {
+            return self.open_store(node);
+        }
+        world.clone().spawn(async move {
+            let obtained = identity::obtain(&world, &membership, &first_start, ranges).await;
+            world.emit(
+                obtained.map_or_else(|why| Effect::Exit(why.to_string()), |()| Effect::Member),
+            );
+        });
+        Ok(())
+    }
+
+    pub(crate) fn note_rpc_reply(&mut self, node: usize) {
+        if let Some(program) = &mut self.nodes[node].program {
+            program.was_answered = true;
+        }
+    }
+
+    /// Starts the worker and the node of a process that has a membership.
+    pub(crate) fn open_store(&mut self, node: usize) -> Result<(), String> {
+        let program = self.nodes[node].program.as_ref().expect("it runs");
+        let me = program.membership.identity().expect("it is a member");
+        let is_ours = *self.cluster_id.get_or_insert(me.cluster) == me.cluster;
+        if self.nodes[node].wiped && !is_ours && !program.was_answered {
+            // It can't know of the cluster. No member takes its offers, so it never has a majority.
+            self.crash_node(node, false);
+            return Ok(());
+        }
+        if !is_ours {
+            return Err(format!("n{node} belongs to a second cluster"));
+        }
+        if self.nodes[node].wiped || self.node_of(me.store_id()).is_some_and(|it| it != node) {
+            return Err(format!("a second directory is store {}", me.store));
+        }
+        let (now, has_placement) = (self.schedule.now(), self.has_placement());
+        self.nodes[node].store = me.store_id();
+        self.nodes[node].start(now, has_placement)?;
+        let incarnation = self.nodes[node].incarnation;
+        self.note(3, node, incarnation);
+        self.announce_timeout(node);
+        self.arm(node);
+        if has_placement && self.commands.is_empty() {
+            self.begin_placement();
+        }
+        self.look(node, incarnation)
+    }
+
+    /// Handles a process that has ended itself with an error.
+    pub(crate) fn exited(&mut self, node: usize, why: &str) -> Result<(), String> {
+        let machine = &self.nodes[node];
+        if machine.wiped || machine.files.full.lock().is_some() {
+            return self.died(node, why);
+        }
+        Err(format!("n{node} ends itself: {why}"))
+    }
+
+    /// Checks the cluster version that a running store uses.
+    pub(crate) fn check_version(&mut self, node: usize) -> Result<(), String> {
+        let machine = &mut self.nodes[node];
+        machine.has_registered |= machine.process().is_registered();
+        let used = machine.process().shared().cluster_version();
+        if std::mem::replace(&mut machine.cluster, used) == used {
+            return Ok(());
+        }
+        // A founding store that has lost all its replicas before it could register is unknown to range 1.
+        let led = self.led();
+        for other in self.nodes.iter().filter(|it| !it.wiped) {
+            let is_on_it = |(range, _): &Led| range.replica_on(other.store).is_some();
+            let data = DataDir::read(other.files.clone(), self.newest(), self.rng.random()).ok();
+            let sealed = data
+                .filter(|it| it.identity().is_some())
+                .map(|it| it.versions().sealed);
+            if sealed.is_some_and(|it| it < used)
+                && (other.has_registered || led.iter().any(is_on_it))
+            {
+                return Err(format!(
+                    "n{node} uses cluster version {used}, and store {} is sealed for {sealed:?}",
+                    other.store
+                ));
+            }
+        }
+        Ok(())
+    }
+}

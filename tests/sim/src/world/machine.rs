@@ -1,0 +1,142 @@
+//! The links and gauges of a simulated store: its [`Machine`], and its way to all [`Stores`].
+
+use super::runtime::{Effect, SimWorld};
+use super::schedule::SEC;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rangekv_node::identity::book::AddressBook;
+use rangekv_node::trace::Span;
+use rangekv_node::world::{Machine, World};
+use rangekv_pd::client::Vitals;
+use rangekv_pd::pace::Pacer;
+use rangekv_proto::{
+    ClusterVersion, EvaluatorId, PeerCall, RangeId, ReplySink, Request, Route, StoreId,
+};
+use rangekv_router::stores::Stores;
+use rangekv_store::event::Event;
+use rangekv_store::reader::LocalReader;
+use rangekv_store::shared::StoreShared;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// See the module's documentation.
+pub(crate) struct SimMachine {
+    pub me: StoreId,
+    pub world: SimWorld,
+    pub reader: LocalReader,
+    pub shared: Arc<StoreShared>,
+    pub book: Arc<AddressBook>,
+    pub gauges: Mutex<Gauges>,
+}
+
+#[derive(Default)]
+pub(crate) struct Gauges {
+    /// How quick the store is, by its monotonic clock.
+    pub pacer: Pacer,
+    /// The stores to which its links are up.
+    pub connected: Vec<StoreId>,
+    pub local_reads: u64,
+    has_missed_route: bool,
+}
+
+impl Machine for SimMachine {
+    fn push(&self, event: Event) {
+        self.world.emit(Effect::Push(event));
+    }
+
+    fn request(&self, request: Request, sink: Arc<dyn ReplySink>) {
+        self.send(self.me, request, &sink, 0);
+    }
+
+    fn is_connected(&self, store: StoreId) -> bool {
+        self.gauges.lock().connected.contains(&store)
+    }
+
+    /// A stream opens with its first call.
+    fn connect_all(&self) {}
+
+    fn has_missed_route(&self) -> bool {
+        std::mem::take(&mut self.gauges.lock().has_missed_route)
+    }
+
+    fn note_round_trip(&self, store: StoreId, took: Duration) {
+        let now_us = self.world.now().mono_ns / 1_000;
+        self.gauges
+            .lock()
+            .pacer
+            .answered(now_us, store, took.as_micros() as u64);
+    }
+
+    fn vitals(&self, is_slow: bool) -> Vitals {
+        let (pacer, now_us) = (
+            &mut self.gauges.lock().pacer,
+            self.world.now().mono_ns / 1_000,
+        );
+        if is_slow && now_us >= pacer.last_sync_us() + SEC / 1_000 {
+            pacer.synced(now_us, self.world.disk_time() / 1_000);
+        }
+        Vitals {
+            disk_used_bytes: 1 << 30,
+            disk_free_bytes: 1 << 40,
+            pace: pacer.pace(now_us),
+            ..Vitals::default()
+        }
+    }
+
+    /// The Redis model has one such flag for a whole program, so simulated stores never answer `OOM`.
+    fn set_may_be_full(&self, _: bool) {}
+
+    fn begin_span(
+        &self,
+        _: &'static str,
+        _: RangeId,
+        _: &[(&'static str, String)],
+    ) -> Option<Span> {
+        None
+    }
+}
+
+impl Stores for SimMachine {
+    fn local(&self) -> StoreId {
+        self.me
+    }
+
+    fn others(&self) -> Vec<StoreId> {
+        self.book.others(self.me)
+    }
+
+    fn send(&self, store: StoreId, request: Request, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.call(store, request.into(), sink, token);
+    }
+
+    fn call(&self, store: StoreId, call: PeerCall, sink: &Arc<dyn ReplySink>, token: u64) {
+        self.world
+            .emit(Effect::Call(store, call, sink.clone(), token));
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.shared.cluster_version()
+    }
+
+    fn read_local(
+        &self,
+        range: RangeId,
+        version: u64,
+        evaluator: EvaluatorId,
+        command: &Bytes,
+    ) -> Option<Bytes> {
+        let now = self.world.now();
+        let read = self.reader.begin(range, version, evaluator, command, now)?;
+        let reply = read.validate(now)?;
+        self.gauges.lock().local_reads += 1;
+        Some(reply)
+    }
+
+    fn local_routes(&self) -> Vec<Route> {
+        self.shared.routes()
+    }
+
+    fn want_route(&self, _key: &[u8]) {
+        self.gauges.lock().has_missed_route = true;
+    }
+}

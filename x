@@ -349,6 +349,8 @@ seeds-cross-range    sim      seeds::cross_range
 seeds-queues         sim      seeds::queues
 seeds-tables         sim      seeds::tables
 seeds-search         sim      seeds::search
+seeds-cache          sim      seeds::cache
+seeds-restore        sim      seeds::restore
 seeds-backups        sim      seeds::backups
 scenarios            sim      seeds::scenarios
 planted-plain        sim      planted::plain

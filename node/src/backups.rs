@@ -14,6 +14,7 @@
 
 use super::client::Client;
 use super::metadata::Metadata;
+use crate::bugs::is_planted;
 use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -101,7 +102,11 @@ impl Backups {
         metadata: &Metadata,
     ) -> Backups {
         let follower = closed.clone();
-        metadata.watch(Box::new(move |set, _| follower.follow(&set.records)));
+        metadata.watch(Box::new(move |set, is_confirmed| {
+            if is_confirmed || !is_planted("restore_opens_early") {
+                follower.follow(&set.records);
+            }
+        }));
         Backups {
             closed,
             buckets,

@@ -12,6 +12,7 @@
 //!   it on disk.
 
 use super::identity::durable::{self, DurableError};
+use crate::bugs::is_planted;
 use crate::world::{Files, World};
 use crate::Node;
 use bytes::Bytes;
@@ -64,6 +65,7 @@ impl Metadata {
                 return Err(DurableError::Damaged { path, why });
             };
             (known.set, known.is_on_disk) = (Arc::new(set), true);
+            known.is_confirmed = is_planted("revoked_user_returns");
         }
         Ok(Arc::new(Metadata {
             files,

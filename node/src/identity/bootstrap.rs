@@ -12,6 +12,7 @@
 
 use super::durable::{self, DurableError};
 use super::membership::{Founding, Membership};
+use crate::bugs::is_planted;
 use crate::identity::wiped;
 use crate::identity::Member;
 use crate::rpc::Peer;
@@ -194,7 +195,9 @@ async fn ask_around(
                 continue; // Two names of one address: this process itself.
             }
             match other.founding {
-                _ if other.cluster != 0 => return ProbeResult::Exists(other),
+                _ if other.cluster != 0 && !is_planted("wiped_founder_founds_again") => {
+                    return ProbeResult::Exists(other)
+                }
                 founding if founding == Founding::Decided as u32 => {
                     return ProbeResult::Another(other.name)
                 }

@@ -4,6 +4,7 @@ use super::failure::Failure;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
 use super::{Cluster, CALL_TIME_MAX};
 use crate::backups;
+use crate::bugs::is_planted;
 use crate::Node;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
@@ -43,6 +44,17 @@ impl Cluster<'_> {
             done: waits_for.is_empty(),
             waits_for,
         })
+    }
+
+    /// As [`restore`](Self::restore), for the process that restores: a refusal is part of the outcome, and an error may pass.
+    pub async fn answer_restore(self, order: order::Kind) -> Result<Outcome, Failure> {
+        match self.restore(order).await {
+            Err(Failure::Refused(refusal) | Failure::Invalid(refusal)) => Ok(Outcome {
+                refusal,
+                ..Outcome::default()
+            }),
+            outcome => outcome,
+        }
     }
 
     /// Carries out an order of a restore.
@@ -100,7 +112,16 @@ impl Cluster<'_> {
         Ok(outcome)
     }
 
-    async fn load(self, load: Load) -> Result<Loaded, Failure> {
+    async fn load(self, mut load: Load) -> Result<Loaded, Failure> {
+        if is_planted("stale_load_taken") {
+            load.owner = self
+                .node
+                .backups
+                .closed
+                .restores()
+                .pop_first()
+                .map_or(0, |it| it.1.owner);
+        }
         let to = Destination::At(load.span.clone().unwrap_or_default().start);
         let read_only = matches!(
             load.kind,

@@ -83,13 +83,7 @@ impl Backup for BackupService {
             order.kind.ok_or_else(unknown)?,
         );
         let change = audited(&order).map(|object| caller.begin("restore", object));
-        let outcome = match Cluster::of(node).restore(order).await {
-            Err(Failure::Refused(refusal) | Failure::Invalid(refusal)) => Ok(Outcome {
-                refusal,
-                ..Outcome::default()
-            }),
-            outcome => outcome,
-        };
+        let outcome = Cluster::of(node).answer_restore(order).await;
         if let Some(change) = change {
             let failure = outcome
                 .as_ref()

@@ -1,115 +1,157 @@
 //! The planted bugs of all crates, by name. They exist only with the feature `planted-bugs`.
 
-/// Bugs in the simulation's own code, which stands in for the product's shell.
-#[cfg(feature = "planted-bugs")]
-const OWN: [&str; 1] = ["deposed_placement_leader"];
+use crate::run::{Clients, Run};
+use bytes::Bytes;
+use rangekv_model::eval::{Context, Evaluator, Txn, View};
+use rangekv_model_redis::codec::decode_command;
+use rangekv_model_redis::internal::Internal;
+use rangekv_model_redis::layout::keys;
+use rangekv_model_redis::RedisModel;
+pub(crate) use rangekv_node::bugs::is_planted;
+use rangekv_proto::{Body, EvaluatorId, PeerCall, Request};
+use rangekv_router::bugs::Bug as RouterBug;
+use rangekv_store::bugs::Bug as StoreBug;
+use std::ops::ControlFlow;
 
-/// Bugs that only runs with items ([`crate::workloads::items`]) can find.
-#[cfg(feature = "planted-bugs")]
-pub const OF_ITEMS: [&str; 4] = [
-    "refused_member_writes",
-    "condition_below_overlay",
-    "token_forgotten",
-    "single_write_repeated",
+/// The bugs that the node and the simulation itself ask for by name, and the clients that find them.
+const NAMED: [(&str, Clients); 10] = [
+    ("deposed_placement_leader", Clients::Plain),
+    ("wiped_founder_founds_again", Clients::Plain),
+    ("condition_below_overlay", Clients::Items),
+    ("token_forgotten", Clients::Items),
+    ("plan_not_copied", Clients::Tables),
+    (SWEEP, Clients::Cache),
+    (EVICTION, Clients::Cache),
+    ("revoked_user_returns", Clients::Cache),
+    ("stale_load_taken", Clients::Restore),
+    ("restore_opens_early", Clients::Restore),
 ];
 
-/// Bugs that only runs with a table can find.
-#[cfg(feature = "planted-bugs")]
-pub const OF_TABLES: [&str; 1] = ["plan_not_copied"];
+const SWEEP: &str = "sweep_removes_live_version";
+const EVICTION: &str = "eviction_ignores_lock";
 
-pub(crate) use rangekv_node::bugs::is_planted;
-
-/// Names of the bugs in this build that ordinary runs find: not those in `OF_ITEMS`, nor those of transactions across
-/// ranges and of queues.
-pub fn names() -> Vec<&'static str> {
-    #[cfg(feature = "planted-bugs")]
-    {
-        use rangekv_router::bugs::Bug as Router;
-        use rangekv_store::bugs::Bug;
-        let store = Bug::ALL
+/// All bugs, each with the kind of run that finds it. The seed of that is 0.
+pub fn all() -> Vec<(&'static str, Run)> {
+    let of_store = StoreBug::ALL.map(|bug| match bug {
+        _ if StoreBug::OF_TRANSACTIONS.contains(&bug) => (bug.name(), Clients::CrossRange),
+        _ => (bug.name(), Clients::Plain),
+    });
+    let of_router = RouterBug::ALL.map(|bug| match bug {
+        RouterBug::RefusedMemberWrites | RouterBug::SingleWriteRepeated => {
+            (bug.name(), Clients::Items)
+        }
+        _ if RouterBug::OF_QUEUES.contains(&bug) => (bug.name(), Clients::Queues),
+        _ if RouterBug::OF_TRANSACTIONS.contains(&bug) => (bug.name(), Clients::CrossRange),
+        _ => (bug.name(), Clients::Plain),
+    });
+    let of_backups = StoreBug::OF_BACKUPS.map(|bug| {
+        let of_transactions = ["locks", "unprepared", "chunks", "hold_", "entries"];
+        let crosses = of_transactions
             .iter()
-            .filter(|bug| !Bug::OF_TRANSACTIONS.contains(bug));
-        let store = store.map(|bug| bug.name());
-        let is_special = |bug: &&Router| {
-            OF_ITEMS.contains(&bug.name())
-                || Router::OF_QUEUES.contains(bug)
-                || Router::OF_TRANSACTIONS.contains(bug)
+            .any(|word| bug.name().starts_with(word));
+        let clients = if crosses {
+            Clients::CrossRange
+        } else {
+            Clients::Plain
         };
-        let router = Router::ALL.iter().filter(|bug| !is_special(bug));
-        let router = router.map(|bug| bug.name());
-        store.chain(router).chain(OWN).collect()
-    }
-    #[cfg(not(feature = "planted-bugs"))]
-    Vec::new()
-}
-
-/// Names of the bugs in this build that only runs with cross-range keys ([`crate::workloads::cross_range`]) can find.
-pub fn of_transactions() -> Vec<&'static str> {
-    #[cfg(feature = "planted-bugs")]
-    {
-        let store = rangekv_store::bugs::Bug::OF_TRANSACTIONS;
-        let router = rangekv_router::bugs::Bug::OF_TRANSACTIONS;
-        let store = store.iter().map(|bug| bug.name());
-        store.chain(router.iter().map(|bug| bug.name())).collect()
-    }
-    #[cfg(not(feature = "planted-bugs"))]
-    Vec::new()
-}
-
-/// Names of the bugs in this build that only runs with queues ([`crate::workloads::queues`], [`crate::workloads::groups`]) can find.
-pub fn of_queues() -> Vec<&'static str> {
-    #[cfg(feature = "planted-bugs")]
-    return rangekv_router::bugs::Bug::OF_QUEUES
-        .iter()
-        .map(|bug| bug.name())
-        .collect();
-    #[cfg(not(feature = "planted-bugs"))]
-    Vec::new()
-}
-
-/// Names of the bugs in this build that only runs with a backup can find.
-pub fn of_backups() -> Vec<&'static str> {
-    #[cfg(feature = "planted-bugs")]
-    return rangekv_store::bugs::Bug::OF_BACKUPS
-        .map(|bug| bug.name())
-        .into();
-    #[cfg(not(feature = "planted-bugs"))]
-    Vec::new()
+        (
+            bug.name(),
+            Run {
+                backup: true,
+                ..clients.run(0)
+            },
+        )
+    });
+    let others = of_store.into_iter().chain(of_router).chain(NAMED);
+    others
+        .map(|(name, clients)| (name, clients.run(0)))
+        .chain(of_backups)
+        .collect()
 }
 
 /// Plants one bug in this thread, or with `None` removes it. The error lists the known bugs.
+#[cfg(feature = "planted-bugs")]
 pub fn plant(name: Option<&str>) -> Result<(), String> {
-    #[cfg(feature = "planted-bugs")]
-    let is_special = name.is_some_and(|name| {
-        OF_ITEMS.contains(&name)
-            || OF_TABLES.contains(&name)
-            || [of_transactions(), of_queues(), of_backups()]
-                .concat()
-                .contains(&name)
-    });
-    #[cfg(not(feature = "planted-bugs"))]
-    let is_special = false;
-    if !is_special && name.is_some_and(|name| !names().contains(&name)) {
-        return Err(if names().is_empty() {
-            "this build has no planted bugs: build with --features planted-bugs".into()
-        } else {
-            format!("there is no such bug; there are {}", names().join(", "))
-        });
+    let names = Vec::from_iter(all().into_iter().map(|it| it.0));
+    let found = names.iter().copied().find(|it| Some(*it) == name);
+    if found != name {
+        return Err(format!(
+            "there is no such bug; there are {}",
+            names.join(", ")
+        ));
     }
-    #[cfg(feature = "planted-bugs")]
-    {
-        use rangekv_router::bugs as router;
-        use rangekv_store::bugs as store;
-        rangekv_node::bugs::PLANTED.with(|p| {
-            p.set({
-                let mut own = OWN.into_iter().chain(OF_ITEMS).chain(OF_TABLES);
-                own.find(|own| name == Some(own))
-            })
-        });
-        let called = |bug: &str| name == Some(bug);
-        let mut of_stores = store::Bug::ALL.into_iter().chain(store::Bug::OF_BACKUPS);
-        store::set(of_stores.find(|b| called(b.name())));
-        router::set(router::Bug::ALL.into_iter().find(|b| called(b.name())));
-    }
+    let mut of_stores = StoreBug::ALL.into_iter().chain(StoreBug::OF_BACKUPS);
+    rangekv_store::bugs::set(of_stores.find(|it| Some(it.name()) == name));
+    rangekv_router::bugs::set(
+        RouterBug::ALL
+            .into_iter()
+            .find(|it| Some(it.name()) == name),
+    );
+    rangekv_node::bugs::PLANTED.set(found);
     Ok(())
+}
+
+/// Fails for any bug.
+#[cfg(not(feature = "planted-bugs"))]
+pub fn plant(name: Option<&str>) -> Result<(), String> {
+    name.map_or(Ok(()), |_| {
+        Err("this build has no planted bugs: build with --features planted-bugs".into())
+    })
+}
+
+/// Evaluates the commands of the sweep and of eviction while one of their bugs is planted.
+pub(crate) struct FaultyCollector;
+
+impl FaultyCollector {
+    /// No model of the product has this id.
+    pub const ID: EvaluatorId = EvaluatorId(7);
+
+    /// Addresses `call` to this model, if it is such a command.
+    pub fn divert(call: &mut PeerCall) {
+        let PeerCall::Range(Request {
+            body: Body::Command {
+                evaluator, command, ..
+            },
+            ..
+        }) = call
+        else {
+            return;
+        };
+        let name = || Internal::parse(decode_command(command).ok()?.args.first()?);
+        if (is_planted(SWEEP) || is_planted(EVICTION))
+            && matches!(name(), Some(Internal::Sweep | Internal::Evict))
+        {
+            *evaluator = Self::ID;
+        }
+    }
+}
+
+impl Evaluator for FaultyCollector {
+    fn evaluate(&self, context: &Context<'_>, command: &Bytes, txn: &mut Txn<'_>) -> Bytes {
+        let reply = RedisModel.evaluate(context, command, txn);
+        // With the records of a dead version go those of the key's later versions.
+        let dead = txn.written().find(|key| !keys::is_metadata(key)).cloned();
+        if let Some(dead) = dead.filter(|_| is_planted(SWEEP)) {
+            let (end, mut live) = (keys::after_user_key(RedisModel.unit(&dead)), Vec::new());
+            txn.scan(&dead, &end, &mut |key, _| {
+                live.push(Bytes::copy_from_slice(key));
+                ControlFlow::Continue(())
+            });
+            live.into_iter().for_each(|key| txn.delete(key));
+        }
+        reply
+    }
+
+    fn unit<'k>(&self, record: &'k [u8]) -> &'k [u8] {
+        // No transaction locks the empty unit.
+        if is_planted(EVICTION) {
+            &[]
+        } else {
+            RedisModel.unit(record)
+        }
+    }
+
+    fn split_key(&self, _: &[u8], _: &[u8], _: &[u8]) -> Option<Bytes> {
+        None
+    }
 }

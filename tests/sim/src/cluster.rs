@@ -230,7 +230,7 @@ pub struct Counts {
     pub queued: u64,
     /// Entries of streams that were given to consumers.
     pub delivered: u64,
-    /// Entries of secondary indexes, and hits of searches, that were checked.
+    /// Entries of secondary indexes, hits of searches, and other reads of tasks that were checked.
     pub entries: u64,
     /// Items that backfills have looked at.
     pub backfilled: u64,
@@ -250,6 +250,10 @@ pub struct Counts {
     pub sweeps: u64,
     /// Keys that were evicted.
     pub evicted: u64,
+    /// Changes of the metadata that were acknowledged.
+    pub metadata_changes: u64,
+    /// Restores that have gone on where another had ended.
+    pub resumed: u64,
     /// Stores that were told to join.
     pub joins: u64,
     /// Founders that were started again without their directories.

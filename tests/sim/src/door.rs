@@ -350,6 +350,8 @@ impl Cluster {
         }
         self.schedule.after(LOOK, Event::Look { node, incarnation });
         self.check_version(node)?;
+        self.check_metadata(node)?;
+        self.check_gateway(node)?;
         if !self.has_placement() {
             self.tell_routes(node);
         }

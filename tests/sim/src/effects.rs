@@ -1,5 +1,6 @@
 //! Runs the tasks of each process, and carries their calls: those on streams between stores, and those to addresses.
 
+use crate::bugs::FaultyCollector;
 use crate::cluster::{trace, Caller, Cluster, Event};
 use crate::requests::is_final;
 use crate::world::random::exponential;
@@ -131,7 +132,7 @@ impl Cluster {
         &mut self,
         node: usize,
         store: StoreId,
-        sent: PeerCall,
+        mut sent: PeerCall,
         sink: Arc<dyn ReplySink>,
         token: u64,
     ) {
@@ -141,6 +142,7 @@ impl Cluster {
             return sink.complete(token, Ok(stale));
         }
         self.count_call(&sent);
+        FaultyCollector::divert(&mut sent);
         let (ids, process) = (
             crate::placement::ids_asked(&sent),
             self.nodes[node].process(),

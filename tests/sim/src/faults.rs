@@ -236,9 +236,15 @@ impl Faults {
 
     /// The faults of `seed`, without the classes in `without`.
     pub fn draw(seed: u64, without: &[Class]) -> Faults {
+        Faults::draw_with(seed, None, without)
+    }
+
+    /// As [`draw`](Self::draw), with the class `needed` in any case.
+    pub fn draw_with(seed: u64, needed: Option<Class>, without: &[Class]) -> Faults {
         let mut rng = stream(seed, "faults");
         let mut classes = Faults::draw_classes(&mut rng);
-        classes.retain(|class| !without.contains(class));
+        classes.retain(|class| !without.contains(class) && Some(*class) != needed);
+        classes.extend(needed);
         if !classes.contains(&Class::Placement) {
             classes.retain(|class| ![Class::Upgrade, Class::Bootstrap].contains(class));
         }

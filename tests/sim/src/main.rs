@@ -16,7 +16,7 @@ use rangekv_sim::bugs::plant;
 use rangekv_sim::faults::Class;
 use rangekv_sim::measures::failover::{failover, Case};
 use rangekv_sim::measures::reshape::{reshape, Change};
-use rangekv_sim::run::{reduce, run, Report, Run};
+use rangekv_sim::run::{reduce, run, Clients, Report, Run};
 use rangekv_sim::world::schedule::MS;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -48,20 +48,26 @@ struct Args {
     #[arg(long)]
     reduce: bool,
     /// Let clients use only counters in items of a DynamoDB table.
-    #[arg(long)]
+    #[arg(long, group = "clients")]
     items: bool,
     /// Let clients use keys in several ranges at once.
-    #[arg(long, conflicts_with = "items")]
+    #[arg(long, group = "clients")]
     cross_range: bool,
     /// Let clients wait for elements of queues, and for entries of streams as consumers of a group.
-    #[arg(long, conflicts_with_all = ["items", "cross_range"])]
+    #[arg(long, group = "clients")]
     queues: bool,
     /// Let clients use a DynamoDB table and its stream while indexes are added, filled and removed.
-    #[arg(long, conflicts_with_all = ["items", "cross_range", "queues"])]
+    #[arg(long, group = "clients")]
     tables: bool,
     /// Let clients write hashes, and check what searches find.
-    #[arg(long, conflicts_with_all = ["items", "cross_range", "queues", "tables", "backup"])]
+    #[arg(long, group = "clients", conflicts_with = "backup")]
     search: bool,
+    /// Let clients use hashes with TTLs under `maxmemory`, beside changes of the cluster metadata.
+    #[arg(long, group = "clients", conflicts_with = "backup")]
+    cache: bool,
+    /// Restore an archive into the cluster, or follow it as a standby, beside changes of the cluster metadata.
+    #[arg(long, group = "clients", conflicts_with = "backup")]
+    restore: bool,
     /// Run a continuous backup beside the clients, and judge each restore point as a read of all keys.
     #[arg(long)]
     backup: bool,
@@ -87,13 +93,21 @@ struct Args {
 
 impl Args {
     fn run(&self, seed: u64) -> Run {
+        let flags = [
+            (self.items, Clients::Items),
+            (self.cross_range, Clients::CrossRange),
+            (self.queues, Clients::Queues),
+            (self.tables, Clients::Tables),
+            (self.search, Clients::Search),
+            (self.cache, Clients::Cache),
+            (self.restore, Clients::Restore),
+        ];
         Run {
             seed,
-            items: self.items,
-            cross_range: self.cross_range,
-            queues: self.queues,
-            tables: self.tables,
-            search: self.search,
+            clients: flags
+                .iter()
+                .find(|it| it.0)
+                .map_or(Clients::Plain, |it| it.1),
             backup: self.backup,
             without: self.without.clone(),
             duration: self.millis.map(|ms| ms * 1_000_000),

@@ -5,6 +5,7 @@
 //! events wait.
 
 use crate::backups::Serving;
+use crate::bugs::FaultyCollector;
 use crate::door::Front;
 use crate::effects::OpenCall;
 use crate::startup::Program;
@@ -130,6 +131,10 @@ pub struct Process {
     pub(crate) heartbeats: BTreeMap<u64, Time>,
     /// Of the routes that it has last taken from its own store, in runs without heartbeats.
     pub(crate) routes_generation: Option<u64>,
+    /// It may serve with no earlier change of the metadata.
+    pub(crate) metadata_floor: u64,
+    /// When a link to another store was last up.
+    pub(crate) reached_others_at: Time,
     /// Its part in a backup.
     pub(crate) serving: Serving,
 }
@@ -286,6 +291,7 @@ impl Node {
             (EvaluatorId::LOAD, Arc::new(LoadModel(closed.clone())) as _),
             (EvaluatorId::DYNAMO, Arc::new(Items(state.clone())) as _),
             (EvaluatorId::SEARCH, Arc::new(search) as _),
+            (FaultyCollector::ID, Arc::new(FaultyCollector) as _),
         ]);
         let mut draws = stream_of(self.seed, "election", self.store.0 << 32 | self.incarnation);
         let least = self.config().election_ticks;
@@ -339,6 +345,8 @@ impl Node {
             calls: BTreeMap::new(),
             heartbeats: BTreeMap::new(),
             routes_generation: None,
+            metadata_floor: 0,
+            reached_others_at: now,
             serving: Serving::default(),
         });
         Ok(())

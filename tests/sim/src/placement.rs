@@ -4,11 +4,13 @@
 //! [`Class::Placement`] no store sends heartbeats, as if the placement driver were out of reach.
 //!
 //! Checked: range 1 gives out no id twice, and a leader never replies to a heartbeat that arrived after another leader had succeeded it.
+//! A node that is cut off names no master as a sentinel. In the end all name the same one, and have the same metadata.
 
 use crate::bugs;
 use crate::cluster::Cluster;
 use crate::faults::Class;
 use crate::startup::address;
+use crate::world::schedule::SEC;
 use bytes::Bytes;
 use futures::future::abortable;
 use futures::FutureExt;
@@ -23,6 +25,7 @@ use rangekv_pd::state::{encode, PlacementModel};
 use rangekv_proto::internal::placement_command::{Kind, SetConfig, SetStoreState};
 use rangekv_proto::internal::{PlacementCommand, PlacementReply};
 use rangekv_proto::{ClusterVersion, EvaluatorId, PeerCall, Response, StoreId, PLACEMENT_RANGE};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The cluster's settings: nearly as quick as their bounds allow.
@@ -96,12 +99,20 @@ impl Cluster {
         }
         self.commands.iter().for_each(|command| command.abort());
         self.begin_placement();
+        // A restore waits for all stores that are not removed.
+        let restores = self
+            .tasks
+            .as_ref()
+            .is_some_and(|it| it.clients == crate::run::Clients::Restore);
+        if let Some(lost) = self.nodes.iter().find(|it| it.wiped && restores) {
+            self.set_store_state(lost.store, 2);
+        }
         for store in self.lasting_stores() {
             self.set_store_state(store, u32::from(self.draining == Some(store)));
         }
     }
 
-    /// Sets the state of a store, as an administrator does: 0 = up, 1 = draining.
+    /// Sets the state of a store, as an administrator does: 0 = up, 1 = draining, 2 = removed.
     fn set_store_state(&mut self, store: StoreId, state: u32) {
         let store = store.0;
         self.administrate(Kind::SetStoreState(SetStoreState { store, state }));
@@ -196,6 +207,26 @@ impl Cluster {
         }
     }
 
+    /// Checks that a node that has been cut off for a while names no master to Sentinel's clients.
+    pub(crate) fn check_gateway(&mut self, node: usize) -> Result<(), String> {
+        let (now, is_alone) = (self.schedule.now(), self.reached_from(node).count() == 1);
+        let clock = self.nodes[node].now(now);
+        let process = self.nodes[node].process();
+        if !is_alone || process.paused_until + SEC > now {
+            process.reached_others_at = now;
+        }
+        if now < process.reached_others_at + 3 * SEC || !process.is_registered() {
+            return Ok(());
+        }
+        process.machine.world.set_clock(clock);
+        match process.node.gateway() {
+            Some(master) => Err(format!(
+                "n{node} is cut off, and names store {master} as the master"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Why the placement driver has not finished; `None` = it has.
     pub(crate) fn placement_unrest(&self) -> Option<String> {
         if !self.has_placement() {
@@ -216,6 +247,19 @@ impl Cluster {
             if all_there && node.cluster != self.newest() {
                 return Some(format!("n{n} knows cluster version {}", node.cluster));
             }
+        }
+        let all = || {
+            self.nodes
+                .iter()
+                .filter_map(|it| Some(&it.process.as_ref()?.node))
+        };
+        let masters = BTreeSet::from_iter(all().map(|it| it.gateway()));
+        if masters.len() > 1 || masters.contains(&None) || masters.contains(&self.draining) {
+            return Some(format!("sentinels name {masters:?} as the master"));
+        }
+        let revisions = BTreeSet::from_iter(all().map(|it| Some(it.metadata.current()?.revision)));
+        if revisions.len() > 1 || revisions.contains(&None) {
+            return Some(format!("the metadata has the revisions {revisions:?}"));
         }
         let process = self.nodes[node].process.as_ref()?;
         let leader = process.node.placement.leader.lock();

@@ -9,21 +9,62 @@ use std::cell::RefCell;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Once;
 
+/// What the clients of a run do. `rangekv-sim --help` describes each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Clients {
+    Plain,
+    Items,
+    CrossRange,
+    Queues,
+    Tables,
+    Search,
+    Cache,
+    Restore,
+}
+
+impl Clients {
+    /// The run of `seed` with these clients.
+    pub fn run(self, seed: u64) -> Run {
+        Run {
+            seed,
+            clients: self,
+            backup: false,
+            without: Vec::new(),
+            duration: None,
+            trace: false,
+        }
+    }
+
+    fn flag(self) -> Option<&'static str> {
+        Some(match self {
+            Clients::Plain => return None,
+            Clients::Items => "items",
+            Clients::CrossRange => "cross-range",
+            Clients::Queues => "queues",
+            Clients::Tables => "tables",
+            Clients::Search => "search",
+            Clients::Cache => "cache",
+            Clients::Restore => "restore",
+        })
+    }
+
+    /// Whether they are async code, in [`crate::tasks`].
+    fn are_tasks(self) -> bool {
+        matches!(
+            self,
+            Clients::Tables | Clients::Search | Clients::Cache | Clients::Restore
+        )
+    }
+}
+
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// Decides everything that happens in the run.
     pub seed: u64,
-    /// Clients use only counters in items of a DynamoDB table.
-    pub items: bool,
-    /// Clients use keys in several ranges at once.
-    pub cross_range: bool,
-    /// Clients wait for elements of queues and entries of streams.
-    pub queues: bool,
-    /// Clients use a DynamoDB table with indexes.
-    pub tables: bool,
-    /// Clients write hashes, and search them.
-    pub search: bool,
+    /// What its clients do.
+    pub clients: Clients,
     /// A continuous backup runs beside the clients.
     pub backup: bool,
     /// Classes of faults that are off, whatever the seed draws.
@@ -35,69 +76,13 @@ pub struct Run {
 }
 
 impl Run {
-    /// The run of `seed` without changes.
-    pub fn of(seed: u64) -> Run {
-        Run {
-            seed,
-            items: false,
-            cross_range: false,
-            queues: false,
-            tables: false,
-            search: false,
-            backup: false,
-            without: Vec::new(),
-            duration: None,
-            trace: false,
-        }
-    }
-
-    /// The run of `seed` with items.
-    pub fn of_items(seed: u64) -> Run {
-        Run {
-            items: true,
-            ..Run::of(seed)
-        }
-    }
-
-    /// The run of `seed` with transactions over several ranges.
-    pub fn of_cross_range(seed: u64) -> Run {
-        Run {
-            cross_range: true,
-            ..Run::of(seed)
-        }
-    }
-
-    /// The run of `seed` with queues and consumer groups.
-    pub fn of_queues(seed: u64) -> Run {
-        Run {
-            queues: true,
-            ..Run::of(seed)
-        }
-    }
-
-    /// The run of `seed` with a table and its indexes.
-    pub fn of_tables(seed: u64) -> Run {
-        Run {
-            tables: true,
-            ..Run::of(seed)
-        }
-    }
-
-    /// The run of `seed` with a search index.
-    pub fn of_search(seed: u64) -> Run {
-        Run {
-            search: true,
-            ..Run::of(seed)
-        }
-    }
-
     /// The run of `seed` with a backup, and with clients of one of four kinds.
     pub fn of_backups(seed: u64) -> Run {
         let run = match seed % 8 {
-            0..3 => Run::of(seed),
-            3..6 => Run::of_cross_range(seed),
-            6 => Run::of_tables(seed),
-            _ => Run::of_items(seed),
+            0..3 => Clients::Plain.run(seed),
+            3..6 => Clients::CrossRange.run(seed),
+            6 => Clients::Tables.run(seed),
+            _ => Clients::Items.run(seed),
         };
         Run {
             backup: true,
@@ -108,12 +93,18 @@ impl Run {
     /// The faults of this run.
     pub fn faults(&self) -> Faults {
         let mut without = self.without.clone();
-        if self.cross_range || self.queues || self.tables || self.search || self.backup {
+        if ![Clients::Plain, Clients::Items].contains(&self.clients) || self.backup {
             // The plain workload covers upgrades.
             without.push(Class::Upgrade);
         }
-        let mut faults = Faults::draw(self.seed, &without);
-        if (self.tables || self.search) && !without.contains(&Class::Split) {
+        // Heartbeats bring the sum for eviction, and the stores whose majority keeps the metadata.
+        let needs_heartbeats = [Clients::Cache, Clients::Restore].contains(&self.clients);
+        let mut faults = Faults::draw_with(
+            self.seed,
+            needs_heartbeats.then_some(Class::Placement),
+            &without,
+        );
+        if self.clients.are_tasks() && !without.contains(&Class::Split) {
             // In one range, no write is a transaction and no shard closes.
             faults.split_every = SEC;
         }
@@ -124,20 +115,8 @@ impl Run {
     /// The command that repeats this run.
     pub fn command(&self) -> String {
         let mut command = format!("./x sim --seed {}", self.seed);
-        if self.items {
-            command += " --items";
-        }
-        if self.cross_range {
-            command += " --cross-range";
-        }
-        if self.queues {
-            command += " --queues";
-        }
-        if self.tables {
-            command += " --tables";
-        }
-        if self.search {
-            command += " --search";
+        if let Some(flag) = self.clients.flag() {
+            command += &format!(" --{flag}");
         }
         if self.backup {
             command += " --backup";
@@ -207,21 +186,17 @@ pub fn run(run: &Run) -> Report {
     QUIET.with(|q| *q.borrow_mut() = true);
     let mut cluster = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        let workload = match run {
-            Run { items: true, .. } => Workload::items(run.seed),
-            Run {
-                cross_range: true, ..
-            } => Workload::cross_range(run.seed),
-            Run { queues: true, .. } => Workload::queues(run.seed),
-            Run { tables: true, .. } | Run { search: true, .. } => {
-                Workload::beside_tables(run.seed)
-            }
-            _ => Workload::draw(run.seed),
+        let workload = match run.clients {
+            Clients::Plain => Workload::draw(run.seed),
+            Clients::Items => Workload::items(run.seed),
+            Clients::CrossRange => Workload::cross_range(run.seed),
+            Clients::Queues => Workload::queues(run.seed),
+            _ => Workload::beside_tables(run.seed),
         };
         let new = Cluster::with_workload(run.seed, run.faults(), workload, run.trace)?;
         let cluster = cluster.insert(new);
-        if run.tables || run.search {
-            cluster.begin_tasks(run.search);
+        if run.clients.are_tasks() {
+            cluster.begin_tasks(run.clients);
         }
         if run.backup {
             cluster.begin_backups();

@@ -254,7 +254,9 @@ impl Cluster {
         }
         let (now, has_placement) = (self.schedule.now(), self.has_placement());
         self.nodes[node].store = me.store_id();
+        let floor = self.metadata_floor();
         self.nodes[node].start(now, has_placement)?;
+        self.nodes[node].process().metadata_floor = floor;
         let incarnation = self.nodes[node].incarnation;
         self.note(3, node, incarnation);
         self.announce_timeout(node);

@@ -254,6 +254,9 @@ impl Cluster {
         }
         for change in std::mem::take(&mut self.changed) {
             let (term, committed, applied) = change.position;
+            if change.range == rangekv_proto::PLACEMENT_RANGE {
+                self.note_catalog(node, applied);
+            }
             self.note(4, node, change.range.0);
             self.note(5, node, term << 40 | committed << 20 | applied);
             if self.is_traced() {

@@ -12,7 +12,7 @@ use rangekv_sim::measures::gather::{settle, Steady};
 use rangekv_sim::measures::limp::{all_limp, limp, Limp};
 use rangekv_sim::measures::narrow::drain_slowly;
 use rangekv_sim::measures::zones::lose_zones;
-use rangekv_sim::run::{run, Report, Run};
+use rangekv_sim::run::{run, Clients, Report, Run};
 use rangekv_sim::timing::restart_under_a_long_lease;
 use rangekv_sim::world::schedule::{MS, SEC};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ fn run_all(seeds: std::ops::Range<u64>, one: impl Fn(u64) -> Report + Sync) -> V
 }
 
 /// Fails if a seed failed, and prints the commands that repeat the failing runs.
-fn none_failed(reports: &[(u64, Report)], of: fn(u64) -> Run) {
+fn none_failed(reports: &[(u64, Report)], of: impl Fn(u64) -> Run) {
     let failed = |(seed, r): &(u64, Report)| {
         let command = of(*seed).command();
         Some(format!("{command}: {}", r.failure.as_ref()?))
@@ -74,7 +74,7 @@ fn at_least(happened: &[(&str, u64, u64)]) {
 
 #[test]
 fn fixed_seeds() {
-    let sum = sums(150, Run::of);
+    let sum = sums(150, |seed| Clients::Plain.run(seed));
     at_least(&[
         (
             "operations with a reply",
@@ -155,6 +155,8 @@ fn fixed_seeds() {
             sum(|r| r.counts.heartbeats),
             15_000,
         ),
+        ("stores that joined", sum(|r| r.counts.joins), 3),
+        ("pages of the sweep", sum(|r| r.counts.sweeps), 30),
         ("its orders", sum(|r| r.counts.orders), 500),
         ("timeouts heard", sum(|r| r.counts.timeouts_heard), 300),
         ("links that ended", sum(|r| r.counts.disconnects), 2_500),
@@ -171,7 +173,7 @@ fn debug_assertions_are_on() {
 /// Counters in items: no increment is lost or counted twice.
 #[test]
 fn fixed_seeds_of_items() {
-    let sum = sums(50, Run::of_items);
+    let sum = sums(50, |seed| Clients::Items.run(seed));
     at_least(&[
         (
             "operations with a reply",
@@ -202,7 +204,7 @@ fn fixed_seeds_of_items() {
 /// Transactions over several ranges have one order, which agrees with real time.
 #[test]
 fn fixed_seeds_of_cross_range_keys() {
-    let sum = sums(60, Run::of_cross_range);
+    let sum = sums(60, |seed| Clients::CrossRange.run(seed));
     at_least(&[
         (
             "writes over several ranges",
@@ -231,7 +233,7 @@ fn fixed_seeds_of_cross_range_keys() {
 /// Indexes hold what their table implies, and its stream has each change once.
 #[test]
 fn fixed_seeds_of_tables() {
-    let sum = sums(40, Run::of_tables);
+    let sum = sums(40, |seed| Clients::Tables.run(seed));
     at_least(&[
         ("entries of indexes", sum(|r| r.counts.entries), 4_000),
         ("changes in streams", sum(|r| r.counts.changes), 2_000),
@@ -247,7 +249,7 @@ fn fixed_seeds_of_tables() {
 /// A search sees each write that was acknowledged before it.
 #[test]
 fn fixed_seeds_of_search() {
-    let sum = sums(24, Run::of_search);
+    let sum = sums(24, |seed| Clients::Search.run(seed));
     at_least(&[
         ("hits", sum(|r| r.counts.entries), 3_000),
         ("transactions", sum(|r| r.counts.cross_range), 600),
@@ -273,10 +275,38 @@ fn fixed_seeds_of_backups() {
     ]);
 }
 
+/// The sweep and eviction remove all garbage, and nothing else.
+#[test]
+fn fixed_seeds_of_a_cache() {
+    let sum = sums(24, |seed| Clients::Cache.run(seed));
+    at_least(&[
+        ("hashes that were read", sum(|r| r.counts.entries), 1_000),
+        ("evicted keys", sum(|r| r.counts.evicted), 200),
+        ("pages of the sweep", sum(|r| r.counts.sweeps), 200),
+        (
+            "changes of the metadata",
+            sum(|r| r.counts.metadata_changes),
+            100,
+        ),
+        ("crashes", sum(|r| r.counts.crashes), 18),
+    ]);
+}
+
+/// Half a restore never serves, and a whole one has exactly its point.
+#[test]
+fn fixed_seeds_of_restores() {
+    let sum = sums(24, |seed| Clients::Restore.run(seed));
+    at_least(&[
+        ("keys that were read", sum(|r| r.counts.entries), 100),
+        ("restores that were taken up", sum(|r| r.counts.resumed), 10),
+        ("crashes", sum(|r| r.counts.crashes), 18),
+    ]);
+}
+
 /// Each element and entry reaches one client, in order.
 #[test]
 fn fixed_seeds_of_queues() {
-    let sum = sums(50, Run::of_queues);
+    let sum = sums(50, |seed| Clients::Queues.run(seed));
     at_least(&[
         (
             "elements taken from queues",
@@ -342,13 +372,15 @@ fn lose_zones_with(seeds: impl IntoIterator<Item = u64>) {
 fn a_seed_does_the_same_each_time() {
     let once = |seed: u64| match seed {
         // Some seeds run with items, some with queues, some with scripts.
-        11.. => run(&Run::of_cross_range(seed)),
-        9.. => run(&Run::of_items(seed)),
-        7.. => run(&Run::of_queues(seed)),
-        6 => run(&Run::of_tables(seed)),
+        11.. => run(&Clients::CrossRange.run(seed)),
+        9.. => run(&Clients::Items.run(seed)),
+        7.. => run(&Clients::Queues.run(seed)),
+        6 => run(&Clients::Tables.run(seed)),
         5 => run(&Run::of_backups(seed)),
-        3 => run(&Run::of_search(seed)),
-        _ => run(&Run::of(seed)),
+        4 => run(&Clients::Restore.run(seed)),
+        3 => run(&Clients::Search.run(seed)),
+        2 => run(&Clients::Cache.run(seed)),
+        _ => run(&Clients::Plain.run(seed)),
     };
     let (first, second) = (run_all(1..13, once), run_all(1..13, once));
     for ((seed, a), (_, b)) in first.iter().zip(&second) {
@@ -445,19 +477,22 @@ mod seeds {
             #[test]
             #[ignore = "long tier"]
             fn $name() {
-                none_failed(&run_all(seeds($count), |seed| run(&$of(seed))), $of);
+                let of: fn(u64) -> Run = $of;
+                none_failed(&run_all(seeds($count), |seed| run(&of(seed))), of);
             }
         )+};
     }
 
     // Each takes about 20 minutes on two cores.
     workloads! {
-        plain: 5_000 of Run::of,
-        items: 4_000 of Run::of_items,
-        cross_range: 2_500 of Run::of_cross_range,
-        queues: 3_500 of Run::of_queues,
-        tables: 3_500 of Run::of_tables,
-        search: 4_000 of Run::of_search,
+        plain: 5_000 of |seed| Clients::Plain.run(seed),
+        items: 4_000 of |seed| Clients::Items.run(seed),
+        cross_range: 2_500 of |seed| Clients::CrossRange.run(seed),
+        queues: 3_500 of |seed| Clients::Queues.run(seed),
+        tables: 3_500 of |seed| Clients::Tables.run(seed),
+        search: 4_000 of |seed| Clients::Search.run(seed),
+        cache: 3_000 of |seed| Clients::Cache.run(seed),
+        restore: 3_000 of |seed| Clients::Restore.run(seed),
         backups: 3_000 of Run::of_backups,
     }
 
@@ -475,14 +510,12 @@ mod seeds {
 #[cfg(feature = "planted-bugs")]
 mod planted {
     use super::*;
-    use rangekv_sim::bugs::{
-        names, of_backups, of_queues, of_transactions, plant, OF_ITEMS, OF_TABLES,
-    };
+    use rangekv_sim::bugs::{self, plant};
 
     pub const SEEDS: u64 = 3_000;
 
     /// The first seed that finds `bug`, and the failure.
-    fn found_by(bug: &'static str, of: fn(u64) -> Run) -> Option<(u64, String)> {
+    fn found_by(bug: &'static str, of: impl Fn(u64) -> Run + Copy + Sync) -> Option<(u64, String)> {
         let found = AtomicU64::new(u64::MAX);
         let reports = run_all(1..SEEDS + 1, |seed| {
             if found.load(Ordering::Relaxed) < seed {
@@ -503,11 +536,14 @@ mod planted {
             .find_map(|(seed, r)| Some((seed, r.failure?)))
     }
 
-    /// Looks for each bug. Fails if one stays hidden.
-    fn all_are_found(bugs: Vec<&'static str>, of: fn(u64) -> Run) {
+    /// Looks for each bug whose kind of run is `chosen`. Fails if one stays hidden.
+    fn all_are_found(chosen: impl Fn(&Run) -> bool) {
         let mut missed = Vec::new();
-        for bug in bugs {
-            match found_by(bug, of) {
+        for (bug, kind) in bugs::all().into_iter().filter(|it| chosen(&it.1)) {
+            match found_by(bug, |seed| Run {
+                seed,
+                ..kind.clone()
+            }) {
                 Some((seed, how)) => {
                     let first = how.lines().next().unwrap_or_default();
                     println!("{bug:28} seed {seed:4}: {first}");
@@ -521,49 +557,24 @@ mod planted {
     #[test]
     #[ignore = "long tier"]
     fn plain() {
-        all_are_found(names(), Run::of);
+        all_are_found(|run| !run.backup && run.clients == Clients::Plain);
     }
 
     #[test]
     #[ignore = "long tier"]
     fn cross_range() {
-        all_are_found(of_transactions(), Run::of_cross_range);
-    }
-
-    #[test]
-    #[ignore = "long tier"]
-    fn queues() {
-        all_are_found(of_queues(), Run::of_queues);
+        all_are_found(|run| !run.backup && run.clients == Clients::CrossRange);
     }
 
     #[test]
     #[ignore = "long tier"]
     fn backups() {
-        let needs_transactions = |bug: &&str| {
-            ["locks", "unprepared", "chunks", "hold_", "entries"]
-                .iter()
-                .any(|word| bug.starts_with(word))
-        };
-        let (cross_range, plain) = of_backups().into_iter().partition(needs_transactions);
-        all_are_found(plain, |seed| Run {
-            backup: true,
-            ..Run::of(seed)
-        });
-        all_are_found(cross_range, |seed| Run {
-            backup: true,
-            ..Run::of_cross_range(seed)
-        });
+        all_are_found(|run| run.backup);
     }
 
     #[test]
     #[ignore = "long tier"]
-    fn tables() {
-        all_are_found(OF_TABLES.into(), Run::of_tables);
-    }
-
-    #[test]
-    #[ignore = "long tier"]
-    fn items() {
-        all_are_found(OF_ITEMS.into(), Run::of_items);
+    fn others() {
+        all_are_found(|run| ![Clients::Plain, Clients::CrossRange].contains(&run.clients));
     }
 }

@@ -16,6 +16,7 @@ use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
 use futures::future::select;
 use futures::task::LocalSpawnExt;
+pub(crate) use outside::listing;
 use outside::{Call, Outside, Shared, EPOCH_MS};
 use rand::Rng;
 use rangekv_backup::archive::{Archive, Keys};

@@ -145,7 +145,7 @@ impl Source for Outside {
 }
 
 /// Names and sizes of the objects behind `after`.
-fn listing(objects: &BTreeMap<String, Bytes>, after: &str) -> Vec<(String, u64)> {
+pub(crate) fn listing(objects: &BTreeMap<String, Bytes>, after: &str) -> Vec<(String, u64)> {
     let later = objects.iter().filter(|(name, _)| &name[..] > after);
     later
         .map(|(name, bytes)| (name.clone(), bytes.len() as u64))

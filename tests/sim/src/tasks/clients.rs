@@ -1,7 +1,7 @@
 //! The clients of the table, and what they check.
 //!
-//! Writers use every request that writes, half of them through a stale door. An owner adds and removes indexes. Two
-//! keepers do the upkeep at the same time, and are cut off at random moments.
+//! Writers use every request that writes, half of them through a stale door. An owner adds and removes indexes. The nodes'
+//! background jobs do the upkeep. Up to two keepers do it at the same time, and are cut off at random moments.
 //!
 //! Each write has a number, which it puts into the attribute `w`. One that gives its item a group `g` puts the number
 //! into `n` as well. Indexes have the keys `g` and `n`. The checks:
@@ -14,18 +14,19 @@ use super::door::Door;
 use crate::world::schedule::{MS, SEC};
 use futures::future::{join_all, select};
 use futures::join;
+use rangekv_node::operator::CALL_TIME_MAX;
+use rangekv_proto::internal::placement_command::{AllocateIds, Kind};
 use rangekv_proto::internal::IndexRecord;
+use rangekv_proto::internal::TableRecord;
 use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::{DynamoError, Exception};
 use rangekv_router_dynamo::{streams, table, upkeep};
 use serde_json::{json, Value as Json};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
-use std::rc::Rc;
 
 pub(super) const TABLE: &str = "things";
 const GROUPS: u64 = 3;
-const WRITERS: u64 = 4;
 
 /// What the tasks share with each other, and with the run.
 #[derive(Default)]
@@ -42,6 +43,10 @@ pub(super) struct Notes {
     pub changes: Cell<u64>,
     /// Shards that were read to their end.
     pub shards: Cell<u64>,
+    /// The last change of the metadata that was acknowledged.
+    pub metadata_changes: Cell<u64>,
+    /// Restores that were taken up.
+    pub resumed: Cell<u64>,
     /// By their numbers.
     pub writes: RefCell<Vec<Write>>,
 }
@@ -118,8 +123,7 @@ fn index(door: &Door, name: &str) -> Json {
 }
 
 /// All tasks, from the table's creation to the last check.
-pub(super) async fn run(door: Door, notes: Rc<Notes>) {
-    let (door, notes) = (&door, &*notes);
+pub(super) async fn run(door: &Door, notes: &Notes) {
     let mut create = json!({
         "TableName": TABLE, "BillingMode": "PAY_PER_REQUEST",
         "KeySchema": schema("pk", "sk"), "AttributeDefinitions": definitions(&["pk", "sk"]),
@@ -128,27 +132,31 @@ pub(super) async fn run(door: Door, notes: Rc<Notes>) {
         create["AttributeDefinitions"] = definitions(&["pk", "sk", "g", "n"]);
         create["GlobalSecondaryIndexes"] = json!([index(door, "first")]);
     }
-    door.ask("CreateTable", &create).await.expect("a new table");
-    let ttl = json!({ "TableName": TABLE, "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "over" } });
-    door.ask("UpdateTimeToLive", &ttl).await.expect("it exists");
-    settle(door, notes).await;
-    let doors = [door.clone(), door.stale()];
-    let writers = (0..WRITERS).map(|n| writer(&doors[n as usize % 2], notes));
+    // The first id is that of the table in `crate::workloads::items`.
+    let first = Kind::AllocateIds(AllocateIds {
+        count: 1,
+        ..AllocateIds::default()
+    });
+    door.insist(|ranges| async move { ranges.node.client.placement(first, CALL_TIME_MAX).await })
+        .await;
+    change(door, "CreateTable", &create, |_| true).await;
+    set_ttl(door, true).await;
+    settle(door).await;
+    let doors = [door.clone(), door.stale(), door.of_nodes(), door.stale()];
+    let writers = doors.iter().map(|door| writer(door, notes));
+    let keepers = (0..door.draw(3)).map(|_| keeper(door, notes));
     let mut consumer = Consumer::default();
     join!(
         consumer.run(door, notes),
         join_all(writers),
         reader(door, &doors[1], notes),
         owner(door, notes),
-        keeper(door, notes),
-        keeper(door, notes)
+        join_all(keepers)
     );
-    // Transactions that their clients have given up come to an end.
-    let quiet_ms = door.now_ms() + 6_000;
-    while door.now_ms() < quiet_ms {
-        door.rest(SEC).await;
-    }
-    settle(door, notes).await;
+    // No item may expire between the last scans.
+    set_ttl(door, false).await;
+    door.wait_for_late_writes().await;
+    settle(door).await;
     let items = scan(door, None).await;
     for index in door.record().indexes {
         compare(&items, &index, &scan(door, Some(&index.name)).await, notes);
@@ -159,7 +167,6 @@ pub(super) async fn run(door: Door, notes: Rc<Notes>) {
         .iter()
         .position(|w| w.is_seen && w.outcome == Some(false));
     assert_eq!(phantom, None, "a write was refused, and seen");
-    notes.done.set(true);
 }
 
 async fn writer(door: &Door, notes: &Notes) {
@@ -299,9 +306,40 @@ async fn keep(door: &Door, notes: &Notes) -> Result<(), DynamoError> {
     upkeep::expire(door, &record, 50).await.map(drop)
 }
 
-/// Does the upkeep until none is left.
-async fn settle(door: &Door, notes: &Notes) {
-    while keep(door, notes).await.is_err() || !table::is_published(&door.record()) {}
+/// Waits until the nodes' background jobs have done all upkeep.
+async fn settle(door: &Door) {
+    let is_settled = |record: TableRecord| {
+        table::is_published(&record)
+            && record
+                .indexes
+                .iter()
+                .all(|it| it.backfill.is_none() && !it.deleting)
+    };
+    while !is_settled(door.record()) {
+        door.rest(200 * MS).await;
+    }
+}
+
+async fn set_ttl(door: &Door, is_on: bool) {
+    let ttl = json!({ "TableName": TABLE, "TimeToLiveSpecification": { "Enabled": is_on, "AttributeName": "over" } });
+    change(door, "UpdateTimeToLive", &ttl, |it| {
+        it.ttl_attribute.is_empty() != is_on
+    })
+    .await;
+}
+
+/// Sends a change of the table until the catalog shows it.
+pub(super) async fn change(
+    door: &Door,
+    operation: &str,
+    request: &Json,
+    is_done: impl Fn(&TableRecord) -> bool,
+) {
+    while !door.records().iter().any(&is_done) {
+        if door.ask(operation, request).await.is_err() {
+            door.rest(100 * MS).await;
+        }
+    }
 }
 
 /// Sends a request that only reads, until it is answered.

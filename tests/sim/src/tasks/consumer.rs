@@ -3,7 +3,7 @@
 //! The checks: each change of an item begins with what the one before it has left, and the last one leaves what the
 //! table has. Each write that was acknowledged is there once.
 
-use super::clients::{insist, integer, key_of, Notes, TABLE};
+use super::clients::{change, insist, integer, key_of, Notes, TABLE};
 use super::door::Door;
 use crate::world::schedule::{MS, SEC};
 use serde_json::{json, Value as Json};
@@ -29,11 +29,9 @@ impl Consumer {
             "TableName": TABLE,
             "StreamSpecification": { "StreamEnabled": true, "StreamViewType": "NEW_AND_OLD_IMAGES" },
         });
-        let mut table = door
-            .ask("UpdateTable", &enable)
-            .await
-            .expect("it has no stream");
-        self.arn = table["TableDescription"]["LatestStreamArn"].take();
+        change(door, "UpdateTable", &enable, |it| !it.streams.is_empty()).await;
+        let mut table = insist(door, "DescribeTable", &json!({ "TableName": TABLE })).await;
+        self.arn = table["Table"]["LatestStreamArn"].take();
         self.first = usize::MAX;
         while !notes.stop.get() {
             self.poll(door, notes).await;

@@ -1,7 +1,7 @@
-//! The backend of DynamoDB's door, and of search's, in the simulation.
+//! The way from tasks to the nodes. It is also a backend of DynamoDB's door that behaves worse than the product's.
 //!
-//! Commands and transactions go to the router of a simulated node. The catalog is the product's, over a map in memory.
-//! A door may stand still for seconds before any call, and a stale door never reads the catalog again.
+//! Each of its commands goes through another node. It may stand still for seconds before any call, and a stale door never reads the
+//! catalog again.
 
 use crate::admin::Led;
 use crate::door::DoorRequest;
@@ -13,21 +13,28 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rand::rngs::SmallRng;
 use rand::Rng;
-use rangekv_model::eval::{Context, Evaluator, Txn};
+use rangekv_backup::restore::{everything, Site};
 use rangekv_model_dynamo::command::{Command, Reply};
-use rangekv_pd::state::{encode, PlacementModel};
-use rangekv_proto::internal::placement_command::{AllocateIds, Kind, ReadTables};
-use rangekv_proto::internal::{PlacementReply, TableRecord};
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys;
+use rangekv_node::tables::Ranges;
+use rangekv_proto::backup::{load, Scope};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::StoreId;
 use rangekv_proto::{ClusterVersion, EvaluatorId, RangeId, RequestError, Response};
+use rangekv_router::cache::Routes;
 use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::retry::DoorError;
 use rangekv_router::txn::work::Work;
+use rangekv_router::txn::work::{Ask, Next, Vote};
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::backend::{Backend, CrossRangeItems, Destination};
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::{answer, target_of, Caller};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::Arc;
 
 /// What a task waits for.
@@ -41,7 +48,9 @@ pub(super) struct World {
     pub now: Time,
     pub calls: Vec<(Call, Sender<Response>)>,
     pub led: Vec<Led>,
-    catalog: BTreeMap<Bytes, Bytes>,
+    pub is_healed: bool,
+    /// The catalog, as range 1 has last applied it.
+    pub tables: Vec<TableRecord>,
     rng: SmallRng,
 }
 
@@ -50,6 +59,8 @@ pub(super) struct Door {
     world: Arc<Mutex<World>>,
     /// The only record that a stale door knows.
     stale: Option<TableRecord>,
+    /// A node answers each whole request, with the product's backend.
+    is_of_node: bool,
     cross_range_items: Arc<CrossRangeItems>,
 }
 
@@ -59,20 +70,16 @@ impl Door {
             now: 0,
             calls: Vec::new(),
             led: Vec::new(),
-            catalog: BTreeMap::new(),
+            is_healed: false,
+            tables: Vec::new(),
             rng: stream(seed, "tables"),
         };
-        let door = Door {
+        Door {
             world: Arc::new(Mutex::new(world)),
             stale: None,
+            is_of_node: false,
             cross_range_items: Arc::default(),
-        };
-        // The first id is that of the table in `crate::workloads::items`.
-        door.place(Kind::AllocateIds(AllocateIds {
-            count: 1,
-            ..AllocateIds::default()
-        }));
-        door
+        }
     }
 
     pub fn world(&self) -> MutexGuard<'_, World> {
@@ -87,6 +94,14 @@ impl Door {
         }
     }
 
+    /// A door that leaves whole requests to nodes.
+    pub fn of_nodes(&self) -> Door {
+        Door {
+            is_of_node: true,
+            ..self.clone()
+        }
+    }
+
     /// The table's record as it is now.
     pub fn record(&self) -> TableRecord {
         self.records().remove(0)
@@ -94,7 +109,7 @@ impl Door {
 
     /// All records of the catalog.
     pub fn records(&self) -> Vec<TableRecord> {
-        self.place(Kind::ReadTables(ReadTables {})).tables
+        self.world().tables.clone()
     }
 
     /// A random number below `bound`.
@@ -117,8 +132,92 @@ impl Door {
             access: None,
         };
         let target = format!("{}{operation}", target_of(operation));
-        let body = answer(self, &caller, &target, request.to_string().as_bytes()).await?;
+        let request = request.to_string();
+        let body = if self.is_of_node {
+            let serve =
+                |ranges| async move { answer(&ranges, &caller, &target, request.as_bytes()).await };
+            self.on_node(None, serve).await.ok_or_else(no_answer)??
+        } else {
+            answer(self, &caller, &target, request.as_bytes()).await?
+        };
         Ok(serde_json::from_str(&body).expect("the door answers JSON"))
+    }
+
+    /// The result of `work` in the process of `store`, or in any. `None` = no answer has come, and the work may go on.
+    pub async fn on_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        store: Option<StoreId>,
+        work: impl FnOnce(Ranges) -> F + Send + 'static,
+    ) -> Option<T> {
+        let (sender, mut result) = channel();
+        let request = DoorRequest::Work(
+            store,
+            Box::new(|ranges| {
+                Box::pin(async {
+                    // The caller may have stopped waiting.
+                    drop(sender.send(work(ranges).await));
+                    Ok(Bytes::new())
+                })
+            }),
+        );
+        self.call(Call::Ask(request)).await.ok()?;
+        result.try_recv().ok()?
+    }
+
+    /// Gives `work` to one node after the other, until it succeeds.
+    pub async fn insist<
+        T: Send + 'static,
+        E: Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    >(
+        &self,
+        work: impl FnOnce(Ranges) -> F + Clone + Send + 'static,
+    ) {
+        while !matches!(self.on_node(None, work.clone()).await, Some(Ok(_))) {
+            self.rest(200 * MS).await;
+        }
+    }
+
+    /// Sends a Redis command on one key of database 0.
+    pub async fn redis(&self, line: &str) -> Response {
+        let args = words(line);
+        let command = RangeCommand {
+            to: Destination::At(keys::record_key(0, &args[1])),
+            evaluator: EvaluatorId::REDIS,
+            read_only: args[0] == "GET" || args[0] == "HKEYS",
+            command: encode_command(Protocol::Resp2, 0, &args),
+        };
+        self.call(Call::Ask(DoorRequest::Command(command))).await
+    }
+
+    /// All records of database 0, garbage included.
+    pub async fn redis_records(&self) -> BTreeMap<Bytes, Bytes> {
+        let site = Site {
+            destination: self,
+            world: self,
+        };
+        let read = load::Kind::Read(Scope {
+            databases: 1,
+            ..Scope::default()
+        });
+        let (mut span, mut all) = (everything(), BTreeMap::new());
+        while span.start < span.end {
+            let (records, end) = site.read(&span, &read).await.expect("a healthy cluster");
+            all.extend(
+                records
+                    .into_iter()
+                    .filter_map(|(key, value)| Some((key, value?))),
+            );
+            span.start = end;
+        }
+        all
+    }
+
+    /// Waits until the writes that their clients have given up have come to an end.
+    pub async fn wait_for_late_writes(&self) {
+        self.call(Call::Sleep(6 * SEC))
+            .await
+            .expect("sleep does not fail");
     }
 
     /// Waits for the answer to a call.
@@ -133,27 +232,10 @@ impl Door {
             self.rest(2 * SEC).await;
         }
     }
+}
 
-    fn place(&self, kind: Kind) -> PlacementReply {
-        let context = Context {
-            now_ms: 1,
-            latest_ms: 1,
-            seed: 0,
-            start: b"",
-            end: &[0x10],
-            cluster: ClusterVersion::CURRENT,
-        };
-        let catalog = &mut self.world().catalog;
-        let mut txn = Txn::new(&*catalog);
-        let reply = PlacementModel.evaluate(&context, &encode(kind), &mut txn);
-        for (key, value) in txn.into_writes() {
-            match value {
-                Some(value) => catalog.insert(key, value),
-                None => catalog.remove(&key),
-            };
-        }
-        PlacementReply::decode(reply).expect("its own reply")
-    }
+fn no_answer() -> DynamoError {
+    DoorError::OutcomeUnknown("no answer".into()).into()
 }
 
 fn door_error(error: RequestError) -> DoorError {
@@ -207,18 +289,21 @@ impl Backend for Door {
     }
 
     async fn table(&self, _: &str) -> Result<Option<Arc<TableRecord>>, DynamoError> {
-        let record = self.stale.clone().unwrap_or_else(|| self.record());
-        Ok(Some(record.into()))
+        Ok(self
+            .stale
+            .clone()
+            .or_else(|| self.records().pop())
+            .map(Arc::new))
     }
 
     async fn tables(&self) -> Result<Vec<TableRecord>, DynamoError> {
-        Ok(vec![self.record()])
+        Ok(self.records())
     }
 
     async fn change(&self, kind: Kind) -> Result<Result<TableRecord, String>, DynamoError> {
         self.pause().await;
-        let mut reply = self.place(kind);
-        Ok(reply.tables.pop().ok_or(reply.error))
+        let changed = self.on_node(None, |ranges| async move { ranges.change(kind).await });
+        changed.await.ok_or_else(no_answer)?
     }
 
     fn table_size(&self, _: &TableRecord, _: u32) -> (u64, u64) {
@@ -239,5 +324,31 @@ impl Backend for Door {
 
     fn uuid(&self) -> String {
         self.draw(u64::MAX).to_string()
+    }
+}
+
+pub(super) fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| word.to_owned().into()).collect()
+}
+
+/// Commands that take effect together. The reply is their replies in a row.
+pub(super) struct Together(pub Vec<Ask>);
+
+impl Work for Together {
+    fn evaluator(&self) -> EvaluatorId {
+        EvaluatorId::REDIS
+    }
+
+    fn begin(&mut self, _: u32) {}
+
+    fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> Next {
+        if replies.is_empty() {
+            return Next::Commit(self.0.clone());
+        }
+        Next::Reply(replies.concat().into())
+    }
+
+    fn refused(&mut self, votes: Vec<Vote>) -> Next {
+        panic!("a transaction is refused: {votes:?}")
     }
 }

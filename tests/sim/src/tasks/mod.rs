@@ -1,25 +1,35 @@
-//! Clients that use the product's asynchronous door code: those of a DynamoDB table with indexes and a stream, and those of search.
+//! Clients that use the product's asynchronous code.
 //!
 //! Their tasks run here, in the simulation's thread, whenever one of their calls is answered. `door.rs` is the backend that makes these
-//! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search.
+//! calls. `clients.rs` and `consumer.rs` have the table's tasks and what they check, `search.rs` those of search. `cache.rs` checks the
+//! sweep and eviction, `restore.rs` restores and standbys, and `metadata.rs` the nodes' copies of the metadata.
 
+mod cache;
 mod clients;
 mod consumer;
 mod door;
+mod metadata;
+mod restore;
 mod search;
 
 use crate::cluster::{trace, Caller, Cluster, Event};
+use crate::run::Clients;
 use crate::world::schedule::{Time, MS, SEC};
 use bytes::Bytes;
 use clients::Notes;
 use door::{Call, Door};
 use futures::channel::oneshot::Sender;
 use futures::executor::LocalPool;
+use futures::join;
 use futures::task::LocalSpawnExt;
 use futures::FutureExt;
+use prost::Message;
 use rand::Rng;
 use rangekv_model::eval::{Evaluator, View};
 use rangekv_model_dynamo::{keys, DynamoModel};
+use rangekv_model_redis::RedisModel;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
+use rangekv_proto::internal::PlacementReply;
 use rangekv_proto::internal::TableRecord;
 use rangekv_proto::{RequestError, Response};
 use std::collections::BTreeMap;
@@ -29,9 +39,11 @@ use std::rc::Rc;
 /// A call without an answer counts as lost after this time.
 const ANSWER_TIME_MAX: Time = 3 * SEC;
 
-/// The tasks of a run with a table, or with search.
+/// The tasks of a run.
 pub(crate) struct Tasks {
-    searches: bool,
+    pub clients: Clients,
+    /// The applied index of range 1 at which the door has its tables.
+    catalog_index: u64,
     pool: LocalPool,
     door: Door,
     notes: Rc<Notes>,
@@ -46,22 +58,46 @@ impl Tasks {
     }
 }
 
+async fn run(clients: Clients, door: Door, notes: Rc<Notes>) {
+    let change = || metadata::keep_changing(&door, &notes);
+    match clients {
+        Clients::Tables => clients::run(&door, &notes).await,
+        Clients::Search => search::run(door.clone(), notes.clone()).await,
+        Clients::Cache => join!(cache::run(&door, &notes), change(), change()).0,
+        Clients::Restore => join!(restore::run(&door, &notes), change()).0,
+        other => unreachable!("{other:?} has no tasks"),
+    }
+    notes.done.set(true);
+}
+
 impl Cluster {
-    /// Adds a search index or a table to the run, with its clients. What they find wrong ends the run with a panic.
-    pub(crate) fn begin_tasks(&mut self, searches: bool) {
+    /// Takes the tables of a store that has applied more of range 1 than any before.
+    pub(crate) fn note_catalog(&mut self, node: usize, applied: u64) {
+        if let Some(tasks) = self.tasks.as_mut().filter(|it| it.catalog_index < applied) {
+            let reply = crate::placement::read(
+                self.nodes[node].process().state(),
+                Kind::ReadTables(ReadTables {}),
+            );
+            tasks.door.world().tables =
+                PlacementReply::decode(reply).expect("its own reply").tables;
+            tasks.catalog_index = applied;
+        }
+    }
+
+    /// Adds `clients` to the run. What they find wrong ends the run with a panic.
+    pub(crate) fn begin_tasks(&mut self, clients: Clients) {
         let (pool, door, notes) = (
             LocalPool::new(),
             Door::new(self.seed),
             Rc::<Notes>::default(),
         );
-        let all = if searches {
-            search::run(door.clone(), notes.clone()).boxed_local()
-        } else {
-            clients::run(door.clone(), notes.clone()).boxed_local()
-        };
+        let all = run(clients, door.clone(), notes.clone());
+        // The restore of a whole cluster would remove their items.
+        self.clients_stopped = clients == Clients::Restore;
         pool.spawner().spawn_local(all).expect("the pool is there");
         self.tasks = Some(Tasks {
-            searches,
+            clients,
+            catalog_index: 0,
             pool,
             door,
             notes,
@@ -84,6 +120,8 @@ impl Cluster {
             }
             self.run_until(self.schedule.now() + 100 * MS)?;
         }
+        self.counts.resumed = notes.resumed.get();
+        self.counts.metadata_changes = notes.metadata_changes.get();
         self.counts.changes = notes.changes.get();
         self.counts.shards = notes.shards.get();
         self.counts.entries = notes.entries.get();
@@ -93,13 +131,24 @@ impl Cluster {
 
     /// Keys of the clients' records at which a range may be split.
     pub(crate) fn task_cuts(&self) -> Vec<Bytes> {
-        if self.tasks.as_ref().is_some_and(|tasks| tasks.searches) {
+        if self
+            .tasks
+            .as_ref()
+            .is_some_and(|tasks| tasks.clients == Clients::Search)
+        {
             return search::cuts();
         }
+        let (first, model): (u8, &dyn Evaluator) = match &self.tasks {
+            Some(tasks) if tasks.clients == Clients::Tables => (keys::TAG, &DynamoModel),
+            _ => (
+                rangekv_model_redis::layout::keys::slot_start(0)[0],
+                &RedisModel,
+            ),
+        };
         let mut cuts = Vec::new();
         for node in &self.nodes {
-            node.settled().scan(&[keys::TAG], &[0xff], &mut |key, _| {
-                cuts.extend(DynamoModel.split_key(&[], &[], key));
+            node.settled().scan(&[first], &[first + 1], &mut |key, _| {
+                cuts.extend(model.split_key(&[], &[], key));
                 ControlFlow::Continue(())
             });
         }
@@ -118,7 +167,7 @@ impl Cluster {
 
     fn run_tasks(&mut self) {
         let mut tasks = self.tasks.take().expect("a run with tasks");
-        if tasks.searches && self.rng.random_ratio(1, 8) {
+        if tasks.clients == Clients::Search && self.rng.random_ratio(1, 8) {
             // This stands for the thread that keeps a store's shards.
             let node = self.rng.random_range(0..self.nodes.len());
             self.nodes[node]
@@ -127,6 +176,7 @@ impl Cluster {
                 .for_each(|it| it.indexes.tick());
         }
         tasks.door.world().now = self.schedule.now();
+        tasks.door.world().is_healed = self.healed;
         tasks.pool.run_until_stalled();
         let calls = std::mem::take(&mut tasks.door.world().calls);
         for (call, caller) in calls {

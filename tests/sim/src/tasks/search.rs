@@ -6,7 +6,7 @@
 //! - No hash is found twice, or half written, or without matching the query.
 
 use super::clients::Notes;
-use super::door::{Call, Door};
+use super::door::{words, Call, Door, Together};
 use crate::door::DoorRequest;
 use crate::world::schedule::{Time, MS};
 use bytes::Bytes;
@@ -20,9 +20,8 @@ use rangekv_model_redis::table::action::Search;
 use rangekv_model_search::door;
 use rangekv_proto::reservation::Reservation;
 use rangekv_proto::{EvaluatorId, RequestError, Response};
-use rangekv_router::cache::Routes;
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::txn::work::{Ask, Next, Vote, Work};
+use rangekv_router::txn::work::{Ask, Work};
 use rangekv_router_redis::reply;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -47,10 +46,6 @@ fn record(hash: usize) -> Bytes {
 /// Where ranges may be split.
 pub(super) fn cuts() -> Vec<Bytes> {
     (0..HASHES).map(record).collect()
-}
-
-fn words(line: &str) -> Vec<Bytes> {
-    line.split(' ').map(|word| word.to_owned().into()).collect()
 }
 
 /// What a write does to one hash.
@@ -98,7 +93,6 @@ pub(super) async fn run(door: Door, notes: Rc<Notes>) {
     };
     join!(join_all((0..4).map(|_| clients.keep_writing())), searchers);
     while !clients.search().await {}
-    clients.notes.done.set(true);
 }
 
 impl Clients {
@@ -316,28 +310,6 @@ fn command(at: Bytes, evaluator: EvaluatorId, read_only: bool, command: Bytes) -
 fn single(hash: usize, args: Vec<Bytes>) -> DoorRequest {
     let encoded = encode_command(Protocol::Resp2, DATABASE, &args);
     command(record(hash), EvaluatorId::REDIS, false, encoded)
-}
-
-/// Commands that take effect together.
-struct Together(Vec<Ask>);
-
-impl Work for Together {
-    fn evaluator(&self) -> EvaluatorId {
-        EvaluatorId::REDIS
-    }
-
-    fn begin(&mut self, _: u32) {}
-
-    fn next(&mut self, replies: Vec<Bytes>, _: &Routes) -> Next {
-        match replies.into_iter().next() {
-            None => Next::Commit(self.0.clone()),
-            Some(first) => Next::Reply(first),
-        }
-    }
-
-    fn refused(&mut self, votes: Vec<Vote>) -> Next {
-        panic!("a transaction is refused: {votes:?}")
-    }
 }
 
 impl door::Cluster for Door {

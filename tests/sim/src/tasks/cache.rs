@@ -1,0 +1,196 @@
+//! Redis as a cache: hashes with a record for each field, beside the product's sweep and eviction. The policy is a volatile one.
+//!
+//! Each key has one client, which gives the key up after an unknown outcome. So it knows what the key holds. The checks:
+//! - A hash is whole or absent. It may be absent only if it has a TTL, and that is short or the data can reach `maxmemory`.
+//! - At the end all keys are deleted, or `maxmemory` falls to one byte. Soon no record is left, of any key.
+
+use super::clients::Notes;
+use super::door::{words, Call, Door, Together};
+use crate::door::DoorRequest;
+use crate::world::schedule::{MS, SEC};
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::join;
+use rangekv_model_redis::codec::{encode_command, Protocol};
+use rangekv_model_redis::layout::keys;
+use rangekv_node::operator::Cluster;
+use rangekv_proto::{RequestError, Response};
+use rangekv_router::txn::work::Ask;
+use rangekv_router_redis::reply;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+/// No clock of a run is wrong by so much, ms.
+const LONG_TTL: u64 = 1 << 36;
+
+/// What a client knows of a key.
+#[derive(Debug, Default)]
+struct Hash {
+    name: String,
+    /// Empty = it does not exist.
+    fields: BTreeSet<u64>,
+    may_vanish: bool,
+    has_ttl: bool,
+}
+
+struct Clients<'a> {
+    door: &'a Door,
+    notes: &'a Notes,
+    /// `maxmemory` is so low that keys are evicted.
+    is_tight: bool,
+    /// The number of keys that were used.
+    keys: Cell<u64>,
+}
+
+/// All tasks, up to their last checks.
+pub(super) async fn run(door: &Door, notes: &Notes) {
+    let clients = Clients {
+        door,
+        notes,
+        is_tight: door.draw(4) > 0,
+        keys: Cell::new(0),
+    };
+    let configure = async {
+        let policy = ["volatile-random", "volatile-ttl"][door.draw(2) as usize];
+        set(door, "maxmemory-policy", policy.into()).await;
+        // Else the sweep comes every ten seconds.
+        set(door, "notify-keyspace-events", "Ex".into()).await;
+        let limit = if clients.is_tight {
+            1 + door.draw(6_000)
+        } else {
+            1 << 24
+        };
+        set(door, "maxmemory", limit.to_string()).await;
+    };
+    join!(configure, join_all((0..4).map(|_| clients.keep_using())));
+    door.wait_for_late_writes().await;
+    let evicts = door.draw(2) == 0;
+    set(door, "maxmemory", u8::from(evicts).to_string()).await;
+    for key in 0..clients.keys.get() {
+        let last = if evicts {
+            format!("PEXPIRE h{key} {LONG_TTL}")
+        } else {
+            format!("DEL h{key}")
+        };
+        while door.redis(&last).await.is_err() {}
+    }
+    let deadline = door.world().now + 60 * SEC;
+    while let Some((key, _)) = door.redis_records().await.pop_first() {
+        assert!(
+            door.world().now < deadline,
+            "garbage stays: {key:?}; eviction is on: {evicts}"
+        );
+        door.rest(2 * SEC).await;
+    }
+}
+
+async fn set(door: &Door, name: &'static str, value: String) {
+    door.insist(move |ranges| async move { Cluster::of(&ranges.node).set(name, &value).await })
+        .await;
+}
+
+impl Clients<'_> {
+    fn fresh(&self) -> Hash {
+        Hash {
+            name: format!("h{}", self.keys.replace(self.keys.get() + 1)),
+            ..Hash::default()
+        }
+    }
+
+    async fn keep_using(&self) {
+        let mut own = [(); 3].map(|()| self.fresh());
+        while !self.notes.stop.get() {
+            self.door.rest(60 * MS).await;
+            own.rotate_left(self.door.draw(3) as usize);
+            let [hash, other, _] = &mut own;
+            match self.step(hash, other).await {
+                Err(RequestError::OutcomeUnknown(_)) => {
+                    (*hash, *other) = (self.fresh(), self.fresh())
+                }
+                Err(RequestError::Invalid(why)) => panic!("{hash:?}: {why}"),
+                _ => {}
+            }
+        }
+    }
+
+    async fn step(&self, hash: &mut Hash, other: &mut Hash) -> Result<(), RequestError> {
+        let (door, name) = (self.door, hash.name.clone());
+        match door.draw(10) {
+            0 => {
+                hash.saw(door.redis(&format!("DEL {name}")).await? == ":1\r\n");
+                hash.clear();
+            }
+            1..4 => {
+                let found = door.redis(&format!("HKEYS {name}")).await?;
+                let number = |it: &Bytes| str::from_utf8(&reply::bulk(it)??).ok()?.parse().ok();
+                let found: Option<BTreeSet<u64>> =
+                    reply::array(&found).and_then(|all| all.iter().map(number).collect());
+                hash.saw(found != Some(BTreeSet::new()));
+                assert_eq!(found.as_ref(), Some(&hash.fields), "{name} is torn");
+                self.notes.entries.set(self.notes.entries.get() + 1);
+            }
+            _ if hash.has_ttl => {
+                let replies = reply::sequence(&self.persist([hash, other]).await?)
+                    .expect("two replies")
+                    .0;
+                for (hash, reply) in [hash, other]
+                    .into_iter()
+                    .zip(replies)
+                    .filter(|it| it.0.has_ttl)
+                {
+                    hash.saw(reply == ":1\r\n");
+                    (hash.has_ttl, hash.may_vanish) = (false, false);
+                }
+            }
+            4..8 if !hash.fields.is_empty() => {
+                let ttl = if door.draw(4) == 0 {
+                    1 + door.draw(300)
+                } else {
+                    LONG_TTL
+                };
+                hash.saw(door.redis(&format!("PEXPIRE {name} {ttl}")).await? == ":1\r\n");
+                (hash.has_ttl, hash.may_vanish) = (true, self.is_tight || ttl < LONG_TTL);
+            }
+            _ => {
+                // A long value gives each field a record of its own.
+                let fields = BTreeSet::from_iter((0..=door.draw(5)).map(|_| door.draw(12)));
+                let pairs = String::from_iter(fields.iter().map(|n| format!(" {n} {n:070}")));
+                let added = reply::int(&door.redis(&format!("HSET {name}{pairs}")).await?);
+                assert_eq!(
+                    added,
+                    Some(fields.difference(&hash.fields).count() as i64),
+                    "{hash:?} is torn"
+                );
+                hash.fields.extend(fields);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the TTLs of two keys away in one transaction. They are victims until it commits.
+    async fn persist(&self, both: [&Hash; 2]) -> Response {
+        let asks = both.map(|Hash { name, .. }| Ask {
+            units: vec![(keys::record_key(0, name.as_bytes()), true)],
+            command: encode_command(Protocol::Resp2, 0, &words(&format!("PERSIST {name}"))),
+        });
+        self.door
+            .call(Call::Ask(DoorRequest::Transaction(Box::new(Together(
+                asks.into(),
+            )))))
+            .await
+    }
+}
+
+impl Hash {
+    /// A reply has said whether the key exists.
+    fn saw(&mut self, exists: bool) {
+        if !exists && self.may_vanish {
+            self.clear();
+        }
+        assert_eq!(exists, !self.fields.is_empty(), "whether {self:?} exists");
+    }
+
+    fn clear(&mut self) {
+        (self.fields, self.has_ttl, self.may_vanish) = Default::default();
+    }
+}

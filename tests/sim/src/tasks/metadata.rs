@@ -1,0 +1,71 @@
+//! Changes the cluster metadata through several nodes at once, as `ACL SETUSER` does. Each change adds one to a counter.
+//!
+//! The checks:
+//! - No acknowledged change is lost.
+//! - closed-until-confirmed: a process that starts never serves with a copy from before a change that was acknowledged by then, unless
+//!   another process still did. So no revoked user returns by a restart.
+
+use super::clients::Notes;
+use super::door::Door;
+use crate::cluster::Cluster;
+use crate::world::schedule::SEC;
+use bytes::Buf;
+use rangekv_backup::closed::Records;
+use rangekv_node::{operator, Node};
+
+const COUNTER: &str = "counter";
+
+fn count(records: &Records) -> u64 {
+    records.get(COUNTER).map_or(0, |it| it.clone().get_u64())
+}
+
+/// The counter with which `node` serves; `None` = its copy is not confirmed.
+fn served(node: &Node) -> Option<u64> {
+    node.metadata.current().map(|set| count(&set.records))
+}
+
+/// Runs until the clients stop.
+pub(super) async fn keep_changing(door: &Door, notes: &Notes) {
+    while !notes.stop.get() {
+        door.rest(2 * SEC).await;
+        let before = notes.metadata_changes.get();
+        let changed = door.on_node(None, |ranges| async move {
+            let add = |records: &mut Records| {
+                let new = count(records) + 1;
+                records.insert(COUNTER.into(), new.to_be_bytes().to_vec().into());
+                Ok(new)
+            };
+            operator::Cluster::of(&ranges.node)
+                .change_metadata(add)
+                .await
+        });
+        if let Some(Ok(new)) = changed.await {
+            assert!(new > before, "change {before} of the metadata is lost");
+            notes
+                .metadata_changes
+                .set(notes.metadata_changes.get().max(new));
+        }
+    }
+}
+
+impl Cluster {
+    /// The least counter with which a process that starts now may serve.
+    pub(crate) fn metadata_floor(&self) -> u64 {
+        let acknowledged = self
+            .tasks
+            .as_ref()
+            .map_or(0, |it| it.notes.metadata_changes.get());
+        let running = self.nodes.iter().filter_map(|it| it.process.as_ref());
+        running
+            .map(|it| served(&it.node).unwrap_or(it.metadata_floor))
+            .fold(acknowledged, u64::min)
+    }
+
+    pub(crate) fn check_metadata(&mut self, node: usize) -> Result<(), String> {
+        let process = self.nodes[node].process();
+        match (served(&process.node), process.metadata_floor) {
+            (Some(count), floor) if count < floor => Err(format!("n{node} serves with change {count} of the metadata, and has started after change {floor}")),
+            _ => Ok(()),
+        }
+    }
+}

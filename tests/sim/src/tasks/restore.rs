@@ -1,0 +1,387 @@
+//! Restores an archive into the cluster, by the product's own loader: one database, all of it, or as a standby that is promoted.
+//!
+//! The archive grows meanwhile. The restore is killed and run again, at times beside a rival, and some loads arrive seconds late. Clients
+//! read all the time, and write once they have seen data. The checks:
+//! - half a restore never serves: all that a client reads is of the point at which the restore ends.
+//! - At the end the cluster has exactly the records of that point, and what clients have written. No late load has overwritten either.
+//! - A standby has each point that was stored before its promotion.
+
+use super::clients::Notes;
+use super::door::{Call, Door};
+use crate::world::schedule::{MS, SEC};
+use bytes::Bytes;
+use futures::future::{select, Either, LocalBoxFuture};
+use futures::join;
+use rangekv_backup::archive::writer::Writer;
+use rangekv_backup::archive::{Archive, Keys};
+use rangekv_backup::outside::{self, Destination, Source, Target, World};
+use rangekv_backup::restore::{everything, restore, Observer, Part, Site, When};
+use rangekv_backup::Error;
+use rangekv_model_redis::layout::{keys, value};
+use rangekv_node::backups::describe;
+use rangekv_node::operator::Cluster;
+use rangekv_node::tables::Ranges;
+use rangekv_proto::backup::{answer, load, order, question, Catalog, Description, Outcome};
+use rangekv_proto::{ClusterVersion, StoreId};
+use rangekv_router_redis::reply;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Key 0 holds the number of the point. Clients read the even keys, and write the odd ones.
+const KEYS: u64 = 40;
+
+/// The value that clients write.
+const WRITTEN: u64 = u64::MAX;
+
+/// The number of the point that has last written each key.
+type Contents = BTreeMap<u64, u64>;
+
+fn record_key(key: u64) -> Bytes {
+    keys::record_key(0, format!("k{key}").as_bytes())
+}
+
+fn record(number: u64) -> Bytes {
+    value::string(0, None, &[number.to_string().as_bytes()])
+}
+
+struct Scenario<'a> {
+    door: &'a Door,
+    notes: &'a Notes,
+    wanted: (Part, When),
+    bucket: Rc<Bucket>,
+    /// By their numbers.
+    points: RefCell<Vec<Contents>>,
+    /// The newest point that is stored, and the oldest at which the restore may end.
+    stored: Cell<usize>,
+    least: Cell<usize>,
+    is_restored: Cell<bool>,
+}
+
+/// All tasks, up to their last checks.
+pub(super) async fn run(door: &Door, notes: &Notes) {
+    let (cluster, database) = (
+        Part::Cluster { users: false },
+        Part::Database { from: 0, to: 0 },
+    );
+    let wanted = [
+        (database, When::Newest),
+        (cluster, When::Newest),
+        (cluster, When::Promoted),
+    ][door.draw(4).min(2) as usize];
+    let bucket = Rc::new(Bucket(door.clone(), Rc::default()));
+    let it = Scenario {
+        door,
+        notes,
+        wanted,
+        bucket,
+        points: RefCell::default(),
+        stored: Cell::new(0),
+        least: Cell::new(0),
+        is_restored: Cell::new(false),
+    };
+    let open = Writer::open(
+        Rc::new(it.archive()),
+        Rc::new(door.clone()),
+        1,
+        "the source".into(),
+    );
+    let (mut writer, mut base) = (open.await.expect("an empty bucket").0, 0);
+    for _ in 0..=door.draw(12) {
+        it.add_point(&mut writer, &mut base).await;
+    }
+    it.least.set(it.stored.get());
+    let source = async {
+        while !it.is_restored.get() {
+            door.rest(SEC).await;
+            it.add_point(&mut writer, &mut base).await;
+        }
+    };
+    let (.., (seen, written)) = join!(source, it.keep_restoring(), it.promote(), it.use_data());
+    door.wait_for_late_writes().await;
+
+    let mut found = door.redis_records().await;
+    let points = it.points.take();
+    let is_reached = |n: &usize| found.get(&record_key(0)) == Some(&record(*n as u64));
+    let reached = (it.least.get()..points.len()).find(is_reached);
+    let point = &points[reached
+        .unwrap_or_else(|| panic!("the restore has ended before point {}", it.least.get()))];
+    for (key, shown) in &seen {
+        assert_eq!(
+            shown.as_ref(),
+            point.get(key),
+            "a client has read k{key} of half a restore"
+        );
+    }
+    for key in 0..KEYS {
+        let found = found.remove(&record_key(key));
+        let is_written = written
+            .get(&key)
+            .is_some_and(|is_sure| *is_sure || found == Some(record(WRITTEN)));
+        let expected = if is_written {
+            Some(WRITTEN)
+        } else {
+            point.get(&key).copied()
+        };
+        assert_eq!(found, expected.map(record), "k{key} after the restore");
+    }
+    assert_eq!(found, BTreeMap::new(), "records of no key");
+    notes.entries.set(seen.len() as u64);
+    // The last scan of the run expects none of these keys.
+    for key in 0..KEYS {
+        while !door
+            .redis(&format!("DEL k{key}"))
+            .await
+            .is_ok_and(|it| reply::int(&it).is_some())
+        {
+            door.rest(100 * MS).await;
+        }
+    }
+}
+
+impl Scenario<'_> {
+    fn archive(&self) -> Archive {
+        Archive::new(self.bucket.clone(), Keys::default())
+    }
+
+    /// Stores an object with some changes, or with a new full backup.
+    async fn add_point(&self, writer: &mut Writer, base: &mut u64) {
+        let (door, number) = (self.door, self.points.borrow().len() as u64);
+        let mut contents = self.points.borrow().last().cloned().unwrap_or_default();
+        let mut changed = BTreeSet::from_iter((0..12).map(|_| door.draw(KEYS)).chain([0]));
+        for key in &changed {
+            match door.draw(4) {
+                0 if *key > 0 => contents.remove(key),
+                _ => contents.insert(*key, number),
+            };
+        }
+        if number == 0 || door.draw(10) == 0 {
+            (*base, changed) = (writer.number(), contents.keys().copied().collect());
+            writer.clear(everything());
+        }
+        for key in changed {
+            writer.write(
+                &record_key(key),
+                contents.get(&key).map(|n| record(*n)).as_deref(),
+            );
+        }
+        writer.point(
+            1_000 * (number + 1),
+            *base,
+            ClusterVersion::CURRENT.0,
+            Catalog::default(),
+        );
+        self.points.borrow_mut().push(contents);
+        writer.store(None).await.expect("the bucket works");
+        self.stored.set(number as usize);
+    }
+
+    /// Runs the command until it succeeds, as an operator does.
+    async fn keep_restoring(&self) {
+        let rival = async {
+            while self.door.draw(3) == 0 && !self.notes.stop.get() {
+                self.door.rest(4 * SEC).await;
+                self.try_restore().await;
+            }
+        };
+        let own = || async {
+            while !self.try_restore().await {
+                self.door.rest(500 * MS).await;
+            }
+        };
+        join!(own(), rival);
+        // The rival may have closed the data again, and been killed before it found that it is not empty.
+        own().await;
+        self.is_restored.set(true);
+    }
+
+    /// Returns whether the data is restored and open.
+    async fn try_restore(&self) -> bool {
+        let (site, archive) = (
+            Site {
+                destination: self.door,
+                world: self.door,
+            },
+            self.archive(),
+        );
+        let killed = async {
+            self.door
+                .rest([SEC / 2, 10 * SEC][self.door.draw(2) as usize])
+                .await;
+            if self.notes.stop.get() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let (restore, killed) = (
+            pin!(restore(site, &archive, self.wanted, self)),
+            pin!(killed),
+        );
+        match select(restore, killed).await {
+            Either::Left((Ok(_), _)) => true,
+            // An earlier run has finished, and its operator has not heard so.
+            Either::Left((Err(Error::Refused(why)), _)) => why.contains("is not empty"),
+            Either::Left((Err(error), _)) if !error.is_passing() => {
+                panic!("the restore fails: {error}")
+            }
+            _ => false,
+        }
+    }
+
+    async fn promote(&self) {
+        if self.wanted.1 != When::Promoted {
+            return;
+        }
+        self.door.rest(14 * SEC).await;
+        self.least.set(self.stored.get());
+        while !self.is_restored.get() {
+            self.door
+                .insist(|ranges| async move { Cluster::of(&ranges.node).promote().await })
+                .await;
+            self.door.rest(SEC).await;
+        }
+    }
+
+    /// Returns what reads have shown from the first value on, and the keys that were written, with whether that is certain.
+    async fn use_data(&self) -> (BTreeSet<(u64, Option<u64>)>, BTreeMap<u64, bool>) {
+        let (mut seen, mut written) = (BTreeSet::new(), BTreeMap::new());
+        while !(self.notes.stop.get() && self.is_restored.get()) {
+            self.door.rest(40 * MS).await;
+            let key = self.door.draw(KEYS / 2) * 2;
+            if !seen.is_empty() && written.len() < 8 {
+                let reply = self
+                    .door
+                    .redis(&format!("SET k{} {WRITTEN}", key + 1))
+                    .await;
+                *written.entry(key + 1).or_default() |= reply.is_ok_and(|it| it == "+OK\r\n");
+            }
+            let reply = self.door.redis(&format!("GET k{key}")).await;
+            let Some(reply) = reply.ok().filter(|it| !it.starts_with(b"-LOADING")) else {
+                continue;
+            };
+            let shown = reply::bulk(&reply).expect("a string, or nil");
+            if shown.is_some() || !seen.is_empty() {
+                seen.insert((
+                    key,
+                    shown.map(|it| String::from_utf8_lossy(&it).parse().expect("a number")),
+                ));
+            }
+        }
+        (seen, written)
+    }
+}
+
+impl Observer for Scenario<'_> {
+    fn chosen(&self, _: u64, resumes: bool) {
+        self.notes
+            .resumed
+            .set(self.notes.resumed.get() + u64::from(resumes));
+    }
+}
+
+impl World for Door {
+    fn now_us(&self) -> u64 {
+        self.world().now / 1_000
+    }
+
+    fn sleep(&self, us: u64) -> LocalBoxFuture<'static, ()> {
+        let door = self.clone();
+        Box::pin(async move { drop(door.call(Call::Sleep(us * 1_000)).await) })
+    }
+
+    fn random(&self) -> u128 {
+        self.draw(u64::MAX).into()
+    }
+}
+
+impl Door {
+    fn description(&self, store: Option<StoreId>) -> outside::Call<Description> {
+        let door = self.clone();
+        Box::pin(async move {
+            let asked = door.on_node(store, |ranges| async move { describe(&ranges.node) });
+            asked.await.ok_or_else(|| "no answer".into())
+        })
+    }
+}
+
+impl Source for Door {
+    fn describe(&self) -> outside::Call<Description> {
+        self.description(None)
+    }
+
+    fn ask(&self, store: StoreId, question: question::Kind) -> outside::Call<answer::Kind> {
+        assert!(
+            matches!(question, question::Kind::Describe(_)),
+            "a restore asks {question:?}"
+        );
+        let description = self.description(Some(store));
+        Box::pin(async { description.await.map(answer::Kind::Description) })
+    }
+}
+
+impl Destination for Door {
+    fn order(&self, order: order::Kind) -> outside::Call<Outcome> {
+        let writes = matches!(&order, order::Kind::Load(it) if matches!(it.kind, Some(load::Kind::Put(_) | load::Kind::Clear(_))));
+        let is_healed = self.world().is_healed;
+        let late = (writes && !is_healed && self.draw(20) == 0)
+            .then(|| Duration::from_nanos(self.draw(4 * SEC)));
+        let serve = move |ranges: Ranges| async move {
+            let world = ranges.node.world.clone();
+            let served = async move { Cluster::of(&ranges.node).answer_restore(order).await };
+            let Some(late) = late else {
+                return served.await.map_err(|failure| failure.to_string());
+            };
+            let delay = world.sleep(late);
+            world.spawn(async {
+                delay.await;
+                drop(served.await)
+            });
+            Err("the connection broke".into())
+        };
+        let door = self.clone();
+        Box::pin(async move { door.on_node(None, serve).await.ok_or("no answer")? })
+    }
+}
+
+/// A slow bucket. Runs with a backup have one that fails.
+struct Bucket(Door, Rc<RefCell<BTreeMap<String, Bytes>>>);
+
+impl Bucket {
+    fn later<T>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&mut BTreeMap<String, Bytes>, String) -> T + 'static,
+    ) -> outside::Call<T> {
+        let (door, objects, name) = (self.0.clone(), self.1.clone(), name.to_owned());
+        Box::pin(async move {
+            door.rest(40 * MS).await;
+            let mut objects = objects.borrow_mut();
+            Ok(work(&mut objects, name))
+        })
+    }
+}
+
+impl Target for Bucket {
+    fn name(&self) -> &str {
+        "the bucket"
+    }
+
+    fn create(&self, name: &str, bytes: Bytes) -> outside::Call<bool> {
+        self.later(name, |all, name| {
+            !all.contains_key(&name) && all.insert(name, bytes).is_none()
+        })
+    }
+
+    fn get(&self, name: &str) -> outside::Call<Option<Bytes>> {
+        self.later(name, |all, name| all.get(&name).cloned())
+    }
+
+    fn list(&self, after: &str) -> outside::Call<Vec<(String, u64)>> {
+        self.later(after, |all, after| crate::backups::listing(all, &after))
+    }
+
+    fn delete(&self, name: &str) -> outside::Call<()> {
+        self.later(name, |all, name| drop(all.remove(&name)))
+    }
+}

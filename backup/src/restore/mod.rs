@@ -311,6 +311,8 @@ async fn follow(
 ) -> Result<RestorePoint, Error> {
     let (mut reported, mut is_last_look) = (None, false);
     loop {
+        // The archive may have a newer point, which only a fault of this cluster has kept from being loaded.
+        is_last_look &= !matches!(loaded, Err(Error::Cluster(_)));
         let news = loaded.map(|()| point.time_ms);
         if reported.as_ref() != Some(&news) {
             observer.followed(news.as_ref().copied());

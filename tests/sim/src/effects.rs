@@ -157,9 +157,11 @@ impl Cluster {
         let is_known = process.node.book.grpc(store).is_some();
         match self.node_of(store) {
             Some(at) if at == node => self.arrive(node, Caller::Store(call), id, sent),
-            Some(at) if is_known => self.send_on_stream(StoreCall { at, ..call }, sent),
+            Some(at) if is_known && !self.withholds_metadata([node, at], &sent) => {
+                self.send_on_stream(StoreCall { at, ..call }, sent)
+            }
             _ => {
-                let why = format!("the address of store {store} is unknown");
+                let why = format!("store {store} is not reached");
                 let (caller, response) = (Caller::Store(call), Err(RequestError::Unavailable(why)));
                 let delay = self.rng.random_range(1_000..MS);
                 self.schedule.after(

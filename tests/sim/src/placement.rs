@@ -41,7 +41,7 @@ const SETTINGS: [(&str, &str); 8] = [
 ];
 
 /// The command to range 1 that `call` carries.
-fn command_of(call: &PeerCall) -> Option<Kind> {
+pub(crate) fn command_of(call: &PeerCall) -> Option<Kind> {
     let PeerCall::Range(request) = call else {
         return None;
     };
@@ -86,7 +86,14 @@ impl Cluster {
         } else {
             "off"
         };
-        for (name, value) in SETTINGS.into_iter().chain([("range-merge", merges)]) {
+        // Heartbeats bring the stores the same timeout as `crate::timing` does in the end.
+        let timeout = self.timeouts.setting_ms.map(|ms| ms.to_string());
+        let timeout = timeout.as_deref().map(|ms| ("election-timeout", ms));
+        for (name, value) in SETTINGS
+            .into_iter()
+            .chain([("range-merge", merges)])
+            .chain(timeout)
+        {
             let (name, value) = (name.to_string(), value.to_string());
             self.administrate(Kind::SetConfig(SetConfig { name, value }));
         }

@@ -21,7 +21,7 @@ const LINKS_EVERY: Time = 60 * MS;
 /// The cluster's `election-timeout`, and the random stream of this module.
 pub(crate) struct Timeouts {
     /// `None` = it was never set.
-    setting_ms: Option<u64>,
+    pub setting_ms: Option<u64>,
     rng: SmallRng,
 }
 

@@ -12,6 +12,8 @@ use crate::world::schedule::SEC;
 use bytes::Buf;
 use rangekv_backup::closed::Records;
 use rangekv_node::{operator, Node};
+use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::PeerCall;
 
 const COUNTER: &str = "counter";
 
@@ -49,6 +51,24 @@ pub(super) async fn keep_changing(door: &Door, notes: &Notes) {
 }
 
 impl Cluster {
+    /// In one seed of three, one store after the other gets no metadata for seconds, while its replicas go on. That is so if its link to the
+    /// leader of range 1 is dead, or its queue of messages is full.
+    pub(crate) fn withholds_metadata(&self, [from, to]: [usize; 2], call: &PeerCall) -> bool {
+        let starved = (self.schedule.now() / (4 * SEC) + self.seed / 3) as usize % self.nodes.len();
+        self.seed.is_multiple_of(3)
+            && !self.healed
+            && match call {
+                PeerCall::Metadata(_) => [from, to].contains(&starved),
+                _ => {
+                    from == starved
+                        && matches!(
+                            crate::placement::command_of(call),
+                            Some(Kind::ReadMetadata(_))
+                        )
+                }
+            }
+    }
+
     /// The least counter with which a process that starts now may serve.
     pub(crate) fn metadata_floor(&self) -> u64 {
         let acknowledged = self

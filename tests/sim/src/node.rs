@@ -187,7 +187,7 @@ pub enum Ran<T> {
     Died(String),
 }
 
-fn guarded<T>(f: impl FnOnce() -> T) -> Ran<T> {
+pub(crate) fn guarded<T>(f: impl FnOnce() -> T) -> Ran<T> {
     match catch_unwind(AssertUnwindSafe(f)) {
         Ok(value) => Ran::Done(value),
         Err(cause) => match cause.downcast::<DiskFailure>() {

@@ -14,7 +14,7 @@ use crate::admin::Led;
 use crate::cluster::{trace, Cluster, Event};
 use crate::faults::Class;
 use crate::nemesis::Trouble;
-use crate::node::Node;
+use crate::node::{guarded, Node, Ran};
 use crate::world::random::stream_of;
 use crate::world::runtime::{Effect, Runtime};
 use crate::world::schedule::{Time, MS, SEC};
@@ -255,7 +255,10 @@ impl Cluster {
         let (now, has_placement) = (self.schedule.now(), self.has_placement());
         self.nodes[node].store = me.store_id();
         let floor = self.metadata_floor();
-        self.nodes[node].start(now, has_placement)?;
+        match guarded(|| self.nodes[node].start(now, has_placement)) {
+            Ran::Done(started) => started?,
+            Ran::Died(why) => return self.died(node, &why),
+        }
         self.nodes[node].process().metadata_floor = floor;
         let incarnation = self.nodes[node].incarnation;
         self.note(3, node, incarnation);

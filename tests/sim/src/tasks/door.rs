@@ -49,6 +49,8 @@ pub(super) struct World {
     pub calls: Vec<(Call, Sender<Response>)>,
     pub led: Vec<Led>,
     pub is_healed: bool,
+    /// Lines for the trace; `None` = there is none.
+    pub trace: Option<Vec<String>>,
     /// The catalog, as range 1 has last applied it.
     pub tables: Vec<TableRecord>,
     rng: SmallRng,
@@ -71,6 +73,7 @@ impl Door {
             calls: Vec::new(),
             led: Vec::new(),
             is_healed: false,
+            trace: None,
             tables: Vec::new(),
             rng: stream(seed, "tables"),
         };
@@ -110,6 +113,13 @@ impl Door {
     /// All records of the catalog.
     pub fn records(&self) -> Vec<TableRecord> {
         self.world().tables.clone()
+    }
+
+    /// Adds a line to the trace, if there is one.
+    pub fn trace(&self, line: std::fmt::Arguments<'_>) {
+        if let Some(lines) = &mut self.world().trace {
+            lines.push(line.to_string());
+        }
     }
 
     /// A random number below `bound`.

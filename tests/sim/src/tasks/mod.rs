@@ -177,7 +177,16 @@ impl Cluster {
         }
         tasks.door.world().now = self.schedule.now();
         tasks.door.world().is_healed = self.healed;
+        tasks.door.world().trace = self.is_traced().then(Vec::new);
         tasks.pool.run_until_stalled();
+        tasks
+            .door
+            .world()
+            .trace
+            .take()
+            .into_iter()
+            .flatten()
+            .for_each(|line| self.print(line));
         let calls = std::mem::take(&mut tasks.door.world().calls);
         for (call, caller) in calls {
             let token = self.token();

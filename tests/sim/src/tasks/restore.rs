@@ -218,11 +218,15 @@ impl Scenario<'_> {
             pin!(restore(site, &archive, self.wanted, self)),
             pin!(killed),
         );
-        match select(restore, killed).await {
-            Either::Left((Ok(_), _)) => true,
+        let Either::Left((ended, _)) = select(restore, killed).await else {
+            return false;
+        };
+        self.door.trace(format_args!("the restore ends: {ended:?}"));
+        match ended {
+            Ok(_) => true,
             // An earlier run has finished, and its operator has not heard so.
-            Either::Left((Err(Error::Refused(why)), _)) => why.contains("is not empty"),
-            Either::Left((Err(error), _)) if !error.is_passing() => {
+            Err(Error::Refused(why)) => why.contains("is not empty"),
+            Err(error) if !error.is_passing() => {
                 panic!("the restore fails: {error}")
             }
             _ => false,
@@ -326,6 +330,9 @@ impl Destination for Door {
         let is_healed = self.world().is_healed;
         let late = (writes && !is_healed && self.draw(20) == 0)
             .then(|| Duration::from_nanos(self.draw(4 * SEC)));
+        self.trace(format_args!(
+            "the restore orders, late by {late:?}: {order:?}"
+        ));
         let serve = move |ranges: Ranges| async move {
             let world = ranges.node.world.clone();
             let served = async move { Cluster::of(&ranges.node).answer_restore(order).await };

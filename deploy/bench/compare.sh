@@ -75,7 +75,7 @@ while [ $# -gt 0 ]; do
         --loads) loads=$2 ;;
         --keys) keys=$2 ;;
         --ranges) ranges=(--initial-ranges "$2") ;;
-        --sync-ms) slow=(python3 "$(dirname "$0")/slowsync.py" "$2") ;;
+        --sync-ms) slow=(python3 "$(dirname "$0")/../../tests/launcher/slowsync.py" "$2") ;;
         --out) out=$2 ;;
         *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
     esac

@@ -41,6 +41,7 @@ import time
 import urllib.request
 
 sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tests/launcher"))
 
 import diagnostics  # noqa: E402
 

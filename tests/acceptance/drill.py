@@ -3,10 +3,10 @@
 import subprocess
 import sys
 
-from lab import DEPLOY, Skip  # noqa: F401
+from lab import ROOT, Skip  # noqa: F401
 from terminal import Terminal
 
-sys.path.append(str(DEPLOY / "bench"))
+sys.path.append(str(ROOT / "tests/launcher"))
 
 import diagnostics  # noqa: E402
 

@@ -1,7 +1,6 @@
 """Clusters for the scripts here, and the commands of backups. Each script is run as `SCRIPT BINARY`, in an empty directory."""
 
 import json
-import subprocess
 import sys
 import threading
 import time
@@ -14,7 +13,7 @@ from redis.retry import Retry
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "security"))
 
-from lab import BINARY, PATIENCE, ROOT, Node, rangekv, run, until  # noqa: E402, F401
+from lab import BINARY, PATIENCE, ROOT, Node, launcher, rangekv, run, until  # noqa: E402, F401
 
 FAILURES = (redis.RedisError, botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError)
 
@@ -32,22 +31,18 @@ class Patient(redis.Redis):
                 time.sleep(0.05)
 
 
-class Cluster:
-    """Running nodes without TLS. Each gets `flags`."""
+class Cluster(launcher.Cluster):
+    """Running nodes without TLS. Each gets `flags`. By default there is a range for each node."""
 
-    def __init__(self, name, size, flags=""):
-        self.nodes = [Node(f"{name}{n + 1}") for n in range(size)]
-        members = ",".join(f"{node.name}={node.address()}" for node in self.nodes)
-        self.flags = f"--bootstrap-members {members} {flags}"
+    def __init__(self, name, size, flags="", ranges=None):
+        super().__init__([Node(f"{name}{n + 1}") for n in range(size)], flags)
         self.endpoints = ",".join(node.address() for node in self.nodes)
-        for node in self.nodes[1:]:
-            self.start(node)
-        self.start(self.nodes[0], f"--bootstrap --initial-ranges {size}")
-        for n in range(size):
-            until("the cluster serves", lambda: self.redis(n).exists(*range(16)) == 0)
+        self.bootstrap(f"--initial-ranges {ranges or size}")
+        self.wait_until_whole()
 
-    def start(self, node, flags=""):
-        node.start(f"--id {node.name} {self.flags} {flags}")
+    def wait_until_whole(self):
+        for n in range(len(self.nodes)):
+            until("the cluster serves", lambda: self.redis(n).exists(*range(16)) == 0)
 
     def redis(self, n=0, db=0):
         return Patient(self.nodes[n].host, self.nodes[n].ports["Redis"], db, socket_timeout=PATIENCE, retry=Retry(NoBackoff(), 0))
@@ -62,8 +57,7 @@ class Cluster:
 
     def begin(self, words):
         """As `ask`, but returns the running process."""
-        with open("commands.log", "a") as log:
-            return subprocess.Popen([BINARY, *words.split(), "--endpoints", self.endpoints], stdout=log, stderr=log, env={})
+        return launcher.spawn([BINARY, *words.split(), "--endpoints", self.endpoints], "commands.log", env={})
 
     def backup(self):
         return self.ask("ctl status")["backup"] or {}

@@ -64,8 +64,7 @@ def disturb(cluster, clients, rounds):
         if n % 2 == 0:
             store = until("a node runs the backup", lambda: cluster.backup().get("store"))
             victim = next(node for node in cluster.nodes if node.name == stores[store])
-            victim.process.kill()
-            victim.process.wait()
+            victim.kill()
             clients.wait(3)
             cluster.start(victim)
         else:

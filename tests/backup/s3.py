@@ -1,15 +1,13 @@
 """A secure node backs itself up to SeaweedFS, encrypted. boto3 and the AWS CLI use DynamoDB's operations for backups."""
 
-import contextlib
 import json
 import os
-import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-from clusters import Node, create_table, items, put, rangekv, refused, run, until, wait_for_table
+from clusters import Node, create_table, items, launcher, put, rangekv, refused, run, until, wait_for_table
 
 SECRETS = {"AWS_ACCESS_KEY_ID": "backup", "AWS_SECRET_ACCESS_KEY": "not-so-secret", "AWS_REGION": "us-east-1"}
 node = Node("n1")
@@ -20,8 +18,7 @@ class Server:
 
     def __init__(self):
         flags = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        with contextlib.ExitStack() as held:
-            self.ports = {flag: held.enter_context(socket.create_server((node.host, 0))).getsockname()[1] for flag in flags}
+        self.ports = launcher.draw_ports(node.host, flags)
         self.url = f"http://{node.host}:{self.ports['s3.port']}"
         self.process = None
         os.mkdir("weed")
@@ -29,9 +26,8 @@ class Server:
     def start(self):
         command = ["weed", "server", "-s3", "-dir=weed", f"-ip={node.host}", f"-ip.bind={node.host}", "-s3.port.iceberg=0",
                    "-master.volumeSizeLimitMB=16", "-volume.max=100", "-volume.minFreeSpace=0"]
-        with open("weed.log", "a") as log:
-            self.process = subprocess.Popen(command + [f"-{flag}={port}" for flag, port in self.ports.items()], stdout=log, stderr=log,
-                                            env=SECRETS | {"PATH": os.environ["PATH"], "HOME": os.getcwd()})
+        self.process = launcher.spawn(command + [f"-{flag}={port}" for flag, port in self.ports.items()], "weed.log",
+                                      env=SECRETS | {"PATH": os.environ["PATH"], "HOME": os.getcwd()})
 
     def kill(self):
         self.process.kill()
@@ -116,17 +112,14 @@ def check():
     Path("key").write_text(os.urandom(32).hex())
     # The node starts before its target.
     node.start(f"--secure certs --backup-to {target} --backup-key key", **SECRETS)
-    try:
-        server.start()
-        until("the bucket is made", lambda: aws("s3api create-bucket --bucket kv-backups", server.url, **SECRETS))
-        node.wait()
-        until("a point is stored", lambda: backup().get("newest_ms"))
-        for step in lambda: tables(server), lambda: keys_and_roles(target), lambda: outage(server, target):
-            began = time.monotonic()
-            step()
-            print(f"a step took {time.monotonic() - began:.1f} s")
-    finally:
-        server.kill()
+    server.start()
+    until("the bucket is made", lambda: aws("s3api create-bucket --bucket kv-backups", server.url, **SECRETS))
+    node.wait()
+    until("a point is stored", lambda: backup().get("newest_ms"))
+    for step in lambda: tables(server), lambda: keys_and_roles(target), lambda: outage(server, target):
+        began = time.monotonic()
+        step()
+        print(f"a step took {time.monotonic() - began:.1f} s")
 
 
 run(check)

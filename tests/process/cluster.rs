@@ -63,7 +63,7 @@ pub struct Node {
     pub single: bool,
     /// The node is a placement node: `rangekv pd`. Only its addresses for gRPC and HTTP are used.
     pub placement: bool,
-    /// Makes every sync take this many milliseconds longer (`deploy/bench/slowsync.py`).
+    /// Makes every sync take this many milliseconds longer (`tests/launcher/slowsync.py`).
     pub sync_ms: Option<u32>,
     /// The control group in which the process starts.
     pub control_group: Option<PathBuf>,
@@ -149,7 +149,7 @@ impl Cluster {
     /// directory in `results`; by default in `$RANGEKV_TEST_RESULTS`. Returns a message with the
     /// path, or with the error: a panic would abort a test that is already failing.
     pub fn keep_diagnostics(&self, results: Option<&Path>) -> String {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/bench/diagnostics.py");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/launcher/diagnostics.py");
         let mut command = Command::new("python3");
         command.args([script, std::thread::current().name().unwrap_or("process")]);
         command.envs(results.map(|results| ("RANGEKV_TEST_RESULTS", results)));
@@ -246,7 +246,7 @@ impl Node {
             None => rangekv(),
             Some(ms) => {
                 let mut slow = Command::new("/usr/bin/env");
-                let script = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/bench/slowsync.py");
+                let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/launcher/slowsync.py");
                 slow.args(["python3", script, &ms.to_string()]);
                 slow.arg(rangekv().get_program());
                 slow

@@ -1,4 +1,4 @@
-//! A failed test keeps logs, status pages and stacks. `deploy/bench/diagnostics.py` collects them.
+//! A failed test keeps logs, status pages and stacks. `tests/launcher/diagnostics.py` collects them.
 
 use crate::cluster::Cluster;
 use std::path::Path;

@@ -142,24 +142,20 @@ class Site(Cluster):
     """A cluster, with or without `--secure`, and its clients' settings."""
 
     def __init__(self, name, size, is_secure):
-        self.nodes = [Node(f"{name}{n + 1}") for n in range(size)]
-        self.proxy = Node(f"{name}-haproxy")
-        self.sentinels = [(node.host, node.ports["Redis"]) for node in self.nodes]
-        self.endpoints = ",".join(node.address() for node in self.nodes)
-        self.flags = "--bootstrap-members " + ",".join(f"{node.name}={node.address()}" for node in self.nodes)
+        self.proxy, self.is_secure = Node(f"{name}-haproxy"), is_secure
         self.password, self.login, self.has_lost_majority = None, {}, False
-        if is_secure:
+        super().__init__(name, size, "--secure certs --open health" if is_secure else "")
+        self.sentinels = [(node.host, node.ports["Redis"]) for node in self.nodes]
+
+    def bootstrap(self, flags=""):
+        if self.is_secure:
             rangekv("cert create-ca certs")
             rangekv("cert create-token certs shop --role kv")
             for node in [*self.nodes, self.proxy]:
                 rangekv(f"cert create-node certs {node.name} {node.host} {self.proxy.host}")
-            self.flags += " --secure certs --open health"
             self.password = secret("redis-password")
             self.login = {"password": self.password, "ssl": True, "ssl_ca_certs": CA}
-        for node in self.nodes[1:]:
-            self.start(node)
-        self.start(self.nodes[0], f"--bootstrap --initial-ranges {size}")
-        self.wait_until_whole()
+        super().bootstrap(flags)
 
     def redis(self, node, **options):
         no_retry = redis.retry.Retry(redis.backoff.NoBackoff(), 0)
@@ -197,9 +193,8 @@ class Proxy:
         if self.tls:
             Path("proxy.pem").write_text("\n".join(secret(f"node.{self.node.name}.{it}") for it in ("crt", "key")) + "\n")
             environment = {"RANGEKV_CA": CA, "RANGEKV_PROXY_PEM": "proxy.pem"}
-        with open(f"{self.node.name}.log", "w") as log:
-            program = shutil.which("haproxy") or "/usr/sbin/haproxy"
-            self.node.process = subprocess.Popen([program, "-db", "-f", "haproxy.cfg"], stdout=log, stderr=log, env=environment)
+        self.node.binary = shutil.which("haproxy") or "/usr/sbin/haproxy"
+        self.node.run("-db -f haproxy.cfg", **environment)
         self.wait_until_it_uses(site.nodes)
         secure = bool(self.tls)
         self.dynamo, self.redis = self.node.dynamo(tls=secure, key=secure), site.redis(self.node)
@@ -270,8 +265,7 @@ def stop(site, proxy, node):
 
 
 def kill(site, proxy, node):
-    node.process.kill()
-    node.process.wait()
+    node.kill()
     proxy.wait_until_it_uses([it for it in site.nodes if it is not node])
     yield
     site.start(node)

@@ -16,7 +16,7 @@ from pathlib import Path
 import redis
 
 import lab
-from lab import Node, until
+from lab import Node, launcher, until
 
 LIMIT_MIB = 400
 HAS_GROUPS = os.access("/sys/fs/cgroup/memory/memory.limit_in_bytes", os.W_OK)
@@ -301,10 +301,7 @@ def peak_mib(node):
 
 
 def check():
-    members = ",".join(f"{node.name}={node.address()}" for node in nodes)
-    for node in nodes:
-        first = f"--bootstrap --bootstrap-members {members} --initial-ranges 6" if node is door else ""
-        node.start(f"--id {node.name} {first}" + ("" if HAS_GROUPS else f" --memory {LIMIT_MIB}MiB"))
+    launcher.Cluster(nodes, "" if HAS_GROUPS else f"--memory {LIMIT_MIB}MiB").bootstrap("--initial-ranges 6")
     door.wait(tls=False, password=False)
     for key in KEYS:
         until("it is set", lambda: client().set(key, b"v" * MB))
@@ -325,8 +322,6 @@ def limited(node):
         node.prepare = lambda: (group / "cgroup.procs").write_text("0")
         yield
     finally:
-        if node.process:
-            node.process.wait()
         group.rmdir()
 
 

@@ -1,4 +1,4 @@
-"""Nodes and clients for the scripts here and in tests/backup. Each is run as `SCRIPT BINARY`, in an empty directory."""
+"""Clients of the launcher's nodes, for the scripts here and in tests/backup. Each is run as `SCRIPT BINARY`, in an empty directory."""
 
 import configparser
 import contextlib
@@ -21,15 +21,13 @@ from redis.retry import Retry
 
 BINARY = sys.argv[1]
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE = 120
 CA = "certs/ca.crt"
-FLAGS = {"gRPC": "--address", "Redis": "--redis-address", "DynamoDB": "--dynamo-address", "status": "--http-address",
-         "key-value": "--kv-http-address"}
-NODES = []
 
-sys.path.append(str(ROOT / "deploy/bench"))
+sys.path.append(str(ROOT / "tests/launcher"))
 
-import diagnostics  # noqa: E402
+import launcher  # noqa: E402
+
+PATIENCE = launcher.TIME_BUDGET
 
 for variable in [name for name in os.environ if name.lower().endswith("_proxy") or name.startswith("AWS_")]:
     del os.environ[variable]
@@ -75,41 +73,11 @@ def context(certificate=None):
     return tls
 
 
-class Node:
-    """A node with a loopback address of its own, so that its ports stay free while it is down."""
+class Node(launcher.Node):
+    """A node of the binary under test, with clients for its ports."""
 
     def __init__(self, name):
-        NODES.append(self)
-        self.name, self.process, self.binary = name, None, BINARY
-        # Runs in the new process, before the binary.
-        self.prepare = None
-        self.host = f"127.{200 + (os.getpid() >> 8) % 50}.{os.getpid() % 256}.{len(NODES)}"
-        with contextlib.ExitStack() as held:
-            self.ports = {door: held.enter_context(socket.create_server((self.host, 0))).getsockname()[1] for door in FLAGS}
-
-    def address(self, door="gRPC"):
-        return f"{self.host}:{self.ports[door]}"
-
-    def start(self, flags, **environment):
-        ports = " ".join(f"{flag} {self.address(door)}" for door, flag in FLAGS.items())
-        self.run(f"start {ports} --data-dir {self.name} {flags}", **environment)
-
-    def run(self, words, **environment):
-        with open(f"{self.name}.log", "w") as log:
-            self.process = subprocess.Popen([self.binary, *words.split()], stdout=log, stderr=log, env=environment,
-                                            preexec_fn=self.prepare)
-
-    def stop(self):
-        self.process.terminate()
-        assert self.process.wait(PATIENCE) == 0
-        assert "panicked" not in self.log()
-
-    def log(self):
-        return Path(f"{self.name}.log").read_text()
-
-    def describe(self):
-        pid = self.process.pid if self.process and self.process.poll() is None else 0
-        return diagnostics.Node(self.name, diagnostics.read(f"{self.name}.log"), pid, self.address("status"), self.address("Redis"))
+        super().__init__(name, BINARY)
 
     def audit(self):
         return [json.loads(line) for line in Path(self.name, "audit.log").read_text().splitlines()]
@@ -154,16 +122,5 @@ class Node:
 
 def run(check):
     """Runs `check`, and ends all nodes. If it fails, shows the ends of their logs and keeps diagnostics."""
-    try:
+    with launcher.supervised(f"{Path(sys.argv[0]).parent.name} {Path(sys.argv[0]).stem}"):
         check()
-        for node in NODES:
-            assert "panicked" not in node.log()
-    except BaseException:
-        for log in sorted(Path().glob("*.log")):
-            print(f"──── {log}\n{log.read_text()[-2000:]}")
-        diagnostics.keep(f"{Path(sys.argv[0]).parent.name} {Path(sys.argv[0]).stem}", [node.describe() for node in NODES])
-        raise
-    finally:
-        for node in NODES:
-            if node.process:
-                node.process.kill()

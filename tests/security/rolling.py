@@ -7,7 +7,7 @@ import threading
 import time
 from pathlib import Path
 
-from lab import CA, PATIENCE, Node, context, rangekv, run, secret, until
+from lab import CA, PATIENCE, Node, context, launcher, rangekv, run, secret, until
 
 nodes = [Node(f"n{n}") for n in (1, 2, 3)]
 
@@ -67,9 +67,7 @@ def change_each(loads, change):
 
 
 def check():
-    members = ",".join(f"{node.name}={node.address()}" for node in nodes)
-    for node in nodes:
-        node.start(f"--id {node.name} --bootstrap-members {members} --bootstrap={str(node is nodes[0]).lower()}")
+    launcher.Cluster(nodes).bootstrap()
     for node in nodes:
         node.wait(tls=False, password=False)
         assert f"at {node.address()} any user of this machine can control the cluster" in node.log()

@@ -23,7 +23,7 @@ import time
 import traceback
 
 BENCH = pathlib.Path(__file__).resolve().parents[2] / "deploy/bench"
-sys.path += [str(BENCH), str(BENCH / "distance"), str(BENCH / "figures")]
+sys.path += [str(BENCH.parents[1] / "tests/launcher"), str(BENCH / "distance"), str(BENCH / "figures")]
 
 import applications  # noqa: E402
 import diagnostics  # noqa: E402

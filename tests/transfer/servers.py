@@ -1,10 +1,7 @@
 """Real servers of Redis and Valkey, and running imports, for the scripts here. Each is run as `SCRIPT BINARY`, in an empty directory."""
 
-import atexit
-import contextlib
 import json
 import os
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +13,7 @@ from redis.retry import Retry
 sys.path.append(str(Path(__file__).resolve().parents[1] / "backup"))
 
 from clusters import BINARY, PATIENCE, ROOT, Clients, Cluster, rangekv, refused, run, until  # noqa: E402, F401
+from launcher import draw_host, draw_ports, spawn  # noqa: E402
 
 # `./x` installs them beside the build products.
 BUILD = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -26,14 +24,6 @@ PROGRAMS = {
     "redis-8.8": BUILD / "redis/bin/redis-server",
     "valkey-9": BUILD / "valkey-9/bin/valkey-server",
 }
-PROCESSES = []
-atexit.register(lambda: [process.kill() for process in PROCESSES])
-
-
-def spawn(command, log, **more):
-    with open(log, "a") as out:
-        PROCESSES.append(subprocess.Popen(command, **{"stdout": out, "stderr": out} | more))
-    return PROCESSES[-1]
 
 
 class Raw(redis.Redis):
@@ -57,9 +47,8 @@ class Server:
 
     def __init__(self, version="redis-8.8", settings="", rdb=None, is_sentinel=False, **client):
         Server.count += 1
-        self.version, self.host = version, f"127.{150 + (os.getpid() >> 8) % 50}.{os.getpid() % 256}.{Server.count}"
-        with contextlib.ExitStack() as held:
-            self.port, self.other_port = (held.enter_context(socket.create_server((self.host, 0))).getsockname()[1] for _ in range(2))
+        self.version, self.host = version, draw_host()
+        self.port, self.other_port = draw_ports(self.host, range(2)).values()
         self.directory = Path(f"{version}-{Server.count}").absolute()
         self.directory.mkdir()
         lines = [f"bind {self.host}", f"port {self.port}", f"dir {self.directory}", "protected-mode no"]

@@ -8,7 +8,6 @@ import itertools
 import json
 import random
 import shlex
-import shutil
 import sys
 import time
 import urllib.request
@@ -41,8 +40,6 @@ class Upgraded(Cluster):
     def replace(self, node, binary):
         node.ctl(f"store can-stop {node.name} --wait={PATIENCE}s")
         node.stop()
-        # A start overwrites the log.
-        shutil.copy(f"{node.name}.log", f"{node.name}-{next(NUMBERS)}.log")
         node.binary = binary
         self.start(node)
         until(f"{node.name} is ready", lambda: node.http("status", "GET /ready")[0] == 200)

@@ -19,13 +19,8 @@ ENVIRONMENTS = {"langgraph_agents": "search", "langchain_stores": "search", "red
                 "llama_index_stores": "llama-index", "mem0_memories": "search", "om_models": "search", "mcp_tools": "search"}
 
 
-class Split(Cluster):
-    def start(self, node, flags=""):
-        super().start(node, flags and f"--bootstrap --initial-ranges {RANGES}")
-
-
 def check():
-    cluster, failed = Split("n", 5), []
+    cluster, failed = Cluster("n", 5, ranges=RANGES), []
     nodes = [node.address("Redis") for node in cluster.nodes]
     for number, name in enumerate(sys.argv[2:] or ENVIRONMENTS):
         cluster.redis().flushall()

@@ -15,7 +15,7 @@
 #   ./x acceptance [...]  type rows of the acceptance list (./x acceptance --help)
 #   ./x check [--quick]   format, clippy, ./x test, docs, licences: what CI runs. Changes no file
 #   ./x fix               what can be fixed by itself: format, clippy's suggestions
-#   ./x compare [...]     measure against etcd and Redis (deploy/bench/compare.sh)
+#   ./x compare [...]     measure against etcd and Redis, or run a named scenario (./x compare --help lists them)
 #   ./x compare --rtt 1ms measure job queues on five stores that are a network apart (add --help for its flags)
 #   ./x figures [...]     measure for 10 minutes, then rewrite the charts and tables of docs/PERFORMANCE.md (--help)
 #   ./x dist              make the tarball and the .deb, in dist/ of the build directory
@@ -494,10 +494,15 @@ setup_for_distance() {
 build_for_benchmarks() { cargo build --release --locked --package rangekv --package rangekv-bench --bins; }
 
 compare() {
-    setup
-    [[ " $* " != *" --rtt"[\ =]* ]] || setup_for_distance
-    build_for_benchmarks
-    exec deploy/bench/compare.sh "$@"
+    if [[ " $* " == *" --rtt"[\ =]* ]]; then
+        setup_for_distance
+    fi
+    if ! [[ " $* " =~ \ (--help|-h)\  ]]; then
+        setup
+        have python3 || install python3
+        build_for_benchmarks
+    fi
+    exec deploy/bench/compare.py "$@"
 }
 
 figures() {

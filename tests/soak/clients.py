@@ -55,7 +55,7 @@ class Client:
         if self.requests % REQUESTS_PER_CONNECTION == 0:
             self.close()
         try:
-            self.connection = self.connection or self.connect(self.random.choice(self.cluster.stores))
+            self.connection = self.connection or self.connect(self.random.choice(self.cluster.nodes))
         except OSError as error:
             raise self.counted(Refused, "no connection", error) from error
         try:

@@ -18,26 +18,24 @@ def draw(random):
 
 
 def kill(cluster, random):
-    victims, seconds = random.sample(cluster.stores[STEADY_STORES:], random.randint(1, 2)), random.randint(1, 20)
+    victims, seconds = random.sample(cluster.nodes[STEADY_STORES:], random.randint(1, 2)), random.randint(1, 20)
     for store in victims:
-        store.stop()
+        store.kill()
     time.sleep(seconds)
     for store in victims:
-        store.start()
+        cluster.start(store)
     return f"killed {' and '.join(store.name for store in victims)} for {seconds} s"
 
 
 def restart(cluster, random):
-    store = random.choice(cluster.stores[STEADY_STORES:])
-    store.process.terminate()
-    if status := store.process.wait(TIME_BUDGET):
-        raise Failure(f"{store.name} has ended with status {status} after SIGTERM")
-    store.start()
+    store = random.choice(cluster.nodes[STEADY_STORES:])
+    store.stop(TIME_BUDGET)
+    cluster.start(store)
     return f"restarted {store.name}"
 
 
 def pause(cluster, random):
-    store, seconds = random.choice(cluster.stores), random.randint(1, 12)
+    store, seconds = random.choice(cluster.nodes), random.randint(1, 12)
     store.process.send_signal(signal.SIGSTOP)
     time.sleep(seconds)
     store.process.send_signal(signal.SIGCONT)
@@ -47,13 +45,13 @@ def pause(cluster, random):
 def cut_links(cluster, random):
     links = 0
     for _ in range(10):
-        links += random.choice(cluster.stores).cut()
+        links += random.choice(cluster.nodes).cut()
         time.sleep(random.random())
     return f"cut {links} links"
 
 
 def transfer_leaders(cluster, random):
-    store = random.choice(cluster.stores)
+    store = random.choice(cluster.nodes)
 
     def transfer():
         for one in cluster.ranges():
@@ -80,7 +78,7 @@ def merge(cluster, random):
 
 def rebuild_replicas(cluster, _):
     """Two stores give up their replica of each range, and get it back as a snapshot."""
-    for setting, count in (3, 3), ("auto", len(cluster.stores)):
+    for setting, count in (3, 3), ("auto", len(cluster.nodes)):
         insist(lambda: cluster.ctl("config", "set", "replication-factor", setting))
         cluster.wait(f"each range has {count} replicas",
                      lambda: all(len(one["replicas"]) == count for one in insist(cluster.ranges)), TIME_BUDGET)

@@ -29,9 +29,9 @@ FIELDS = ["pid", "memory", "files", "threads", "cpu_seconds", "disk", "latency",
 def take(cluster, archive, times):
     """A sample, without its first two fields. `times` has the seconds of each operation since the last sample, by workload."""
     sample = {field: {} for field in FIELDS} | {"load": os.getloadavg()[0]}
-    for store in cluster.stores:
+    for store in cluster.nodes:
         sample["disk"][store.name] = disk_mib(store.dir)
-        for field, value in of_process(store.process).items():
+        for field, value in of_process(store.process if store.is_started else None).items():
             sample[field][store.name] = value
         sample["gauges"][store.name] = gauges(store)
     sample["disk"]["archive"] = disk_mib(archive)

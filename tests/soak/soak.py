@@ -23,16 +23,15 @@ import time
 import traceback
 
 BENCH = pathlib.Path(__file__).resolve().parents[2] / "deploy/bench"
-sys.path += [str(BENCH.parents[1] / "tests/launcher"), str(BENCH / "distance"), str(BENCH / "figures")]
+sys.path += [str(BENCH), str(BENCH / "distance"), str(BENCH / "figures")]
 
 import applications  # noqa: E402
-import diagnostics  # noqa: E402
 import faults  # noqa: E402
 import growth  # noqa: E402
 import plot  # noqa: E402
 import samples  # noqa: E402
 from clients import TIME_BUDGET, Redis  # noqa: E402
-from lab import RANGEKV, TARGET, Failure, Lab  # noqa: E402
+from lab import RANGEKV, TARGET, Failure, Lab, diagnostics  # noqa: E402
 from report import table  # noqa: E402
 
 # Caches, logs and the backup's retention are small, so that they are full after the warm-up. The defaults would take days.
@@ -116,9 +115,9 @@ class Soak:
     def check_restore(self):
         self.verify()
         for store in self.cluster.running:
-            store.stop()
+            store.kill()
         self.cluster = self.lab.cluster("restored", stores=1)
-        self.rangekv("restore", "--from", self.archive, "--endpoints", self.cluster.stores[0].grpc)
+        self.rangekv("restore", "--from", self.archive, "--endpoints", self.cluster.nodes[0].grpc)
         for workload in self.workloads:
             workload.client.close()
             workload.client.cluster = self.cluster
@@ -177,10 +176,7 @@ class Soak:
         if len(self.problems) >= PROBLEMS_MAX:
             self.is_over.set()
         if self.problems[0] == str(problem) and self.problems.count(str(problem)) == 1:
-            diagnostics.keep("soak", [
-                diagnostics.Node(store.name, diagnostics.read(store.log), getattr(store.process, "pid", 0), store.http, store.redis)
-                for store in self.cluster.stores
-            ])
+            diagnostics.keep("soak", [store.describe() for store in self.cluster.nodes])
 
     def rangekv(self, *words):
         done = subprocess.run([RANGEKV, *map(str, words)], capture_output=True, text=True, timeout=5 * TIME_BUDGET)
@@ -232,10 +228,13 @@ def main():
         print(f"./x soak --minutes {options.minutes:g} --seed {options.seed} --rate {options.rate:g} --fault-seconds {options.fault_seconds:g}", flush=True)
         options.out.mkdir(parents=True, exist_ok=True)
         (options.out / "samples.jsonl").write_text("")
-        with Lab(rtt_ms=1) as lab:
-            soak = Soak(lab, options)
-            soak.run()
-        problems = soak.problems
+        try:
+            with Lab(rtt_ms=1, title="soak") as lab:
+                soak = Soak(lab, options)
+                problems = soak.problems
+                soak.run()
+        except Failure as failure:
+            problems.append(str(failure))
     problems += report(options.out)
     if problems:
         sys.exit("\n".join(["The soak has failed:", *problems]))

@@ -111,7 +111,7 @@ def create_tables(cluster, is_split):
 
     # Tables, indexes, ranges and replicas take their ids from one counter. So two splits show the ids of the tables.
     first_id = max(split("4000000001")) + 1 if is_split else None
-    with Dynamo(cluster.stores[0].dynamo) as dynamo:
+    with Dynamo(cluster.nodes[0].dynamo) as dynamo:
         create("ledger", "pk")
         index = {"IndexName": "by_label", "KeySchema": schema("label"), "Projection": {"ProjectionType": "ALL"}}
         create("indexed", "pk", "label", GlobalSecondaryIndexes=[index])

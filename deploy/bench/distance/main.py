@@ -35,12 +35,9 @@ $RANGEKV; by default `rangekv` from the release profile in the target directory.
 """
 import argparse
 import json
-import os
 import pathlib
 import re
-import subprocess
 import sys
-import tempfile
 import time
 
 import idle
@@ -48,7 +45,7 @@ import layouts
 import recording
 import report
 import trips
-from lab import RANGEKV, Cluster, Failure, Lab
+from lab import RANGEKV, Cluster, Failure, Lab, describe_machine, require_disk, rotated, some_of
 from libraries import Libraries
 from loads import LOADS, create_tables
 from replay import Replay
@@ -65,9 +62,7 @@ BEGAN = time.monotonic()
 
 def main():
     flags = parse_flags()
-    kind = subprocess.run(["stat", "-f", "-c", "%T", tempfile.gettempdir()], capture_output=True, text=True).stdout
-    if kind.strip() in ("tmpfs", "ramfs"):
-        raise Failure(f"{tempfile.gettempdir()} is in memory, where fsync costs nothing: set TMPDIR to a disk")
+    require_disk()
     out = pathlib.Path(flags.out)
     out.mkdir(parents=True, exist_ok=True)
     names = {*flags.workloads, flags.settle_with}
@@ -92,10 +87,9 @@ class Comparison:
     def __init__(self, flags, lab, runner):
         self.flags, self.lab, self.runner, self.systems = flags, lab, runner, {}
         self.workloads = [WORKLOADS[name] for name in flags.workloads]
-        model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
         self.results = {
             "flags": vars(flags), "binary": RANGEKV,
-            "machine": {"cpu": model[1] if model else "an unknown processor", "cores": len(os.sched_getaffinity(0))},
+            "machine": describe_machine(),
             "commands": {name: recording.names(one.steps) for name, one in runner.clients["fast"].recordings.items()},
             "layouts": [], "warm_up": [], "settling": [], "runs": [], "idle": [], "loads": [], "single_keys": [],
             "trips": [], "wrong": runner.wrong,
@@ -215,7 +209,7 @@ class Comparison:
                         leader = system.leader_door()
                         followers = [door for door in system.doors if door != leader]
                         doors = {"at the leader": [leader], "at a follower": followers[:1]}.get(where)
-                        # As in compare.sh, three connections to the leader suit etcd best.
+                        # As on loopback, three connections to the leader suit etcd best.
                         shared = ["--connections", 3] if system.name == "etcd" and doors and clients > 1 else []
                         found = system.bench(*keys, *shared, "--command", command, "--clients", clients,
                                              "--warmup", "100ms", "--duration", f"{self.flags.seconds}s", doors=doors)
@@ -224,10 +218,6 @@ class Comparison:
                             "latency_ms": found["latency_ms"],
                             "errors": {kind: error["count"] for kind, error in found["errors"].items()},
                         })
-
-
-def rotated(items, by):
-    return [items[(by + n) % len(items)] for n in range(len(items))]
 
 
 def say(text):
@@ -246,12 +236,7 @@ def parse_flags():
         return int(text)
 
     def add_list(flag, known, text):
-        def names(typed):
-            chosen = list(dict.fromkeys(filter(None, typed.split(","))))
-            if unknown := [name for name in chosen if name not in known]:
-                raise argparse.ArgumentTypeError(f"'{unknown[0]}': expected some of {', '.join(known)}")
-            return chosen
-        add(flag, type=names, default=",".join(known), metavar="NAME,…", help=text)
+        add(flag, type=some_of(known), default=",".join(known), metavar="NAME,…", help=text)
 
     def add(flag, help, **more):
         parser.add_argument(flag, help=help + (" [%(default)s]" if "default" in more else ""), **more)

@@ -1,4 +1,7 @@
-"""Turns the results into Markdown tables. `report.py compare.json` prints those of an earlier run."""
+"""Turns the results into Markdown tables.
+
+In deploy/bench, `PYTHONPATH=. python3 distance/report.py compare.json` prints those of an earlier run.
+"""
 import collections
 import json
 import statistics

@@ -1,6 +1,6 @@
 """Makes all figures of docs/PERFORMANCE.md. `./x figures` runs this.
 
-First it measures. Each section is one run of compare.sh, and all raw results go to one JSON file. Then it renders that
+First it measures. Each section is one run of compare.py, and all raw results go to one JSON file. Then it renders that
 file: charts into docs/figures/, and tables between the marker comments of docs/PERFORMANCE.md.
 
 A whole run takes about 10 minutes on two cores. Keep other work off the machine meanwhile. The binaries are $RANGEKV
@@ -19,7 +19,8 @@ import sys
 import tempfile
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "distance"))
+BENCH = pathlib.Path(__file__).resolve().parents[1]
+sys.path += [str(BENCH), str(BENCH / "distance")]
 
 import page
 from lab import ROOT, TARGET, Failure
@@ -47,15 +48,15 @@ def main():
 
 
 def measure(name, flags):
-    """Runs one section, and returns what compare.sh has written."""
+    """Runs one section, and returns what compare.py has written."""
     section, began = SECTIONS[name], time.monotonic()
     words = [*section.flags, "--rounds", str(flags.rounds), "--seconds", f"{flags.seconds or section.seconds:g}"]
     if flags.keys and "--rtt" not in words:
         words += ["--keys", str(flags.keys)]
-    say(f"{name}: compare.sh {shlex.join(words)}")
+    say(f"{name}: compare.py {shlex.join(words)}")
     with tempfile.TemporaryDirectory(prefix="rangekv-figures-") as out:
-        if status := subprocess.run([ROOT / "deploy/bench/compare.sh", *words, "--out", out]).returncode:
-            raise Failure(f"{name}: compare.sh has ended with status {status}. Go on with --only")
+        if status := subprocess.run([BENCH / "compare.py", *words, "--out", out]).returncode:
+            raise Failure(f"{name}: compare.py has ended with status {status}. Go on with --only")
         raw = json.loads(pathlib.Path(out, "compare.json").read_text())
     # This path would name the machine.
     raw.pop("binary", None)

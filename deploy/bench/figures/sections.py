@@ -15,7 +15,7 @@ from workloads import WORKLOADS
 class Comparison:
     """A section with a bar chart of several systems, and a table of the ratios of their throughputs."""
 
-    # The flags of compare.sh, and the default length of one measurement.
+    # The flags of compare.py, and the default length of one measurement.
     flags: list
     seconds: float
     # Gets the benchmark's JSON. Returns its runs, and a caption. A run has `load`, `system`, `round`, `rate`, `errors`,

@@ -1,4 +1,4 @@
-//! `deploy/bench/drill.py`: under load, stores are killed, limp, restart, join, and are drained and
+//! `./x compare drill`: under load, stores are killed, limp, restart, join, and are drained and
 //! replaced. After each step the cluster must become well, and have all keys.
 
 use crate::interfaces::grpc::python;
@@ -20,8 +20,9 @@ fn run(flags: &str) {
     let output = Command::new(python())
         .arg(concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/deploy/bench/drill.py"
+            "/deploy/bench/compare.py"
         ))
+        .arg("drill")
         .args(flags.split(' '))
         .env("RANGEKV", env!("CARGO_BIN_EXE_rangekv"))
         .output()

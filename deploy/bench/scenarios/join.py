@@ -1,12 +1,13 @@
-#!/usr/bin/env python3
-"""Measures what clients notice while a fifth store joins four that are 1 ms apart: join.py [MIB]
+"""Measures what clients notice while a fifth store joins four that are 1 ms apart.
+
+    ./x compare join [MIB]
 
 The cluster holds MIB of other keys (default 1024), and gets 300 MSETs of two keys and 700 GETs a second. It runs twice:
 
   gathered  default settings, so the transactions keep the data in one large range
   small     `range-split-size 256MiB` and `range-gather off`, so the ranges are those of a cluster without transactions
 
-Latency counts from the moment at which a request was due. lab.py says where the binaries come from.
+Latency counts from the moment at which a request was due.
 """
 import concurrent.futures
 import statistics

@@ -1,7 +1,7 @@
-"""Servers on this machine that are a network apart: clusters of RangeKV and etcd behind a relay, and one Redis.
+"""The systems that benchmarks measure: clusters of RangeKV and etcd, and one Redis. tests/launcher starts and ends them.
 
-Servers reach each other through the relay (bench/src/bin/relay.rs). Clients reach the servers directly. This module
-needs only Python's standard library, so other experiments can import it:
+With `rtt_ms`, servers reach each other through a relay that delays their traffic (bench/src/bin/relay.rs). Clients always reach
+the servers directly. This module needs only Python's standard library:
 
     with Lab(rtt_ms=1) as lab:
         cluster = lab.cluster("big")
@@ -12,14 +12,15 @@ needs only Python's standard library, so other experiments can import it:
 
 The binaries are $RANGEKV and $RANGEKV_RELAY; by default those of the release profile in the target directory.
 """
+import argparse
 import collections
 import concurrent.futures
+import contextlib
 import json
 import os
 import pathlib
+import re
 import resource
-import shutil
-import signal
 import socket
 import statistics
 import subprocess
@@ -31,59 +32,47 @@ import urllib.request
 
 import resp
 
-ROOT = pathlib.Path(__file__).resolve().parents[3]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 TARGET = os.environ.get("CARGO_TARGET_DIR") or os.environ.get("RANGEKV_TARGET_DIR") or ROOT / "target"
 RANGEKV = os.environ.get("RANGEKV") or f"{TARGET}/release/rangekv"
 RELAY = os.environ.get("RANGEKV_RELAY") or f"{TARGET}/release/rangekv-relay"
 # The range of the placement driver. All other ranges hold data.
 PLACEMENT_RANGE = 1
 
+sys.path.append(str(ROOT / "tests/launcher"))
 
-class Failure(Exception):
-    """A server has ended, has refused a command, or has not reached a state in time."""
-
-
-def cpu_seconds(*processes):
-    """The processor time that running processes have used."""
-    ticks = 0
-    for process in processes:
-        fields = pathlib.Path(f"/proc/{process.pid}/stat").read_text().rsplit(") ", 1)[1].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
+import diagnostics  # noqa: E402
+import launcher  # noqa: E402
+from launcher import Failure  # noqa: E402
 
 
 class Lab:
-    """Owns a work directory, the relay and all servers. The end of its `with` block removes them."""
+    """Owns a work directory, the relay and all servers. The end of its `with` block removes them.
 
-    def __init__(self, rtt_ms=1.0):
-        self.rtt_ms, self.processes, self.ports = rtt_ms, [], []
+    `rtt_ms` is the round trip between servers, and `sync_ms` delays their syncs. `title` names the diagnostics of a failure.
+    """
+
+    def __init__(self, rtt_ms=None, sync_ms=None, title="compare"):
+        self.rtt_ms, self.title = rtt_ms, title
+        self.wrapper = [sys.executable, ROOT / "tests/launcher/slowsync.py", sync_ms] if sync_ms else []
 
     def __enter__(self):
-        if not os.access(RELAY, os.X_OK):
-            raise Failure(f"no relay at {RELAY}: './x compare --rtt 1ms' builds it, or set RANGEKV_RELAY")
-        if threading.current_thread() is threading.main_thread():
-            signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-        self.work = pathlib.Path(tempfile.mkdtemp(prefix="rangekv-distance-"))
-        self.relay = Relay(self.rtt_ms)
-        self.processes.append(self.relay.process)
+        with contextlib.ExitStack() as owned:
+            self.work = pathlib.Path(owned.enter_context(tempfile.TemporaryDirectory(prefix=f"rangekv-{self.title}-")))
+            owned.enter_context(launcher.supervised(self.title, self.work))
+            self.relay = None if self.rtt_ms is None else Relay(self)
+            self._owned = owned.pop_all()
         return self
 
-    def __exit__(self, kind, *_):
-        if kind and issubclass(kind, Exception):
-            for log in sorted(self.work.glob("*.log")):
-                print(f"==> {log.name}", *log.read_text(errors="replace").splitlines()[-3:], sep="\n", file=sys.stderr)
-        for process in self.processes:
-            process.kill()
-        for process in self.processes:
-            process.wait()
-        for port in self.ports:
-            port.close()
-        shutil.rmtree(self.work)
+    def __exit__(self, *exception):
+        return self._owned.__exit__(*exception)
 
-    def cluster(self, name, stores=5, flags=(), binary=RANGEKV):
-        """Starts a cluster of RangeKV, and waits until it is healthy. Each store gets `flags`."""
+    def cluster(self, name, stores=5, flags=(), binary=RANGEKV, divides_cores=True):
+        """Starts a cluster of RangeKV, and waits until it is healthy. Each store gets `flags`, and by default its share of the cores."""
+        if divides_cores:
+            flags = ["--redis-threads", max(len(os.sched_getaffinity(0)) // stores, 1), *flags]
         return Cluster(self, name, stores, flags, binary)
 
     def redis(self, name="redis"):
@@ -92,28 +81,27 @@ class Lab:
     def etcd(self, name="etcd", members=5):
         return Etcd(self, name, members)
 
-    def address(self):
-        """A free address. A socket that is bound and does not listen keeps it from other programs."""
-        port = socket.socket()
-        port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        port.bind(("127.0.0.1", 0))
-        self.ports.append(port)
-        return f"127.0.0.1:{port.getsockname()[1]}"
+    def addresses(self, count):
+        """Free addresses for servers other than RangeKV."""
+        host = launcher.draw_host()
+        return [f"{host}:{port}" for port in launcher.draw_ports(host, range(count)).values()]
 
-    def spawn(self, name, command):
+    def advertise(self, address):
+        """The address by which other servers reach `address`."""
+        return self.relay.add(address) if self.relay else address
+
+    def spawn(self, name, command, **options):
         """Starts a process, with its output in NAME.log of the work directory."""
-        with open(self.work / f"{name}.log", "ab") as log:
-            process = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.processes.append(process)
-        return process
+        return launcher.spawn(command, self.work / f"{name}.log", **options)
 
 
 class Relay:
     """The process that delays the traffic between servers."""
 
-    def __init__(self, rtt_ms):
-        command = [RELAY, str(round(rtt_ms * 1000))]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    def __init__(self, lab):
+        if not os.access(RELAY, os.X_OK):
+            raise Failure(f"no relay at {RELAY}: './x compare' builds it, or set RANGEKV_RELAY")
+        self.process = lab.spawn("relay", [RELAY, round(lab.rtt_ms * 1000)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def add(self, target):
         """Returns an address that leads to `target`, with the delay."""
@@ -151,7 +139,7 @@ class Relay:
 class System:
     """Servers with a `name`, the addresses for clients in `doors`, and their running `processes`."""
 
-    binary, protocol = RANGEKV, "resp"
+    protocol = "resp"
 
     def wait(self, what, is_so, seconds=120):
         """Waits until `is_so()` is true, and returns the seconds that it took."""
@@ -165,9 +153,13 @@ class System:
             time.sleep(0.25)
         return time.monotonic() - began
 
+    def cpu_seconds(self):
+        """The processor time that the servers have used, without that of their wrappers."""
+        return sum(_cpu_seconds(diagnostics.innermost(process.pid)) for process in self.processes)
+
     def bench_command(self, *flags, doors=None):
         endpoints = ",".join(doors or self.doors)
-        return [self.binary, "bench", "--json", "--protocol", self.protocol, "--endpoints", endpoints, *map(str, flags)]
+        return [RANGEKV, "bench", "--json", "--protocol", self.protocol, "--endpoints", endpoints, *map(str, flags)]
 
     def bench(self, *flags, doors=None):
         """Runs `rangekv bench` against all doors, or those given. Returns its report."""
@@ -191,33 +183,18 @@ class System:
         return True
 
 
-class Store:
+class Store(launcher.Node):
     """One store. It listens on `grpc`, and the other stores reach it at `advertised`."""
 
-    def __init__(self, cluster, name):
-        lab = cluster.lab
-        self.cluster, self.name, self.process = cluster, name, None
-        self.dir, self.log = lab.work / f"{cluster.name}-{name}", lab.work / f"{cluster.name}-{name}.log"
-        self.grpc, self.redis, self.dynamo, self.http = (lab.address() for _ in range(4))
-        self.advertised = lab.relay.add(self.grpc)
-
-    def start(self, *flags):
-        """Starts the store, or restarts it on its data. Does not wait."""
-        self.process = self.cluster.lab.spawn(self.dir.name, [
-            self.cluster.binary, "start", "--id", self.name, "--data-dir", self.dir,
-            "--address", self.grpc, "--advertise-address", self.advertised, "--redis-address", self.redis,
-            "--http-address", self.http, "--dynamo-address", self.dynamo, "--kv-http-address", "127.0.0.1:0",
-            "--redis-threads", self.cluster.threads, *self.cluster.flags, *flags,
-        ])
-
-    def stop(self, how=signal.SIGKILL):
-        process, self.process = self.process, None
-        process.send_signal(how)
-        process.wait()
+    def __init__(self, cluster, number):
+        self.lab = cluster.lab
+        super().__init__(f"n{number}", cluster.binary, self.lab.work / f"{cluster.name}-n{number}")
+        self.grpc, self.redis, self.dynamo, self.http = map(self.address, ("gRPC", "Redis", "DynamoDB", "status"))
+        self.advertised, self.wrapper = self.lab.advertise(self.grpc), self.lab.wrapper
 
     def cut(self):
         """Breaks the connections that other stores have opened to this one. Returns their number."""
-        return self.cluster.lab.relay.cut(self.grpc)
+        return self.lab.relay.cut(self.grpc)
 
     def metric(self, name, **labels):
         """The sum of the samples of a metric that have these labels."""
@@ -226,25 +203,16 @@ class Store:
         return sum(sample["value"] for sample in samples if labels.items() <= sample["labels"].items())
 
 
-class Cluster(System):
+class Cluster(launcher.Cluster, System):
     """A cluster of RangeKV. Its stores are named n1, n2 and so on."""
 
     def __init__(self, lab, name, stores, flags, binary):
         if not os.access(binary, os.X_OK):
             raise Failure(f"no binary at {binary}: build it with './x cargo build --release', or set RANGEKV")
-        self.lab, self.name, self.flags, self.binary = lab, name, flags, binary
-        # The stores divide the machine's cores among them.
-        self.threads = max(len(os.sched_getaffinity(0)) // stores, 1)
-        self.stores = [Store(self, f"n{number + 1}") for number in range(stores)]
-        members = ",".join(f"{store.name}={store.advertised}" for store in self.stores)
-        for store in self.stores[1:]:
-            store.start()
-        self.stores[0].start("--bootstrap", "--bootstrap-members", members)
+        self.lab, self.name, self.binary = lab, name, binary
+        super().__init__([Store(self, number + 1) for number in range(stores)], flags, os.environ)
+        self.bootstrap()
         self.wait("the cluster is healthy", lambda: self.is_healthy() and self.serves())
-
-    @property
-    def running(self):
-        return [store for store in self.stores if store.process]
 
     @property
     def doors(self):
@@ -254,11 +222,9 @@ class Cluster(System):
     def processes(self):
         return [store.process for store in self.running]
 
-    def add_store(self, *flags):
+    def add_store(self):
         """Starts a store that joins the cluster, and returns it. Does not wait."""
-        store = Store(self, f"n{len(self.stores) + 1}")
-        store.start("--join", ",".join(other.advertised for other in self.running), *flags)
-        self.stores.append(store)
+        self.join(store := Store(self, len(self.nodes) + 1))
         return store
 
     def ctl(self, *words):
@@ -338,10 +304,11 @@ class Redis(System):
     """One Redis that syncs every write."""
 
     def __init__(self, lab, name):
-        self.name, self.doors = name, [lab.address()]
+        self.name, self.doors = name, lab.addresses(1)
+        host, port = self.doors[0].split(":")
         (lab.work / name).mkdir()
         self.processes = [lab.spawn(name, [
-            "redis-server", "--bind", "127.0.0.1", "--port", self.doors[0].split(":")[1], "--dir", lab.work / name,
+            *lab.wrapper, "redis-server", "--bind", host, "--port", port, "--dir", lab.work / name,
             "--save", "", "--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", 0,
         ])]
         self.wait("Redis serves", self.serves)
@@ -353,13 +320,13 @@ class Etcd(System):
     protocol = "etcd"
 
     def __init__(self, lab, name, members):
-        self.name, self.doors = name, [lab.address() for _ in range(members)]
-        peers = [lab.address() for _ in range(members)]
-        advertised = [lab.relay.add(peer) for peer in peers]
+        self.name, self.doors = name, lab.addresses(members)
+        peers = lab.addresses(members)
+        advertised = [lab.advertise(peer) for peer in peers]
         everyone = ",".join(f"e{n}=http://{address}" for n, address in enumerate(advertised))
         self.processes = [
             lab.spawn(f"{name}-e{n}", [
-                "etcd", "--name", f"e{n}", "--data-dir", lab.work / f"{name}-e{n}", "--initial-cluster", everyone,
+                *lab.wrapper, "etcd", "--name", f"e{n}", "--data-dir", lab.work / f"{name}-e{n}", "--initial-cluster", everyone,
                 "--listen-client-urls", f"http://{door}", "--advertise-client-urls", f"http://{door}",
                 "--listen-peer-urls", f"http://{peers[n]}", "--initial-advertise-peer-urls", f"http://{advertised[n]}",
             ])
@@ -375,3 +342,39 @@ class Etcd(System):
             if member["Status"].get("leader") == member["Status"]["header"]["member_id"]:
                 return member["Endpoint"]
         return None
+
+
+def cpu_seconds(*processes):
+    """The processor time that running processes have used."""
+    return sum(_cpu_seconds(process.pid) for process in processes)
+
+
+def describe_machine():
+    model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
+    return {"cpu": model[1] if model else "an unknown processor", "cores": len(os.sched_getaffinity(0))}
+
+
+def require_disk():
+    """Fails if work directories would be in memory."""
+    kind = subprocess.run(["stat", "-f", "-c", "%T", tempfile.gettempdir()], capture_output=True, text=True).stdout
+    if kind.strip() in ("tmpfs", "ramfs"):
+        raise Failure(f"{tempfile.gettempdir()} is in memory, where fsync costs nothing: set TMPDIR to a disk")
+
+
+def rotated(items, by):
+    return [items[(by + n) % len(items)] for n in range(len(items))]
+
+
+def some_of(known):
+    """The argparse type of a list of names with commas."""
+    def names(typed):
+        chosen = list(dict.fromkeys(filter(None, typed.split(","))))
+        if unknown := [name for name in chosen if name not in known]:
+            raise argparse.ArgumentTypeError(f"'{unknown[0]}': expected some of {', '.join(known)}")
+        return chosen
+    return names
+
+
+def _cpu_seconds(pid):
+    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

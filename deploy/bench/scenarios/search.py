@@ -1,12 +1,13 @@
-#!/usr/bin/env python3
-"""Measures search on five stores that are 1 ms apart: search.py [writes] [tags] [vectors]
+"""Measures search on five stores that are 1 ms apart.
+
+    ./x compare search [writes] [tags] [vectors]
 
   writes   pipelined HSET and JSON.SET, with an index of three fields and without. The time with it ends when a search has all documents
   tags     a query that finds 10 of 10,000 documents, and 10 of a million; then the first one after all leaders have changed
   vectors  100,000 vectors of 384 dimensions, around 1,000 centres in a space of 32 dimensions with some noise, as embeddings are.
            It needs NumPy
 
-Each part has a cluster of its own, with five ranges at first, or as many as the variable RANGES says. lab.py says where the binaries come from.
+Each part has a cluster of its own, with five ranges at first, or as many as the variable RANGES says.
 """
 import concurrent.futures
 import json

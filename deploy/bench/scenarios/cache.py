@@ -1,10 +1,9 @@
-#!/usr/bin/env python3
-"""Measures a cache under `allkeys-lru`, beside Redis: cache.py [MIB]
+"""Measures a cache under `allkeys-lru`, beside Redis.
+
+    ./x compare cache [MIB]
 
 The keys are ten times as many as MIB (default 16) hold, with values of 1 KiB. Clients read them by Zipf's law, and write what they miss.
 Both systems get the same requests, and the second half counts. RangeKV has five stores that are 1 ms apart, and five ranges.
-
-lab.py says where the binaries come from.
 """
 import concurrent.futures
 import itertools

@@ -1,19 +1,18 @@
-#!/usr/bin/env python3
-"""Measures failovers on five stores that are 1 ms apart: failover.py [ROUNDS [CALM_SECONDS]]
+"""Measures failovers on five stores that are 1 ms apart.
+
+    ./x compare failover [ROUNDS [CALM_SECONDS]]
 
   kill     the store that leads most of 10 ranges gets `kill -9`, under a light load or when all ranges are idle
   silence  it is stopped instead, as a machine that has lost its power
   calm     elections during CALM_SECONDS (default 0) at full load, without any fault
 
 A failover lasts until a write to each range has been answered, through a store that is left. Each kind has ROUNDS (default 10).
-lab.py says where the binaries come from.
 """
 import collections
 import concurrent.futures
 import contextlib
 import signal
 import statistics
-import subprocess
 import sys
 import time
 
@@ -41,10 +40,10 @@ def write(door, key):
 def fail_over(cluster, keys, how, is_loaded):
     cluster.wait("all ranges are healthy", lambda: cluster.is_healthy() and cluster.serves())
     (leader, _), = collections.Counter(cluster.placement().values()).most_common(1)
-    victim = cluster.stores[leader - 1]
+    victim = cluster.nodes[leader - 1]
     doors = [door for door in cluster.doors if door != victim.redis]
     flags = ["--command", "set", "--clients", 8, "--rate", 1000, "--duration", "1m"]
-    load = is_loaded and subprocess.Popen(cluster.bench_command(*flags, doors=doors), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    load = is_loaded and cluster.lab.spawn("load", cluster.bench_command(*flags, doors=doors))
     time.sleep(2 if is_loaded else IDLE_SECONDS)
     with concurrent.futures.ThreadPoolExecutor(RANGES) as pool:
         began = time.monotonic()
@@ -53,8 +52,8 @@ def fail_over(cluster, keys, how, is_loaded):
     if load:
         load.kill()
         load.wait()
-    victim.stop()
-    victim.start()
+    victim.kill()
+    cluster.start(victim)
     return 1000 * (ended - began)
 
 

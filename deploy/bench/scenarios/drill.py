@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Measures what clients notice while stores come, go, limp and come back.
 
-Three stores on 127.0.0.1 hold three replicas of each range. The steps, by default all of them in this order:
+Three stores on loopback hold three replicas of each range. The steps, by default all of them in this order:
 
   away     a store is killed, and started again after each of the times in --away; "back" is the time until it has caught up
   limp     a store runs for a tenth of the time, until it leads no data; then it is well again
@@ -18,36 +17,24 @@ of the worst window, the slowest request (all in ms), error replies, and request
 Then follows what the stores sent each other: whole ranges (snapshots), or what was missed (reads of up to 1 MiB from
 the log). The status is 1 if keys are missing after a step, or if the cluster does not become well.
 
-A step that fails, or takes more than a quarter of --patience, leaves the stores' logs and stacks (see diagnostics.py).
-
-The binary is $RANGEKV; by default `rangekv` from the release profile in the target directory.
+A step that fails, or takes more than a quarter of --patience, leaves the stores' logs and stacks (tests/launcher/diagnostics.py).
 """
 import argparse
 import collections
 import concurrent.futures
-import json
+import contextlib
 import math
-import os
 import pathlib
 import shutil
 import signal
-import socket
 import statistics
-import subprocess
-import sys
-import tempfile
 import threading
 import time
 import urllib.request
 
-sys.dont_write_bytecode = True
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tests/launcher"))
+import resp
+from lab import Failure, Lab, diagnostics
 
-import diagnostics  # noqa: E402
-
-HERE = pathlib.Path(__file__).resolve().parent
-TARGET = os.environ.get("CARGO_TARGET_DIR") or HERE.parent.parent / "target"
-RANGEKV = os.environ.get("RANGEKV") or f"{TARGET}/release/rangekv"
 STEPS = ["away", "limp", "rolling", "join", "drain", "replace", "flush"]
 # Counters, and the label that is meant.
 SENT = {
@@ -60,124 +47,52 @@ CUT = ("CONNECT", "CONNECTION")
 HANGS_AFTER = 600
 
 
-class Store:
-    def __init__(self, work, number):
-        self.name, self.dir, self.process = f"n{number}", work / f"n{number}", None
-        # Sockets that are bound and don't listen keep the ports from others while the store is down.
-        self.ports = [socket.socket() for _ in range(3)]
-        for port in self.ports:
-            port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            port.bind(("127.0.0.1", 0))
-        self.grpc, self.redis, self.http = (f"127.0.0.1:{port.getsockname()[1]}" for port in self.ports)
-
-    def start(self, *flags):
-        command = [
-            RANGEKV, "start", "--id", self.name, "--data-dir", self.dir, "--address", self.grpc,
-            "--redis-address", self.redis, "--http-address", self.http, "--dynamo-address", "127.0.0.1:0",
-            "--kv-http-address", "127.0.0.1:0", *flags,
-        ]
-        with open(f"{self.dir}.log", "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def stop(self, how=signal.SIGTERM):
-        """Returns the seconds until the process has ended."""
-        began = time.monotonic()
-        self.process.send_signal(how)
-        self.process.wait(HANGS_AFTER)
-        self.process = None
-        return time.monotonic() - began
-
-    def describe(self):
-        process = self.process
-        pid = process.pid if process and process.poll() is None else 0
-        return diagnostics.Node(self.name, diagnostics.read(f"{self.dir}.log"), pid, self.http, self.redis)
-
-    def page(self, path):
-        try:
-            with urllib.request.urlopen(f"http://{self.http}{path}", timeout=10) as page:
-                return page.read()
-        except OSError:
-            return None
-
-    def metrics(self):
-        return json.loads(self.page("/metrics") or "{}")
-
-    def sent(self):
-        """What this process has counted, by its id and the names in SENT."""
-        metrics = self.metrics()
-        return {
-            (self.process.pid, name): sum(one["value"] for one in metrics[metric]["samples"] if one["labels"] == labels)
-            for name, (metric, labels) in SENT.items() if metric in metrics
-        }
-
-    def has_compacted(self):
-        debt = self.metrics().get("rangekv_rocksdb_pending_compaction_bytes")
-        return debt and not debt["samples"][0]["value"]
-
-    def ask(self, command):
-        host, port = self.redis.split(":")
-        with socket.create_connection((host, port), HANGS_AFTER) as door:
-            door.sendall(command.encode() + b"\r\n")
-            return door.makefile().readline().strip()
-
-
 class Drill:
-    def __init__(self, args, work):
-        self.args, self.work, self.stores = args, work, [Store(work, n) for n in range(1, 4)]
-
-    def running(self):
-        return [store for store in self.stores if store.process]
+    def __init__(self, args, lab):
+        self.args = args
+        self.cluster = lab.cluster("drill", stores=3, flags=["--initial-ranges", args.ranges], divides_cores=False)
 
     def describe(self):
-        return [store.describe() for store in self.stores]
+        return [store.describe() for store in self.cluster.nodes]
 
     def ctl(self, *words):
         """The answer; None if the command has failed."""
-        command = [RANGEKV, "ctl", "--json", "--endpoints", ",".join(s.grpc for s in self.running()), *words]
-        done = subprocess.run(command, capture_output=True, text=True)
-        return None if done.returncode else json.loads(done.stdout)
+        with contextlib.suppress(Failure):
+            return self.cluster.ctl(*words)
 
     def bench(self, *flags):
-        """The report; None if the generator could not begin."""
-        doors = ",".join(store.redis for store in self.stores[:2] if store.process)
-        command = [
-            RANGEKV, "bench", "--json", "--endpoints", doors, "--keys", str(self.args.keys), "--warmup", "0s",
-            "--value-size", str(self.args.value_size), "--seed", str(time.time_ns()), *flags,
-        ]
-        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout or "null")
-
-    def is_well(self):
-        """Whether all ranges have all their replicas, each could take the next write in time, and none moves."""
-        found = self.ctl("status")
-        troubles = ("ranges_under_replicated", "ranges_without_leader", "moves")
-        return found and found["placement_leader"] and found["ranges"] > 1 and not any(map(found.get, troubles))
+        doors = [store.redis for store in self.cluster.nodes[:2] if store.is_started]
+        return self.cluster.bench("--keys", self.args.keys, "--value-size", self.args.value_size, "--warmup", "0s",
+                                  "--seed", time.time_ns(), *flags, doors=doors)
 
     def seen(self, store):
         """What the cluster says of a store."""
         return (self.ctl("store", "show", store.name) or {}).get("store", {})
 
     def wait(self, what, is_so):
-        began = time.monotonic()
-        while not is_so():
-            for store in self.running():
-                if store.process.poll() is not None:
-                    sys.exit(f"{store.name} has ended with status {store.process.returncode}")
-            if time.monotonic() > began + self.args.patience:
-                sys.exit(f"not within {self.args.patience} s: {what}\n{self.ctl('status')}")
-            time.sleep(0.5)
-        return time.monotonic() - began
+        """Waits until `is_so()` is true, and returns the seconds that it took. A store that does not answer is asked again."""
+        def attempt():
+            with contextlib.suppress(OSError, resp.Error):
+                return is_so()
+        return self.cluster.wait(what, attempt, self.args.patience)
 
     def sent(self):
-        return collections.Counter({key: n for store in self.running() for key, n in store.sent().items()})
+        """What the stores have counted, by process id and the names in SENT."""
+        counts = collections.Counter()
+        for store in self.cluster.running:
+            with contextlib.suppress(OSError):
+                counts.update({(store.process.pid, name): store.metric(metric, **labels) for name, (metric, labels) in SENT.items()})
+        return counts
 
     def load(self, over):
         """Sends requests until `over` is set, or for `--load-for`. Returns the reports of the windows."""
         flags = ["--command", "mixed", "--reads", str(self.args.reads), "--rate", str(self.args.rate)]
         windows, until = [], time.monotonic() + self.args.load_for
         while not over.is_set() and time.monotonic() < until:
-            if report := self.bench(*flags, "--duration", f"{self.args.window}s"):
-                windows.append(report)
-            else:
+            try:
+                windows.append(self.bench(*flags, "--duration", f"{self.args.window}s"))
+            except Failure:
+                # The generator can't begin while one of its stores restarts.
                 time.sleep(0.2)
         return windows
 
@@ -191,7 +106,7 @@ class Drill:
                 with diagnostics.keep_if_slow(self.args.patience / 4, f"drill {name}", self.describe):
                     note = change()
                     if ends_well:
-                        self.wait("all replicas are well", self.is_well)
+                        self.wait("all replicas are well", self.cluster.is_healthy)
                     took = time.monotonic() - began
             finally:
                 over.set()
@@ -212,34 +127,29 @@ class Drill:
         self.measure("  after it", self.rest)
         if change != self.flush:
             read = self.bench("--command", "get", "--requests", "2000")
-            if not read or read["nulls"] or not read["succeeded"]:
-                sys.exit(f"keys are missing: {read}")
+            if read["nulls"] or not read["succeeded"]:
+                raise Failure(f"keys are missing: {read}")
 
     def rest(self):
         time.sleep(self.args.rest)
 
     def restart(self, store):
         """Starts a store again. Returns the seconds until it has answered a read."""
-        store.start()
-        def serves():
-            try:
-                return store.ask("EXISTS drill") == ":0"
-            except OSError:
-                return False
-        took = self.wait(f"{store.name} serves", serves)
-        self.wait(f"{store.name} is ready", lambda: store.page("/ready"))
+        self.cluster.start(store)
+        took = self.wait(f"{store.name} serves", lambda: ask(store, "EXISTS", "drill") == 0)
+        self.wait(f"{store.name} is ready", lambda: urllib.request.urlopen(f"http://{store.http}/ready", timeout=10).read())
         return took
 
     def away(self, seconds):
-        store = self.running()[2]
+        store = self.cluster.running[2]
         def kill():
-            store.stop(signal.SIGKILL)
+            store.kill()
             time.sleep(seconds)
         self.measure(f"away for {seconds} s", kill, ends_well=False)
         self.step("  back", lambda: f"it served {self.restart(store):.1f} s after its start")
 
     def limp(self):
-        store, well = self.running()[2], threading.Event()
+        store, well = self.cluster.running[2], threading.Event()
         def hold():
             while not well.wait(0.1 * self.args.limp_period):
                 store.process.send_signal(signal.SIGSTOP)
@@ -257,45 +167,39 @@ class Drill:
 
     def rolling(self):
         stops = []
-        for store in self.running():
+        for store in self.cluster.running:
             self.wait(f"{store.name} may stop", lambda: self.ctl("store", "can-stop", store.name))
-            stops.append(store.stop())
+            began = time.monotonic()
+            store.stop(HANGS_AFTER)
+            stops.append(time.monotonic() - began)
             self.restart(store)
         return f"the slowest store exited {max(stops):.1f} s after SIGTERM"
 
     def join(self):
-        store = Store(self.work, len(self.stores) + 1)
-        store.start("--join", self.stores[0].grpc)
-        self.stores.append(store)
+        store = self.cluster.add_store()
         self.wait(f"{store.name} gets replicas", lambda: self.seen(store).get("replicas"))
 
     def remove(self, store):
-        store.stop(signal.SIGKILL)
+        store.kill()
         self.wait(f"{store.name} is removed", lambda: self.ctl("store", "remove", store.name))
         shutil.rmtree(store.dir)
 
     def drain(self):
-        store = self.running()[-1]
+        store = self.cluster.running[-1]
         self.wait(f"{store.name} is empty", lambda: (self.ctl("store", "drain", store.name) or {}).get("done"))
         self.remove(store)
 
     def replace(self):
-        self.remove(self.running()[2])
+        self.remove(self.cluster.running[2])
         self.join()
 
     def flush(self):
         began = time.monotonic()
-        return f"{self.stores[0].ask(self.args.flush)} after {time.monotonic() - began:.2f} s"
+        return f"{ask(self.cluster.nodes[0], self.args.flush).decode()} after {time.monotonic() - began:.2f} s"
 
     def fill(self):
-        members = ",".join(f"{store.name}={store.grpc}" for store in self.stores)
-        self.stores[0].start("--bootstrap", "--bootstrap-members", members, "--initial-ranges", str(self.args.ranges))
-        for store in self.stores[1:]:
-            store.start()
-        self.wait("the cluster is well", self.is_well)
         began, before = time.monotonic(), written_bytes()
-        if not self.bench("--preload", "--clients", "16", "--requests", "1"):
-            sys.exit("the keys could not be written")
+        self.bench("--preload", "--clients", "16", "--requests", "1")
         took, sent = time.monotonic() - began, self.args.keys * self.args.value_size
         print(
             f"{self.args.keys} values of {self.args.value_size} bytes in {took:.0f} s, {self.args.keys / took:.0f} SET/s;"
@@ -304,7 +208,7 @@ class Drill:
 
     def run(self):
         self.fill()
-        took = self.wait("compactions are over", lambda: all(map(Store.has_compacted, self.stores)) and self.is_well())
+        took = self.wait("compactions are over", lambda: all(map(has_compacted, self.cluster.nodes)) and self.cluster.is_healthy())
         print(f"{self.ctl('status')['ranges']} ranges; compactions were over {took:.0f} s later", flush=True)
         if not self.args.rate:
             most = self.bench("--command", "mixed", "--reads", str(self.args.reads), "--duration", "15s")["succeeded"] // 15
@@ -318,8 +222,18 @@ class Drill:
                     self.away(seconds)
             else:
                 self.step(step, getattr(self, step))
-        most_kib = max(figure(f"/proc/{store.process.pid}/status", "VmHWM") for store in self.running())
+        most_kib = max(figure(f"/proc/{store.process.pid}/status", "VmHWM") for store in self.cluster.running)
         print(f"most memory of a store: {most_kib >> 10} MiB")
+
+
+def ask(store, *words):
+    with resp.Connection(store.redis) as connection:
+        connection.socket.settimeout(HANGS_AFTER)
+        return connection.ask(*words)
+
+
+def has_compacted(store):
+    return not store.metric("rangekv_rocksdb_pending_compaction_bytes")
 
 
 def figure(file, name):
@@ -337,7 +251,7 @@ def row(name, *cells):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser("./x compare drill", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("steps", nargs="*", metavar="STEP")
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value-size", type=int, default=1000, metavar="BYTES")
@@ -355,19 +269,8 @@ def main():
     args = parser.parse_args()
     for step in set(args.steps) - set(STEPS):
         parser.error(f"no step '{step}': expected one of {', '.join(STEPS)}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    with tempfile.TemporaryDirectory(prefix="rangekv-drill-") as work:
-        drill = Drill(args, pathlib.Path(work))
-        try:
-            drill.run()
-        except (Exception, SystemExit):
-            for store in drill.running():
-                print(f"──── {store.name}\n{pathlib.Path(f'{store.dir}.log').read_text()[-6000:]}", file=sys.stderr)
-            diagnostics.keep("drill", drill.describe())
-            raise
-        finally:
-            for store in drill.running():
-                store.stop(signal.SIGKILL)
+    with Lab(title="drill") as lab:
+        Drill(args, lab).run()
 
 
 if __name__ == "__main__":

@@ -1,11 +1,10 @@
-#!/usr/bin/env python3
-"""Measures backups and restores on five stores that are 1 ms apart: backup.py [MIB]
+"""Measures backups and restores on five stores that are 1 ms apart.
+
+    ./x compare backup [MIB]
 
   holds    two clusters take turns under SETs, one of them with a continuous backup: at full load, and at half of that rate
   age      the newest stored restore point, under load, and after the node that runs the backup is killed
   restore  MIB of values (default 256) are loaded by pipelined SETs, backed up, and restored into an equal cluster
-
-lab.py says where the binaries come from.
 """
 import concurrent.futures
 import json
@@ -51,7 +50,7 @@ def compare(plain, backed, flags):
     rate = statistics.median(without["throughput"] for _, without in pairs)
     ratios = [spread([figure(one) / figure(other) for one, other in pairs])
               for figure in (lambda it: it["throughput"], lambda it: it["latency_ms"]["p99"])]
-    return [f"{rate:,.0f}", *ratios, *quantiles, f"{total / len(backed.stores) / ROUNDS / (SECONDS + 0.5):.1f}"], rate
+    return [f"{rate:,.0f}", *ratios, *quantiles, f"{total / len(backed.nodes) / ROUNDS / (SECONDS + 0.5):.1f}"], rate
 
 
 def oldest_age(cluster, seconds):
@@ -75,7 +74,7 @@ def continuous():
         print(table(header, [["full", *full], ["half", *half]]))
         usual, tailer = oldest_age(backed, 20), backed.ctl("status")["backup"]["store"]
         name = next(store["name"] for store in backed.ctl("store", "list") if store["id"] == tailer)
-        next(store for store in backed.stores if store.name == name).stop()
+        next(store for store in backed.nodes if store.name == name).kill()
         print(f"\nThe newest stored point was at most {usual:.1f} s old, and {oldest_age(backed, 30):.1f} s after the tailer's node was killed.\n")
 
 
@@ -99,7 +98,7 @@ def restore(total_bytes, value_bytes):
         loading = time.monotonic() - began
         backing, backing_mib = timed(source, "backup", "create", "--to", lab.work / "archive")
         for store in source.running:
-            store.stop()
+            store.kill()
         restoring, restoring_mib = timed(lab.cluster("destination"), "restore", "--from", lab.work / "archive")
         return [f"{keys:,} × {value_bytes:,} B", f"{loading:.1f} s", f"{backing:.1f} s, {backing_mib} MiB", f"{restoring:.1f} s, {restoring_mib} MiB",
                 f"{loading / restoring:.1f}"]

@@ -1,11 +1,10 @@
-#!/usr/bin/env python3
-"""Measures imports and exports on five stores that are 1 ms apart: transfer.py [MIB]
+"""Measures imports and exports on five stores that are 1 ms apart.
+
+    ./x compare transfer [MIB]
 
   file     MIB of values (default 128) are loaded by pipelined SETs, exported, and imported into an equal cluster
   follow   a Redis is written at half of that rate of SETs, and followed; then the cut-over, under the same load
   large    one value of each type, of MIB each and with a string of 512 MiB at most, is imported from a file
-
-lab.py says where the binaries come from.
 """
 import concurrent.futures
 import json
@@ -39,7 +38,7 @@ def from_file(total_bytes, value_bytes):
         loading, file = time.monotonic() - began, lab.work / "dump.rdb"
         exporting, exporting_mib = timed(source, "export", "--rdb", file, "--scratch", lab.work)
         for store in source.running:
-            store.stop()
+            store.kill()
         importing, importing_mib = timed(lab.cluster("destination"), "import", file, "--scratch", lab.work)
         return [f"{keys:,} × {value_bytes:,} B", f"{loading:.1f} s", f"{exporting:.1f} s, {exporting_mib} MiB", f"{importing:.1f} s, {importing_mib} MiB",
                 f"{loading / importing:.1f}"], keys / loading

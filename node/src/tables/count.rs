@@ -6,10 +6,10 @@
 
 use super::Ranges;
 use parking_lot::Mutex;
-use rangekv_model_dynamo::command::{Command, Expressions, Page, Reply};
+use rangekv_model_dynamo::command::{Expressions, Page};
 use rangekv_model_dynamo::keys;
 use rangekv_proto::internal::TableRecord;
-use rangekv_router_dynamo::backend::{not_understood, Backend, Destination};
+use rangekv_router_dynamo::backend::Backend;
 use rangekv_router_dynamo::error::DynamoError;
 use rangekv_router_dynamo::table;
 use std::collections::BTreeMap;
@@ -81,11 +81,10 @@ impl Counts {
 }
 
 async fn scan(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u64), DynamoError> {
-    let end = keys::table_end(id);
-    let mut page = Page {
+    let page = Page {
         table: table::model(record)?,
         start: keys::table_start(id),
-        end: end.clone(),
+        end: keys::table_end(id),
         reverse: false,
         items_max: u32::MAX,
         bytes_max: STEP_BYTES,
@@ -93,21 +92,10 @@ async fn scan(ranges: &Ranges, record: &TableRecord, id: u32) -> Result<(u64, u6
         count_only: true,
     };
     let (mut items, mut bytes) = (0, 0);
-    while page.start < end {
-        let place = Destination::At(page.start.clone());
-        let found = match ranges
-            .command(place, true, &Command::Page(page.clone()))
-            .await?
-        {
-            Reply::Page(found) => found,
-            other => return Err(not_understood(&other)),
-        };
+    let mut each = ranges.each_range(page.start.clone()..page.end.clone());
+    while let Some(found) = each.next_page(&page).await? {
         items += u64::from(found.count);
         bytes += u64::from(found.bytes);
-        page.start = match found.stopped_at {
-            Some(key) => keys::after_prefix(&key),
-            None => found.covered_to,
-        };
         ranges.pause().await;
     }
     Ok((items, bytes))

@@ -3,7 +3,8 @@
 
 use super::error::{DynamoError, Exception};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Command, Reply};
+use rangekv_model_dynamo::command::{Command, Page, PageFound, Reply};
+use rangekv_model_dynamo::keys;
 use rangekv_proto::backup::{StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::Kind;
 use rangekv_proto::internal::TableRecord;
@@ -12,9 +13,13 @@ use rangekv_router::txn::expiring_set::ExpiringSet;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use std::future::Future;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use rangekv_router::dispatch::Destination;
+
+/// How often a [`RangeIterator`] may reach a range that is not the expected one.
+const ASTRAY_MAX: u32 = 16;
 
 /// The items whose writes have turned out to have effects in other ranges, within the last second. Their next writes begin as
 /// transactions. That saves a round, in which a hot item would wait for a lock only to be sent back.
@@ -62,6 +67,15 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Runs a transaction whose items lie in several ranges. Returns the reply that `work` makes.
     fn transact(&self, work: Box<dyn Work>) -> impl Future<Output = Result<Bytes, Failure>> + Send;
+
+    /// Visits the ranges of `span`.
+    fn each_range(&self, span: Range<Bytes>) -> RangeIterator<'_, Self> {
+        RangeIterator {
+            backend: self,
+            rest: span,
+            astray: 0,
+        }
+    }
 
     /// The range that holds `key`, as far as is known. A hint for grouping.
     fn range_of(&self, key: &[u8]) -> Option<RangeId>;
@@ -146,6 +160,70 @@ pub trait Backend: Send + Sync + 'static {
 
     /// A fresh random UUID.
     fn uuid(&self) -> String;
+}
+
+/// Sends commands to the ranges of a span in turn, like CockroachDB's iterator of this name. Each reply says where the next
+/// command begins, so no key is left out when ranges split or merge meanwhile.
+pub struct RangeIterator<'a, B: ?Sized> {
+    backend: &'a B,
+    /// The keys that no reply has covered yet.
+    pub rest: Range<Bytes>,
+    astray: u32,
+}
+
+impl<B: Backend> RangeIterator<'_, B> {
+    /// Sends `command` to the first range of the [rest](Self::rest), or to the last one for a reverse scan. `None` = nothing is
+    /// left. A reply that makes no progress is an error.
+    pub async fn next(
+        &mut self,
+        read_only: bool,
+        command: impl FnOnce(Range<Bytes>) -> Command,
+    ) -> Result<Option<Reply>, DynamoError> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        let command = command(self.rest.clone());
+        let reverse = matches!(&command, Command::Page(page) if page.reverse);
+        let (place, bound) = match &mut self.rest {
+            Range { end, .. } if reverse => (Destination::Before(end.clone()), end),
+            Range { start, .. } => (Destination::At(start.clone()), start),
+        };
+        let reply = loop {
+            let reply = self.backend.command(place.clone(), read_only, &command);
+            match reply.await? {
+                Reply::OutsideRange if self.astray < ASTRAY_MAX => self.astray += 1,
+                reply => break reply,
+            }
+        };
+        let to = match &reply {
+            Reply::Page(found) => match &found.stopped_at {
+                Some(last) if reverse => last.clone(),
+                Some(last) => keys::after_prefix(last),
+                None => found.covered_to.clone(),
+            },
+            Reply::Published(to) | Reply::Removed(_, to) | Reply::Changes(_, to) => to.clone(),
+            other => return Err(not_understood(other)),
+        };
+        let has_advanced = if reverse { to < *bound } else { to > *bound };
+        // A removal begins at the start of its range, where it may find late writes.
+        if !has_advanced && !matches!(reply, Reply::Removed(1.., _)) {
+            let why = format!("a range has made no progress at {bound:?}");
+            return Err(DynamoError::new(Exception::Internal, why));
+        }
+        *bound = to;
+        Ok(Some(reply))
+    }
+
+    /// As [`next`](Self::next), for a scan. The rest takes the place of the bounds of `page`.
+    pub async fn next_page(&mut self, page: &Page) -> Result<Option<PageFound>, DynamoError> {
+        let within = |start, end, page| Command::Page(Page { start, end, ..page });
+        let command = |Range { start, end }| within(start, end, page.clone());
+        match self.next(true, command).await? {
+            Some(Reply::Page(found)) => Ok(Some(found)),
+            Some(other) => Err(not_understood(&other)),
+            None => Ok(None),
+        }
+    }
 }
 
 /// Evaluates a command on the items of one range, of which the first has this key. It may answer [`Reply::NeedsOtherRanges`] from

@@ -8,10 +8,10 @@
 //!   its own entry.
 //! - published-before-dropped: the entries of an index are removed when no range has a plan with the index.
 
-use super::backend::{not_understood, Backend, Destination};
+use super::backend::{not_understood, Backend};
 use super::error::DynamoError;
 use super::{streams, table};
-use crate::api::{items, tables};
+use crate::api::{items, pages, tables};
 use bytes::Bytes;
 use rangekv_model_dynamo::command::{
     Command, Ended, Expressions, Operation, Page, Reply, Table, Verb,
@@ -38,16 +38,8 @@ pub async fn publish<B: Backend>(backend: &B, record: &TableRecord) -> Result<Ta
     }
     let command = Command::Publish(record.id, table::plan(record)?);
     // plan-never-goes-back: from left to right.
-    let mut at = keys::table_start(record.id);
-    while at < keys::table_end(record.id) {
-        at = match backend
-            .command(Destination::At(at), false, &command)
-            .await?
-        {
-            Reply::Published(next) => next,
-            other => return Err(not_understood(&other)),
-        };
-    }
+    let mut ranges = backend.each_range(keys::table_start(record.id)..keys::table_end(record.id));
+    while ranges.next(false, |_| command.clone()).await?.is_some() {}
     let closed = streams::close(backend, record).await?;
     amend(backend, record, |current| {
         current.published_version = current.published_version.max(record.plan_version);
@@ -75,24 +67,11 @@ pub async fn fill<B: Backend>(backend: &B, record: &TableRecord, step_items: u32
         else {
             return Ok(filled);
         };
-        for _ in 0..FILL_STEPS {
-            let all = Expressions::default();
-            let (count, next) = step(
-                backend,
-                &table,
-                &backfill.next,
-                step_items,
-                Verb::Fill,
-                &all,
-            )
-            .await?;
-            filled += count;
-            backfill.items += count;
-            backfill.next = next;
-            if backfill.next >= end {
-                break;
-            }
-        }
+        let (all, steps) = (Expressions::default(), (FILL_STEPS, step_items));
+        let (count, next) = visit(backend, &table, backfill.next, steps, Verb::Fill, &all).await?;
+        filled += count;
+        backfill.items += count;
+        backfill.next = next;
         record = amend(backend, &record, |current| {
             for index in current.indexes.iter_mut().filter(|index| index.id == id) {
                 if index
@@ -123,22 +102,18 @@ pub async fn expire<B: Backend>(backend: &B, record: &TableRecord, step_items: u
         .into(),
         ..Expressions::default()
     };
-    let (mut at, mut removed) = (Bytes::new(), 0);
-    while at < keys::table_end(table.id) {
-        let (count, next) = step(backend, &table, &at, step_items, Verb::Expire, &is_over).await?;
-        removed += count;
-        at = next;
-    }
+    let steps = (usize::MAX, step_items);
+    let (removed, _) = visit(backend, &table, Bytes::new(), steps, Verb::Expire, &is_over).await?;
     Ok(removed)
 }
 
-/// Looks at up to `items_max` items of one range, and does `verb` to those that fulfil `condition`. Returns their
-/// number, and where to go on.
-async fn step<B: Backend>(
+/// Does `verb` to the items that fulfil `condition`. Each step looks at up to `items_max` items of one range. Returns the number of
+/// items done, and where to go on.
+async fn visit<B: Backend>(
     backend: &B,
     table: &Table,
-    from: &Bytes,
-    items_max: u32,
+    from: Bytes,
+    (steps_max, items_max): (usize, u32),
     verb: Verb,
     condition: &Expressions,
 ) -> Result<(u64, Bytes)> {
@@ -159,38 +134,34 @@ async fn step<B: Backend>(
             .iter()
             .map(|(name, key)| ((*name).to_owned(), key.name.clone())),
     );
-    let start = keys::table_start(table.id).max(from.clone());
-    let page = Command::Page(Page {
+    let page = Page {
         table: table.clone(),
-        start: start.clone(),
+        start: keys::table_start(table.id).max(from),
         end: keys::table_end(table.id),
         reverse: false,
         items_max,
         bytes_max: STEP_BYTES_MAX,
         expressions,
         count_only: false,
-    });
-    let found = match backend.command(Destination::At(start), true, &page).await? {
-        Reply::Page(found) => found,
-        other => return Err(not_understood(&other)),
     };
-    // An item may change meanwhile. So its leader reads it again, and checks the condition again.
-    let operation = |key| Operation {
-        expressions: condition.clone(),
-        ..items::about(verb, table, key)
-    };
-    let keys = found
-        .items
-        .decode()
-        .ok_or_else(crate::api::pages::damaged)?;
-    let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
-    let done = ended
-        .iter()
-        .filter(|one| matches!(one, Ended::Done(_)))
-        .count();
-    backend.pause().await;
-    let next = found.stopped_at.map(|key| keys::after_prefix(&key));
-    Ok((done as u64, next.unwrap_or(found.covered_to)))
+    let mut ranges = backend.each_range(page.start.clone()..page.end.clone());
+    let mut done = 0;
+    for _ in 0..steps_max {
+        let Some(found) = ranges.next_page(&page).await? else {
+            break;
+        };
+        // An item may change meanwhile. So its leader reads it again, and checks the condition again.
+        let operation = |key| Operation {
+            expressions: condition.clone(),
+            ..items::about(verb, table, key)
+        };
+        let keys = found.items.decode().ok_or_else(pages::damaged)?;
+        let ended = items::each(backend, keys.iter().map(operation).collect()).await?;
+        let ended = ended.iter().filter(|one| matches!(one, Ended::Done(_)));
+        done += ended.count() as u64;
+        backend.pause().await;
+    }
+    Ok((done, ranges.rest.start))
 }
 
 /// Removes the entries of the deleted index `id`, and then its name. Returns how many records it has seen go.
@@ -237,21 +208,14 @@ pub async fn drop_records<B: Backend>(backend: &B, table: u32) -> Result<u64> {
 /// Sends commands that remove records to all of `span`, each from where the last one ended. Returns how many went.
 pub async fn remove<B: Backend>(
     backend: &B,
-    mut span: std::ops::Range<Bytes>,
+    span: std::ops::Range<Bytes>,
     read_only: bool,
     command: impl Fn(Bytes) -> Command,
 ) -> Result<u64> {
-    let mut removed = 0;
-    while !span.is_empty() {
-        let place = Destination::At(span.start.clone());
-        match backend
-            .command(place, read_only, &command(span.start))
-            .await?
-        {
-            Reply::Removed(count, next) => {
-                removed += u64::from(count);
-                span.start = next;
-            }
+    let (mut ranges, mut removed) = (backend.each_range(span), 0);
+    while let Some(reply) = ranges.next(read_only, |rest| command(rest.start)).await? {
+        match reply {
+            Reply::Removed(count, _) => removed += u64::from(count),
             other => return Err(not_understood(&other)),
         }
         backend.pause().await;

@@ -2,7 +2,7 @@
 
 use super::items::usable;
 use super::items_text;
-use crate::backend::{not_understood, Backend, Destination};
+use crate::backend::{not_understood, Backend};
 use crate::capacity::{self, Units, Wanted};
 use crate::error::DynamoError;
 use crate::expressions::{self, Parsed};
@@ -12,7 +12,7 @@ use crate::key_condition::{self, Bounds};
 use crate::request::{check_table_name, Parameters};
 use crate::table::{check_key, NOT_THE_SCHEMA};
 use bytes::Bytes;
-use rangekv_model_dynamo::command::{Command, Page, PageFound, Reply, Table};
+use rangekv_model_dynamo::command::{Page, PageFound, Reply, Table};
 use rangekv_model_dynamo::expr::ast::Condition;
 use rangekv_model_dynamo::expr::Kind;
 use rangekv_model_dynamo::index::Index;
@@ -33,9 +33,6 @@ pub const PAGE_BYTES_MAX: u32 = 1 << 20;
 const SEGMENTS_MAX: i64 = 1_000_000;
 
 const INVALID_START: &str = "The provided starting key is invalid";
-
-/// How often a scan may reach a range that is not the expected one.
-const ASTRAY_MAX: u32 = 16;
 
 /// `Query`: a page of the items with one partition key.
 pub async fn query<B: Backend>(backend: &B, request: Parameters<'_>) -> Result<String> {
@@ -408,26 +405,10 @@ fn is_last(bounds: &Range<Bytes>, key: &Bytes, reverse: bool) -> bool {
 }
 
 /// Scans as many ranges as one page takes.
-pub async fn scan_ranges<B: Backend>(backend: &B, page: Page) -> Result<PageFound> {
-    let mut left = page;
+pub async fn scan_ranges<B: Backend>(backend: &B, mut left: Page) -> Result<PageFound> {
     let mut all = PageFound::default();
-    let mut astray = 0;
-    while left.start < left.end {
-        let place = if left.reverse {
-            Destination::Before(left.end.clone())
-        } else {
-            Destination::At(left.start.clone())
-        };
-        let command = Command::Page(left.clone());
-        let found = match backend.command(place, true, &command).await? {
-            Reply::Page(found) => found,
-            // The range is not the expected one.
-            Reply::OutsideRange if astray < ASTRAY_MAX => {
-                astray += 1;
-                continue;
-            }
-            other => return Err(not_understood(&other)),
-        };
+    let mut ranges = backend.each_range(left.start.clone()..left.end.clone());
+    while let Some(found) = ranges.next_page(&left).await? {
         all.count += found.count;
         all.scanned += found.scanned;
         all.bytes += found.bytes;
@@ -435,11 +416,6 @@ pub async fn scan_ranges<B: Backend>(backend: &B, page: Page) -> Result<PageFoun
         if found.stopped_at.is_some() {
             all.stopped_at = found.stopped_at;
             break;
-        }
-        if left.reverse {
-            left.end = found.covered_to
-        } else {
-            left.start = found.covered_to
         }
         left.items_max -= found.scanned;
         left.bytes_max -= found.bytes.min(left.bytes_max - 1);

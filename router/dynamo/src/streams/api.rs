@@ -4,7 +4,7 @@
 //! GetRecords needs, so any node can go on with it.
 
 use super::{arn, enabled, is_over, label, seal, Result};
-use crate::backend::{not_understood, Backend, Destination};
+use crate::backend::{not_understood, Backend};
 use crate::error::{DynamoError, Exception};
 use crate::json::item_json;
 use crate::request::{check_table_name, constraint, missing, table_of_arn, Parameters};
@@ -316,32 +316,26 @@ pub async fn records<B: Backend>(
 /// The keys and records of the first changes in `span`, and whether these are certainly all.
 async fn read<B: Backend>(
     backend: &B,
-    mut span: Range<Bytes>,
+    span: Range<Bytes>,
     limit: usize,
 ) -> Result<(Vec<(Bytes, Bytes)>, bool)> {
     let (mut all, mut bytes) = (Vec::new(), 0);
-    while !span.is_empty() {
-        let command = Command::Changes {
-            span: span.clone(),
+    let mut ranges = backend.each_range(span);
+    while all.len() < limit && bytes < BYTES_MAX {
+        let command = |span| Command::Changes {
+            span,
             max: (limit - all.len()) as u32,
             bytes_max: (BYTES_MAX - bytes) as u32,
         };
-        match backend
-            .command(Destination::At(span.start), true, &command)
-            .await?
-        {
-            Reply::Changes(found, covered_to) => {
-                bytes += found.iter().map(|(_, record)| record.len()).sum::<usize>();
-                all.extend(found);
-                span.start = covered_to;
-            }
-            other => return Err(not_understood(&other)),
-        }
-        if all.len() >= limit || bytes >= BYTES_MAX {
-            return Ok((all, false));
-        }
+        let found = match ranges.next(true, command).await? {
+            Some(Reply::Changes(found, _)) => found,
+            Some(other) => return Err(not_understood(&other)),
+            None => return Ok((all, true)),
+        };
+        bytes += found.iter().map(|(_, record)| record.len()).sum::<usize>();
+        all.extend(found);
     }
-    Ok((all, true))
+    Ok((all, false))
 }
 
 fn record_json(

@@ -16,6 +16,7 @@ use rangekv_proto::admin::distribution_server::Distribution;
 use rangekv_proto::admin::watch_catalog_event::Payload;
 use rangekv_proto::RangeId;
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,23 +44,11 @@ type Answer<T> = Result<Response<T>, Status>;
 /// What a watcher gets.
 type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchCatalogEvent, Status>> + Send>>;
 
-/// A request, and how it is answered.
-#[tonic::async_trait]
-trait Call: Clone + Send + Sync + 'static {
-    type Reply;
-
-    /// It changes nothing: a leader that did not answer may be asked again.
-    const HARMLESS: bool;
-
-    /// On the placement driver's leader.
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere>;
-
-    /// On all other stores.
-    async fn there(self, leader: Leader) -> Answer<Self::Reply>;
+/// Whether a call changes anything. A question may be asked again if the leader did not answer.
+#[derive(Clone, Copy, PartialEq)]
+enum Call {
+    Question,
+    Order,
 }
 
 impl DistributionService {
@@ -72,15 +61,20 @@ impl DistributionService {
     }
 
     /// Looks for the placement driver's leader until one answers, or the time is up.
-    async fn answer<C: Call>(&self, request: Request<C>) -> Answer<C::Reply> {
-        let node = self.here.running()?;
-        let passed_on = request.metadata().contains_key(PASSED_ON);
-        let call = request.into_inner();
-        let here = || async {
-            let reply = call.clone().here(node, &self.catalog).await?;
-            Ok::<_, NotHere>(Ok(Response::new(reply)))
-        };
-        let call = &call;
+    /// The leader runs `here`. Any other store passes the request on by `there`.
+    async fn answer<C: Clone, T, H, R>(
+        &self,
+        call: Call,
+        request: &Request<C>,
+        here: impl Fn() -> H,
+        there: impl Fn(Leader, Request<C>) -> R,
+    ) -> Answer<T>
+    where
+        H: Future<Output = Result<T, NotHere>>,
+        R: Future<Output = Answer<T>>,
+    {
+        let (node, there) = (self.here.running()?, &there);
+        let here = || async { Ok::<_, NotHere>(Ok(Response::new(here().await?))) };
         let there = |leader| async move {
             let connected = node
                 .process
@@ -90,15 +84,15 @@ impl DistributionService {
             let channel =
                 connected.map_err(|error| Failure::Unavailable(error.message().into()))?;
             let leader = DistributionClient::new(channel);
-            match call.clone().there(leader).await {
-                Err(error) if C::HARMLESS && error.code() == Code::Unavailable => {
+            match there(leader, passed_on(request.get_ref().clone())).await {
+                Err(error) if call == Call::Question && error.code() == Code::Unavailable => {
                     Err(Failure::Unavailable(error.message().into()))
                 }
                 // The leader's own words, and status.
                 reply => Ok(reply),
             }
         };
-        let cluster = Cluster::asked_by(node, passed_on);
+        let cluster = Cluster::asked_by(node, request.metadata().contains_key(PASSED_ON));
         let answered = cluster.forward(CALL_TIME_MAX, here, there).await;
         answered.map_err(status)?
     }
@@ -110,205 +104,117 @@ impl Distribution for DistributionService {
         &self,
         request: Request<pb::ListRoutesRequest>,
     ) -> Answer<pb::ListRoutesResponse> {
-        self.answer(request).await
+        let (node, catalog) = (self.here.running()?, &self.catalog);
+        let here = || async { Ok(listed(node, &catalog.table(node).await?)) };
+        let there = |mut leader: Leader, it| async move { leader.list_routes(it).await };
+        self.answer(Call::Question, &request, here, there).await
     }
 
     async fn get_route(
         &self,
         request: Request<pb::GetRouteRequest>,
     ) -> Answer<pb::GetRouteResponse> {
-        self.answer(request).await
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        let here = || async {
+            let table = catalog.table(node).await?;
+            let route = route(node, table.holder(&asked.key));
+            Ok(pb::GetRouteResponse {
+                start: route.start.clone(),
+                end: route.end.clone(),
+                raft_group_id: route.raft_group_id,
+                catalog_version: table.version,
+                route: Some(route),
+            })
+        };
+        let there = |mut leader: Leader, it| async move { leader.get_route(it).await };
+        self.answer(Call::Question, &request, here, there).await
     }
 
     async fn split_range(
         &self,
         request: Request<pb::SplitRangeRequest>,
     ) -> Answer<pb::SplitRangeResponse> {
-        self.answer(request).await
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        let here = || async {
+            let id = RangeId(asked.route_id);
+            let version = asked.expected_catalog_version;
+            let done = versioned::split(node, catalog, version, id, &asked.split_key).await?;
+            let (table, left, right) = done;
+            Ok(pb::SplitRangeResponse {
+                catalog_version: table.version,
+                left: Some(route(node, table.range(left)?)),
+                right: Some(route(node, table.range(right)?)),
+            })
+        };
+        let there = |mut leader: Leader, it| async move { leader.split_range(it).await };
+        self.answer(Call::Order, &request, here, there).await
     }
 
     async fn merge_range(
         &self,
         request: Request<pb::MergeRangeRequest>,
     ) -> Answer<pb::MergeRangeResponse> {
-        self.answer(request).await
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        let here = || async {
+            let id = RangeId(asked.route_id);
+            let table = versioned::merge(node, catalog, asked.expected_catalog_version, id).await?;
+            Ok(pb::MergeRangeResponse {
+                catalog_version: table.version,
+                merged: Some(route(node, table.range(id)?)),
+            })
+        };
+        let there = |mut leader: Leader, it| async move { leader.merge_range(it).await };
+        self.answer(Call::Order, &request, here, there).await
     }
 
     async fn move_replica(
         &self,
         request: Request<pb::MoveReplicaRequest>,
     ) -> Answer<pb::MoveReplicaResponse> {
-        self.answer(request).await
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        let here = || async {
+            let id = RangeId(asked.route_id);
+            let version = asked.expected_catalog_version;
+            let stores = (&asked.from[..], &asked.to[..]);
+            let table = versioned::move_replica(node, catalog, version, id, stores).await?;
+            Ok(pb::MoveReplicaResponse {
+                catalog_version: table.version,
+                route: Some(route(node, table.range(id)?)),
+            })
+        };
+        let there = |mut leader: Leader, it| async move { leader.move_replica(it).await };
+        self.answer(Call::Order, &request, here, there).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Answer<pb::TransferLeaderResponse> {
-        self.answer(request).await
+        let (node, catalog, asked) = (self.here.running()?, &self.catalog, request.get_ref());
+        let here = || async {
+            let id = RangeId(asked.route_id);
+            let entry = versioned::transfer_leader(node, catalog, id, &asked.to).await?;
+            Ok(pb::TransferLeaderResponse {
+                route: entry.map(|entry| route(node, &entry)),
+            })
+        };
+        let there = |mut leader: Leader, it| async move { leader.transfer_leader(it).await };
+        self.answer(Call::Order, &request, here, there).await
     }
 
     type WatchCatalogStream = Events;
 
     async fn watch_catalog(&self, request: Request<pb::WatchCatalogRequest>) -> Answer<Events> {
-        self.answer(request).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::ListRoutesRequest {
-    type Reply = pb::ListRoutesResponse;
-    const HARMLESS: bool = true;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        Ok(listed(node, &catalog.table(node).await?))
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.list_routes(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::GetRouteRequest {
-    type Reply = pb::GetRouteResponse;
-    const HARMLESS: bool = true;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        let table = catalog.table(node).await?;
-        let route = route(node, table.holder(&self.key));
-        Ok(pb::GetRouteResponse {
-            start: route.start.clone(),
-            end: route.end.clone(),
-            raft_group_id: route.raft_group_id,
-            catalog_version: table.version,
-            route: Some(route),
-        })
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.get_route(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::SplitRangeRequest {
-    type Reply = pb::SplitRangeResponse;
-    const HARMLESS: bool = false;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        let id = RangeId(self.route_id);
-        let version = self.expected_catalog_version;
-        let done = versioned::split(node, catalog, version, id, &self.split_key).await?;
-        let (table, left, right) = done;
-        Ok(pb::SplitRangeResponse {
-            catalog_version: table.version,
-            left: Some(route(node, table.range(left)?)),
-            right: Some(route(node, table.range(right)?)),
-        })
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.split_range(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::MergeRangeRequest {
-    type Reply = pb::MergeRangeResponse;
-    const HARMLESS: bool = false;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        let id = RangeId(self.route_id);
-        let table = versioned::merge(node, catalog, self.expected_catalog_version, id).await?;
-        Ok(pb::MergeRangeResponse {
-            catalog_version: table.version,
-            merged: Some(route(node, table.range(id)?)),
-        })
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.merge_range(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::MoveReplicaRequest {
-    type Reply = pb::MoveReplicaResponse;
-    const HARMLESS: bool = false;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        let id = RangeId(self.route_id);
-        let version = self.expected_catalog_version;
-        let stores = (&self.from[..], &self.to[..]);
-        let table = versioned::move_replica(node, catalog, version, id, stores).await?;
-        Ok(pb::MoveReplicaResponse {
-            catalog_version: table.version,
-            route: Some(route(node, table.range(id)?)),
-        })
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.move_replica(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::TransferLeaderRequest {
-    type Reply = pb::TransferLeaderResponse;
-    const HARMLESS: bool = false;
-
-    async fn here(
-        self,
-        node: &Arc<Running>,
-        catalog: &Arc<Catalog>,
-    ) -> Result<Self::Reply, NotHere> {
-        let id = RangeId(self.route_id);
-        let entry = versioned::transfer_leader(node, catalog, id, &self.to).await?;
-        Ok(pb::TransferLeaderResponse {
-            route: entry.map(|entry| route(node, &entry)),
-        })
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Self::Reply> {
-        leader.transfer_leader(passed_on(self)).await
-    }
-}
-
-#[tonic::async_trait]
-impl Call for pb::WatchCatalogRequest {
-    type Reply = Events;
-    const HARMLESS: bool = true;
-
-    async fn here(self, node: &Arc<Running>, catalog: &Arc<Catalog>) -> Result<Events, NotHere> {
-        let first = catalog.table(node).await?;
-        Ok(watch(node.clone(), catalog.clone(), first))
-    }
-
-    async fn there(self, mut leader: Leader) -> Answer<Events> {
-        let events = leader.watch_catalog(passed_on(self)).await?.into_inner();
-        let events: Events = Box::pin(events);
-        Ok(Response::new(events))
+        let (node, catalog) = (self.here.running()?, &self.catalog);
+        let here = || async {
+            let first = catalog.table(node).await?;
+            Ok(watch(node.clone(), catalog.clone(), first))
+        };
+        let there = |mut leader: Leader, it| async move {
+            let events: Events = Box::pin(leader.watch_catalog(it).await?.into_inner());
+            Ok(Response::new(events))
+        };
+        self.answer(Call::Question, &request, here, there).await
     }
 }
 

@@ -13,7 +13,7 @@ use rangekv_node::operator::members::{check_version, MembershipChange, Pursuit};
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::{Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
-use rangekv_proto::admin::*;
+use rangekv_proto::admin::{Future as Begun, *};
 use rangekv_proto::internal::{admin_command::Kind, ReplicaStatus};
 use rangekv_proto::{RangeDescriptor, RangeId, ReplicaRole, StoreId, PLACEMENT_RANGE};
 use std::future::Future;
@@ -58,7 +58,7 @@ impl Groups {
     async fn begin(
         &self,
         work: impl Future<Output = Result<u64, Failure>> + Send + 'static,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    ) -> Answer<Begun> {
         let (operation_token, outcome) = self.operations.begin(TIME_BUDGET, work).await;
         let index = match outcome {
             Some(Ok(index)) => index,
@@ -68,7 +68,7 @@ impl Groups {
             }
             None => 0,
         };
-        Ok(Response::new(rangekv_proto::admin::Future {
+        Ok(Response::new(Begun {
             operation_token,
             index,
         }))
@@ -81,7 +81,7 @@ impl Groups {
         (id, address): (&str, &str),
         previous_index: u64,
         wanted_change: impl FnOnce(StoreId) -> MembershipChange,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    ) -> Answer<Begun> {
         let (_, range) = group.leader().await?;
         check_version(&range, previous_index).map_err(status)?;
         let store = group.store(id, address).await?;
@@ -102,12 +102,7 @@ impl Groups {
     }
 
     /// A transfer of the leadership, to the best suited voter if `id` and `address` are empty.
-    async fn transfer(
-        &self,
-        group: Group,
-        id: &str,
-        address: &str,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn transfer(&self, group: Group, id: &str, address: &str) -> Answer<Begun> {
         let (leader, range) = group.leader().await?;
         let target = match (id, address) {
             ("", "") => best_successor(&leader, &range).map_err(status)?,
@@ -273,10 +268,7 @@ impl RaftAdmin for Groups {
         }))
     }
 
-    async fn verify_leader(
-        &self,
-        request: Request<VerifyLeaderRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn verify_leader(&self, request: Request<VerifyLeaderRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         self.begin(async move {
             ask_leader_here(&group.node, group.range, Kind::VerifyLeader(true)).await
@@ -284,10 +276,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn barrier(
-        &self,
-        request: Request<BarrierRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn barrier(&self, request: Request<BarrierRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         self.begin(
             async move { ask_leader_here(&group.node, group.range, Kind::Barrier(true)).await },
@@ -295,10 +284,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn add_voter(
-        &self,
-        request: Request<AddVoterRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn add_voter(&self, request: Request<AddVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         self.change(
@@ -310,10 +296,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn add_learner(
-        &self,
-        request: Request<AddLearnerRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn add_learner(&self, request: Request<AddLearnerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         self.change(
@@ -325,10 +308,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn add_nonvoter(
-        &self,
-        request: Request<AddNonvoterRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn add_nonvoter(&self, request: Request<AddNonvoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         self.change(
@@ -340,10 +320,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn promote_learner(
-        &self,
-        request: Request<PromoteLearnerRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn promote_learner(&self, request: Request<PromoteLearnerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         if r.min_applied_index > 0 && !r.skip_min_applied_check {
@@ -367,10 +344,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn demote_voter(
-        &self,
-        request: Request<DemoteVoterRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn demote_voter(&self, request: Request<DemoteVoterRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         self.change(
@@ -382,10 +356,7 @@ impl RaftAdmin for Groups {
         .await
     }
 
-    async fn remove_server(
-        &self,
-        request: Request<RemoveServerRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn remove_server(&self, request: Request<RemoveServerRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         self.change(group, (&r.id, ""), r.previous_index, MembershipChange::Gone)
@@ -395,7 +366,7 @@ impl RaftAdmin for Groups {
     async fn leadership_transfer(
         &self,
         request: Request<LeadershipTransferRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    ) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         self.transfer(group, "", "").await
     }
@@ -403,7 +374,7 @@ impl RaftAdmin for Groups {
     async fn leadership_transfer_to_server(
         &self,
         request: Request<LeadershipTransferToServerRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    ) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         let r = request.into_inner();
         if r.id.is_empty() && r.address.is_empty() {
@@ -429,20 +400,14 @@ impl RaftAdmin for Groups {
         }
     }
 
-    async fn snapshot(
-        &self,
-        request: Request<SnapshotRequest>,
-    ) -> Answer<rangekv_proto::admin::Future> {
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> Answer<Begun> {
         let group = self.asked(&request, request.get_ref().group_id)?;
         group.replica().await?;
         self.begin(async move { collect_log(&group.node, group.range).await })
             .await
     }
 
-    async fn r#await(
-        &self,
-        request: Request<rangekv_proto::admin::Future>,
-    ) -> Answer<AwaitResponse> {
+    async fn r#await(&self, request: Request<Begun>) -> Answer<AwaitResponse> {
         let token = request.into_inner().operation_token;
         let outcome = self.operations.wait(&token).await;
         let (index, error) = match outcome.ok_or_else(|| unknown_token(&token))? {
@@ -452,10 +417,7 @@ impl RaftAdmin for Groups {
         Ok(Response::new(AwaitResponse { error, index }))
     }
 
-    async fn forget(
-        &self,
-        request: Request<rangekv_proto::admin::Future>,
-    ) -> Answer<ForgetResponse> {
+    async fn forget(&self, request: Request<Begun>) -> Answer<ForgetResponse> {
         let token = request.into_inner().operation_token;
         if self.operations.forget(&token) {
             Ok(Response::new(ForgetResponse {}))

@@ -399,13 +399,6 @@ impl<'a> Txn<'a> {
         self.view.get(key)
     }
 
-    /// Whether a key that begins with `prefix` is set or removed so far.
-    pub fn has_written_below(&self, prefix: &[u8]) -> bool {
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        let next = self.writes.range::<[u8], _>(from).next();
-        next.is_some_and(|(key, _)| key.starts_with(prefix))
-    }
-
     /// Says whether the disk has free space. If not, a command that calls others may only call those that
     /// [may not grow](Evaluator::may_grow).
     pub fn with_disk_space(self, has_disk_space: bool) -> Self {

@@ -53,7 +53,7 @@ use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::vec::Drain;
 use tokio::task::JoinSet;
 
@@ -428,15 +428,8 @@ pub async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
 /// Waits until streams to and from a majority are up, but not long: first elections that nobody
 /// hears of, or answers, would cost an election timeout.
 async fn meet_others(node: &Running) {
-    let me = node.identity.store_id();
-    let others: Vec<StoreId> = node.book.all().into_keys().filter(|s| *s != me).collect();
-    let began = Instant::now();
-    let is_met = |store: &&StoreId| node.stores.transport.has_met(**store);
-    while others.iter().filter(is_met).count() < others.len().div_ceil(2)
-        && began.elapsed() < MEET_MAX
-    {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let met = node.stores.transport.meet_majority();
+    node.world.timeout(MEET_MAX, met).await;
 }
 
 /// The worker's messages, to streams and snapshot threads.

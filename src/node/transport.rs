@@ -13,7 +13,7 @@ use super::memory::MemoryWatch;
 use super::worker::mailbox::Mailbox;
 use super::world::RealWorld;
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use rangekv_net::dial::Backoff;
 use rangekv_net::frame::Frame;
 use rangekv_net::lane::Lane;
@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// The worker hears of a store's lost messages at most this often.
 const UNREACHABLE_EVERY_NS: u64 = 200_000_000;
@@ -54,8 +55,8 @@ pub struct Transport {
     readers: Vec<Arc<Entrance>>,
     memory: Arc<MemoryWatch>,
     peers: RwLock<BTreeMap<StoreId, Arc<Peer>>>,
-    /// Stores that have opened a stream to this one since the start.
-    callers: Mutex<BTreeSet<StoreId>>,
+    /// Stores that have opened a stream to this one since the start. Watchers also wake when a link of this store comes up.
+    callers: watch::Sender<BTreeSet<StoreId>>,
 }
 
 struct Peer {
@@ -85,7 +86,7 @@ impl Transport {
             readers,
             memory,
             peers: RwLock::default(),
-            callers: Mutex::default(),
+            callers: watch::Sender::default(),
         })
     }
 
@@ -164,12 +165,18 @@ impl Transport {
 
     /// A store has opened a stream to this one.
     pub fn called_by(&self, store: StoreId) {
-        self.callers.lock().insert(store);
+        self.callers.send_if_modified(|all| all.insert(store));
     }
 
-    /// Whether this store reaches `store` and has been reached by it.
-    pub fn has_met(&self, store: StoreId) -> bool {
-        self.is_connected(store) && self.callers.lock().contains(&store)
+    /// Waits until this store reaches a majority, and has been reached by it.
+    pub async fn meet_majority(&self) {
+        let others = self.others();
+        let is_majority = |callers: &BTreeSet<StoreId>| {
+            let is_met = |store: &&StoreId| callers.contains(store) && self.is_connected(**store);
+            others.iter().filter(is_met).count() >= others.len().div_ceil(2)
+        };
+        // It can't fail: the sender lives in `self`.
+        drop(self.callers.subscribe().wait_for(is_majority).await);
     }
 
     /// The stream to a store whose address is known.
@@ -264,6 +271,7 @@ impl Transport {
         };
         let lane = peer.lanes[way].clone();
         let session = lane.open(stream.clone(), understood);
+        self.callers.send_modify(|_| {});
         tracing::info!(store = %peer.store, way, address, tls = stream.is_tls(), "link to store is up");
         let link = Open {
             stream,

@@ -8,6 +8,7 @@ use rangekv_model_redis::layout::value::{Kind, Value};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// So many are kept.
 const KEPT: usize = 50;
@@ -25,7 +26,10 @@ const FRESH: Duration = Duration::from_secs(3);
 
 /// The state of the search.
 #[derive(Default)]
-pub struct Largest(Mutex<State>);
+pub struct Largest {
+    state: Mutex<State>,
+    scan_ended: Notify,
+}
 
 #[derive(Default)]
 struct State {
@@ -35,9 +39,19 @@ struct State {
     fresh_until: Option<Duration>,
 }
 
-/// What is found so far, and whether that is all. Begins a scan unless one has just ended.
-pub fn find(node: &Arc<Node>) -> (Vec<(Bytes, u64)>, bool) {
-    let mut state = node.activity.largest.0.lock();
+/// What is found `within` this time, and whether that is all.
+pub async fn find(node: &Arc<Node>, within: Duration) -> (Vec<(Bytes, u64)>, bool) {
+    let ended = node.activity.largest.scan_ended.notified();
+    if begin_scan(node) {
+        node.world.timeout(within, ended).await;
+    }
+    let state = node.activity.largest.state.lock();
+    (state.found.clone(), !state.is_scanning)
+}
+
+/// Begins a scan unless one runs or has just ended. Returns whether one runs.
+fn begin_scan(node: &Arc<Node>) -> bool {
+    let mut state = node.activity.largest.state.lock();
     if !state.is_scanning
         && state
             .fresh_until
@@ -49,7 +63,7 @@ pub fn find(node: &Arc<Node>) -> (Vec<(Bytes, u64)>, bool) {
         };
         node.world.spawn(scan(node.clone()));
     }
-    (state.found.clone(), !state.is_scanning)
+    state.is_scanning
 }
 
 /// The unit that is being read.
@@ -65,7 +79,7 @@ struct Unit {
 
 impl Largest {
     fn offer(&self, unit: &Unit) {
-        let found = &mut self.0.lock().found;
+        let found = &mut self.state.lock().found;
         let at = found.partition_point(|it| it.1 >= unit.bytes);
         if unit.exists && at < KEPT {
             found.insert(at, (Bytes::copy_from_slice(&unit.key), unit.bytes));
@@ -120,9 +134,8 @@ async fn scan(node: Arc<Node>) {
         }
     }
     node.activity.largest.offer(&unit);
-    let mut state = node.activity.largest.0.lock();
-    (state.is_scanning, state.fresh_until) = (
-        false,
-        Some(node.world.uptime() + node.world.since(began) + FRESH),
-    );
+    let mut state = node.activity.largest.state.lock();
+    state.is_scanning = false;
+    state.fresh_until = Some(node.world.uptime() + node.world.since(began) + FRESH);
+    node.activity.largest.scan_ended.notify_waiters();
 }

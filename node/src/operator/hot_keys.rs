@@ -100,20 +100,12 @@ pub async fn of_node(node: &Arc<Node>, wants_largest: bool) -> NodeKeys {
         );
         keys.heat.extend(best.map(|(unit, heat)| (hex(unit), heat)));
     }
-    let began = node.world.uptime();
-    while wants_largest && node.world.since(began) < SCAN_WAIT {
-        let (found, is_done) = largest::find(node);
-        (keys.sizes, keys.is_scanning) = (
-            found
-                .iter()
-                .map(|(unit, bytes)| (hex(&unit[..unit.len().min(512)]), *bytes))
-                .collect(),
-            !is_done,
-        );
-        if is_done {
-            break;
+    if wants_largest {
+        let (found, is_done) = largest::find(node, SCAN_WAIT).await;
+        for (unit, bytes) in found {
+            keys.sizes.insert(hex(&unit[..unit.len().min(512)]), bytes);
         }
-        node.world.sleep(super::LOOK).await;
+        keys.is_scanning = !is_done;
     }
     keys
 }

@@ -32,6 +32,7 @@ use rangekv_proto::internal::placement_command::{self as command, Kind};
 use rangekv_proto::internal::{
     PlacementCommand, PlacementReply, PlacementState, RangeDescriptor, StoreRecord,
 };
+use rangekv_proto::settings::{self, Scope};
 use rangekv_proto::StoreId;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -292,14 +293,14 @@ fn set_config(
     txn: &mut Txn<'_>,
 ) -> Result<(), Refused> {
     // "default" deletes the record, so that the default of a later version takes effect.
-    if c.value == "default" && config::find(&c.name).is_some() {
+    if c.value == "default" && Scope::Placement.find(&c.name).is_some() {
         txn.delete(keys::config(&c.name));
     } else {
         let value = config::check(&c.name, &c.value)?;
         let stores =
             crate::leader::present(state).filter(|it| StoreRole::of(it) == StoreRole::Store);
         let zones = BTreeSet::from_iter(stores.map(|it| &it.zone[..]).filter(|it| !it.is_empty()));
-        let is_zone = config::find(&c.name).is_some_and(|it| matches!(it.kind, config::Kind::Zone));
+        let is_zone = c.name == settings::LEADER_ZONE.name;
         if is_zone && !value.is_empty() && !zones.contains(&value[..]) {
             return refuse(format!("no store has the zone {value:?}; --zone names a store's zone, and there are {zones:?}"));
         }
@@ -470,7 +471,7 @@ fn check_record(record: &StoreRecord) -> Result<(), Refused> {
     if let Some(long) = fields.into_iter().find(|f| f.len() > NAME_BYTES_MAX) {
         return refuse(format!("\"{long}\" is longer than {NAME_BYTES_MAX} bytes"));
     }
-    crate::zones::check_name(&record.zone)?;
+    settings::check_zone(&record.zone)?;
     if record.state != 0 {
         return refuse("a registration doesn't change the state of a store; SetStoreState does");
     }

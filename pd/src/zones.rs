@@ -7,20 +7,6 @@ use crate::view::{ClusterView, RangeView, StoreView};
 use rangekv_proto::{StoreId, PLACEMENT_RANGE};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest name, bytes, as for a label of Kubernetes.
-const NAME_BYTES_MAX: usize = 63;
-
-/// Returns `typed` if it is the name of a zone, or empty. The error quotes it.
-pub fn check_name(typed: &str) -> Result<String, String> {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
-    if typed.len() > NAME_BYTES_MAX || !typed.chars().all(is_allowed) || typed == "default" {
-        return Err(format!(
-            "the name of a zone has up to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', and is not \"default\"; it can't be {typed:?}"
-        ));
-    }
-    Ok(typed.to_owned())
-}
-
 /// How badly some voters lie. Less is better, and the default is as good as can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ZoneViolations {

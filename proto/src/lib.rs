@@ -10,6 +10,7 @@ pub mod frame;
 pub mod hex;
 pub mod outcome;
 pub mod reservation;
+pub mod settings;
 pub mod types;
 pub mod varint;
 

@@ -28,7 +28,7 @@ pub struct PdArgs {
     pub id: String,
 
     /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
-    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_pd::zones::check_name)]
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_proto::settings::check_zone)]
     pub zone: Option<String>,
 
     /// gRPC address (Raft, admin) to listen on.

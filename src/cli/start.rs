@@ -22,7 +22,7 @@ use clap::builder::RangedU64ValueParser;
 use clap::Args;
 use rangekv_net::listen::Listen;
 use rangekv_node::identity::{FirstStart, Member};
-use rangekv_pd::config;
+use rangekv_proto::settings;
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -54,7 +54,7 @@ pub struct StartArgs {
     pub id: Option<String>,
 
     /// The rack or data centre of this node. Replicas spread so that each range survives the loss of one zone
-    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_pd::zones::check_name)]
+    #[arg(long, value_name = "NAME", env = "RANGEKV_ZONE", hide_env_values = true, value_parser = rangekv_proto::settings::check_zone)]
     pub zone: Option<String>,
 
     #[arg(long, hide = true, env = "NODE_NAME")]
@@ -280,25 +280,25 @@ impl Start {
 
 /// Accepts a size for the whole process.
 fn memory_bytes(typed: &str) -> Result<u64, String> {
-    let bytes = config::bytes(typed).filter(|bytes| *bytes >= 256 << 20);
+    let bytes = settings::bytes(typed).filter(|bytes| *bytes >= 256 << 20);
     bytes.ok_or_else(|| "a size of at least 256MiB, such as 2GiB".into())
 }
 
 /// Accepts a size for the caches.
 fn cache_bytes(typed: &str) -> Result<u64, String> {
-    match config::bytes(typed) {
+    match settings::bytes(typed) {
         Some(bytes) if (CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&bytes) => Ok(bytes),
         _ => Err("a size from 32MiB to 1024GiB, such as 512MiB or 4GiB".into()),
     }
 }
 
 fn copy_rate_bytes(typed: &str) -> Result<u64, String> {
-    let bytes = config::bytes(typed).filter(|bytes| *bytes >= 1 << 20);
+    let bytes = settings::bytes(typed).filter(|bytes| *bytes >= 1 << 20);
     bytes.ok_or_else(|| "a size of 1MiB or more, such as 50MiB".into())
 }
 
 fn log_history_bytes(typed: &str) -> Result<u64, String> {
-    config::bytes(typed).ok_or_else(|| "a size, such as 500MiB or 4GiB, or 0".into())
+    settings::bytes(typed).ok_or_else(|| "a size, such as 500MiB or 4GiB, or 0".into())
 }
 
 /// Accepts as many data ranges as a bootstrap can cut.

@@ -40,7 +40,7 @@ use rangekv_pd::state::StoreRole;
 use rangekv_proto::StoreId;
 use rangekv_router_redis::pubsub::Hub;
 use rangekv_router_redis::server::Workplace;
-use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::settings::{events, Values};
 use rangekv_store::event::{Offloaded, SnapshotToSend};
 use rangekv_store::metrics::{MessageDrop, Metrics};
 use rangekv_store::reader::LocalReader;
@@ -299,7 +299,7 @@ fn publish(
     metadata.watch(Box::new(move |set, _| {
         follower
             .news
-            .set_classes(Values::new(&set.records).events());
+            .set_classes(events(&Values::new(&set.records)));
     }));
     let pubsub = Inbound::start(hub.clone(), metadata.clone()).context("the Pub/Sub thread")?;
     // The clock may have gone back since the last start. Then others take this process for another one a little later.

@@ -52,22 +52,8 @@ pub struct Policy {
     pub order: Order,
 }
 
-/// The values of `maxmemory-policy`, in Redis's order.
-pub const POLICIES: [&str; 10] = [
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-random",
-    "volatile-ttl",
-    "volatile-lrm",
-    "allkeys-lru",
-    "allkeys-lfu",
-    "allkeys-random",
-    "allkeys-lrm",
-    "noeviction",
-];
-
 impl Policy {
-    /// The policy with one of the names in [`POLICIES`]; `None` = `noeviction`.
+    /// The policy with one of the names in [`POLICIES`](rangekv_proto::settings::POLICIES); `None` = `noeviction`.
     pub fn named(name: &str) -> Option<Policy> {
         let (keys, order) = name.split_once('-')?;
         let order = match order {

@@ -3,10 +3,9 @@
 use super::failure::Failure;
 use super::wire::Setting;
 use super::{placement_state, Cluster, CALL_TIME_MAX};
-use rangekv_pd::config;
 use rangekv_proto::internal::placement_command::{Kind, ReadState, SetConfig};
 use rangekv_proto::internal::{MetadataSet, PlacementState};
-use rangekv_router_redis::settings::{self as redis, Parameter, Values};
+use rangekv_proto::settings::{Scope, Setting as Row, Values, SETTINGS};
 
 impl Cluster<'_> {
     /// All settings, by name.
@@ -23,8 +22,8 @@ impl Cluster<'_> {
 
     /// Changes a setting, at once and for all stores; the setting as it is then.
     pub async fn set(self, name: &str, value: &str) -> Result<Setting, Failure> {
-        if let Some(parameter) = redis::find(name) {
-            return self.set_for_redis(parameter, value).await;
+        if let Some(row) = Scope::Redis.find(name) {
+            return self.set_for_redis(row, value).await;
         }
         let set = SetConfig {
             name: name.to_owned(),
@@ -34,44 +33,37 @@ impl Cluster<'_> {
         find(settings(&state, &self.node.metadata.latest()), name)
     }
 
-    async fn set_for_redis(self, parameter: &Parameter, value: &str) -> Result<Setting, Failure> {
+    async fn set_for_redis(self, row: &Row, value: &str) -> Result<Setting, Failure> {
         let mut values = Values::default();
         if value != "default" {
             let invalid =
-                |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", parameter.name));
-            values.set(parameter, value.as_bytes()).map_err(invalid)?;
+                |why| Failure::Invalid(format!("{} can't be \"{value}\": {why}", row.name));
+            values.set(row, value.as_bytes()).map_err(invalid)?;
         }
         self.change_metadata(|records| {
-            records.remove(&parameter.record_name());
+            records.remove(&row.record_name());
             values.store(records);
             Ok(())
         })
         .await?;
-        Ok(of_redis(parameter, &values))
+        Ok(shown(row, &values))
     }
 }
 
 /// All settings, sorted by name.
 pub fn settings(state: &PlacementState, metadata: &MetadataSet) -> Vec<Setting> {
-    let setting = |(setting, value): (&config::Setting, String)| Setting {
-        name: setting.name.into(),
-        value,
-        default: setting.default.into(),
-        help: setting.help.into(),
-    };
-    let mut all: Vec<Setting> = config::effective(state).map(setting).collect();
-    let values = Values::new(&metadata.records);
-    all.extend(redis::PARAMETERS.map(|parameter| of_redis(parameter, &values)));
+    let values = Values::new(&metadata.records).with(&state.config);
+    let mut all = Vec::from_iter(SETTINGS.iter().map(|row| shown(row, &values)));
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }
 
-fn of_redis(parameter: &Parameter, values: &Values) -> Setting {
+fn shown(row: &Row, values: &Values) -> Setting {
     Setting {
-        name: parameter.name.into(),
-        value: values.text(parameter).into(),
-        default: parameter.default.into(),
-        help: parameter.help.into(),
+        name: row.name.into(),
+        value: values.text(row).into(),
+        default: row.default.into(),
+        help: row.help.into(),
     }
 }
 

@@ -309,7 +309,6 @@ fn configuration_is_stored_in_canonical_form_and_reset_by_default() {
         .state
         .unwrap();
     assert!(state.config.is_empty());
-    assert_eq!(config::effective(&state).count(), config::SETTINGS.len());
 }
 
 #[test]
@@ -367,7 +366,7 @@ impl Reference {
                 Some(first)
             }
             Kind::SetConfig(SetConfig { name, value }) => {
-                config::find(name)?;
+                Scope::Placement.find(name)?;
                 if value == "default" {
                     self.config.remove(name);
                 } else {

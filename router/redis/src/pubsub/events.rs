@@ -109,7 +109,7 @@ impl News {
         self.known.lock().classes
     }
 
-    /// Changes the events that are published: [`Values::events`](crate::settings::Values::events).
+    /// Changes the events that are published: [`crate::settings::events`].
     pub fn set_classes(&self, classes: Classes) {
         let mut known = self.known.lock();
         known.classes = classes;

@@ -1,7 +1,7 @@
 //! The rest of a node, as far as sessions ask it.
 
 use super::*;
-use rangekv_router_redis::settings::Values;
+use rangekv_router_redis::settings::{events, Values};
 use rangekv_router_redis::users::{Records, Users};
 
 pub struct TestNode;
@@ -25,7 +25,7 @@ pub fn tell_users(door: &Door) {
 pub fn replicate(door: &Door) {
     USERS.with_borrow(|(records, _)| {
         let values = Values::new(records);
-        door.pubsub.news.set_classes(values.events());
+        door.pubsub.news.set_classes(events(&values));
         door.set_settings(values);
         door.set_users(Users::new(records, None, true));
     });

@@ -7,7 +7,7 @@ use super::cluster::{NodeRequest, Start};
 use super::connection::{arity, help, unknown_subcommand};
 use crate::session::pipeline::Pending;
 use crate::session::{ClusterMode, Config, Door, Session};
-use crate::settings::{self, Change, Parameter, Values, PARAMETERS};
+use crate::settings::{self, Change, Scope, Setting, Values};
 use crate::settings::{
     CLIENTS_MAX, EVENTS, LATENCY, REFUSALS_MAX, SLOWER_THAN, SLOW_MAX_LEN, TIMEOUT,
 };
@@ -78,12 +78,12 @@ impl Settings {
     }
 
     /// The value that `CONFIG GET` answers, after the changes in `pending`.
-    fn shown(&self, parameter: &Parameter, pending: &Values) -> String {
+    fn shown(&self, parameter: &Setting, pending: &Values) -> String {
         let stored = self.values.lock();
         let is_pending = pending.has(parameter);
         let values = if is_pending { pending } else { &stored };
         if parameter.name == EVENTS.name {
-            values.events().text()
+            settings::events(values).text()
         } else if parameter.name == CLIENTS_MAX.name && !is_pending {
             self.clients_max().to_string()
         } else {
@@ -92,7 +92,7 @@ impl Settings {
     }
 
     /// The value of a parameter, as it is stored.
-    pub(crate) fn text(&self, parameter: &Parameter) -> String {
+    pub(crate) fn text(&self, parameter: &Setting) -> String {
         self.values.lock().text(parameter).to_owned()
     }
 
@@ -276,8 +276,8 @@ impl Session {
             ("save", String::new()),
         ];
         all.extend(BOUNDS.map(|(name, bound)| (name, bound.to_string())));
-        let settings = &self.door.settings;
-        all.extend(PARAMETERS.map(|p| (p.name, settings.shown(p, pending))));
+        let shown = |it: &Setting| (it.name, self.door.settings.shown(it, pending));
+        all.extend(Scope::Redis.settings().map(shown));
         all.sort_unstable();
         all
     }
@@ -326,7 +326,7 @@ impl Session {
             if name == "requirepass" {
                 continue;
             }
-            let Some(parameter) = settings::find(&name) else {
+            let Some(parameter) = Scope::Redis.find(&name) else {
                 // Setting the current value changes nothing.
                 if pair[1].eq_ignore_ascii_case(current.as_bytes()) {
                     continue;

@@ -1,0 +1,392 @@
+//! The table of the cluster's settings, each with its default, unit and bounds. Range 1 replicates their values.
+//!
+//! Values are stored in canonical form (`64MiB` as `67108864`, `30s` as `30000`). A setting without a record has its default, so a
+//! later version can change the default. A value that this version does not understand counts as not set.
+
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Setting {
+    /// Decides where its value is stored.
+    pub scope: Scope,
+    /// As in `rangekv ctl config set`, in lower case.
+    pub name: &'static str,
+    /// In canonical form.
+    pub default: &'static str,
+    /// One line of help text.
+    pub help: &'static str,
+    kind: Kind,
+}
+
+/// The part of the product that a setting configures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The value is in `PlacementState::config`, and reaches the stores in the replies to their heartbeats.
+    Placement,
+    /// `CONFIG` knows it too, and its errors are Redis's. The value is in the cluster metadata, which each node keeps on disk.
+    Redis,
+}
+
+/// The type and bounds of a value.
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// One of these words.
+    Word(&'static [&'static str]),
+    /// A number within two bounds.
+    Count(u64, u64),
+    /// The same, with [`BYTE_UNITS`].
+    Bytes(u64, u64),
+    /// The same, with [`TIME_UNITS`].
+    Millis(u64, u64),
+    /// The name of a zone, or nothing.
+    Zone,
+    /// An integer within two bounds, as Redis reads it.
+    Integer(i64, i64),
+    /// Bytes, with [`MEMORY_UNITS`].
+    Memory,
+    /// Some of the [`EVENT_CLASSES`].
+    Events,
+    /// Names with commas between them.
+    Names,
+}
+
+/// Declares a constant for each row, and [`SETTINGS`].
+macro_rules! settings {
+    ($($constant:ident = $scope:ident, $name:literal, $default:literal, $kind:ident $(($($bounds:expr),+))?, $help:literal;)+) => {
+        $(
+            #[doc = concat!("`", $name, "`: ", $help)]
+            pub const $constant: Setting =
+                Setting { scope: Scope::$scope, name: $name, default: $default, help: $help, kind: Kind::$kind $(($($bounds),+))? };
+        )+
+        /// All settings. Those of one scope are sorted by name.
+        pub const SETTINGS: &[Setting] = &[$($constant),+];
+    };
+}
+
+settings! {
+    ELECTION_TIMEOUT = Placement, "election-timeout", "1000", Millis(150, 10 * SECOND),
+        "how long a leader may be silent before another is elected; a quarter of that if its connections have ended";
+    HEARTBEAT_INTERVAL = Placement, "heartbeat-interval", "1000", Millis(100, 60 * SECOND),
+        "how often a store reports when nothing changed; changes are reported at once";
+    HOT_LEADER_SPREAD = Placement, "hot-leader-spread", "on", Word(ON_OFF),
+        "whether leaders are moved from stores that serve many requests to those that serve few";
+    LEADER_BALANCE = Placement, "leader-balance", "on", Word(ON_OFF),
+        "whether the placement driver evens out the number of leaders per store";
+    LEADER_BALANCE_TOLERANCE = Placement, "leader-balance-tolerance", "1", Count(1, 1_000),
+        "difference in leaders between two stores that is left alone";
+    LEADER_TRANSFER_COOLDOWN = Placement, "leader-transfer-cooldown", "30000", Millis(SECOND, 24 * HOUR),
+        "how long a range is left alone after its leader was told to move";
+    LEADER_TRANSFERS_MAX = Placement, "leader-transfers-max", "4", Count(1, 64),
+        "leader transfers that may be under way at one time";
+    LEADER_ZONE = Placement, "leader-zone", "", Zone,
+        "the zone whose stores lead the data, as long as one of them can; empty = any";
+    MAX_STORE_DOWN_TIME = Placement, "max-store-down-time", "300000", Millis(SECOND, 7 * 24 * HOUR),
+        "a store that has been silent for so long is given up: its replicas are made anew elsewhere";
+    PLACEMENT_REPLICAS = Placement, "placement-replicas", "auto", Word(&["auto", "manual", "1", "3", "5"]),
+        "voters of the placement driver's own range; auto = the largest odd number ≤ min(stores, 5); manual = whoever was put there by hand";
+    RANGE_GATHER = Placement, "range-gather", "on", Word(ON_OFF),
+        "whether ranges with many transactions between them get their leaders on one store, and are merged";
+    RANGE_MERGE = Placement, "range-merge", "on", Word(ON_OFF),
+        "whether neighbours are merged: small cold ones, and gathered ones";
+    RANGE_MERGE_AFTER = Placement, "range-merge-after", "3600000", Millis(SECOND, 30 * 24 * HOUR),
+        "how long the bounds of a cold range must have been the same before it is merged, and how long a manual split stays";
+    RANGE_MERGE_SIZE = Placement, "range-merge-size", "16777216", Bytes(0, 1024 * MIB),
+        "size below which two neighbours together are merged; unless it is set, gathered ones are merged up to half of their split size";
+    RANGE_SPLIT = Placement, "range-split", "on", Word(ON_OFF),
+        "whether ranges that are too large or too busy are split";
+    RANGE_SPLIT_QPS = Placement, "range-split-qps", "50000", Count(10, 100_000_000),
+        "requests per second from which on, if they last, a range is split in two";
+    RANGE_SPLIT_SIZE = Placement, "range-split-size", "268435456", Bytes(MIB, 16 * 1024 * MIB),
+        "size from which on a range is split in two; unless it is set, 4GiB for ranges with transactions";
+    REPLICA_BALANCE = Placement, "replica-balance", "on", Word(ON_OFF),
+        "whether the placement driver evens out the replicas and bytes per store";
+    REPLICA_BALANCE_TOLERANCE = Placement, "replica-balance-tolerance", "1", Count(1, 1_000),
+        "difference in replicas between two stores that is left alone";
+    REPLICA_MOVES_MAX = Placement, "replica-moves-max", "4", Count(1, 64),
+        "moves of replicas that may be under way at one time to even them out";
+    REPLICA_REPAIR = Placement, "replica-repair", "on", Word(ON_OFF),
+        "whether replicas on lost stores are replaced, missing ones added, and extra ones removed";
+    REPLICATION_FACTOR = Placement, "replication-factor", "auto", Word(&["auto", "1", "3", "5"]),
+        "voters per range; auto = the largest odd number ≤ min(stores, 5)";
+    SLOW_STORE_RELIEF = Placement, "slow-store-relief", "on", Word(ON_OFF),
+        "whether leaders are moved away from a store that is several times slower than the others";
+    SLOW_STORE_WELL_AFTER = Placement, "slow-store-well-after", "30000", Millis(SECOND, 24 * HOUR),
+        "how long a store that was slow must be well before it leads again";
+    STORE_DRAIN = Placement, "store-drain", "on", Word(ON_OFF),
+        "whether leaders and replicas are moved off draining stores";
+    STORE_SILENT_AFTER = Placement, "store-silent-after", "5000", Millis(SECOND, HOUR),
+        "a store that has not reported for this long is not given anything";
+    STORE_SNAPSHOTS_MAX = Placement, "store-snapshots-max", "2", Count(1, 64),
+        "replicas that one store may be receiving at one time";
+
+    REFUSALS_MAX = Redis, "acllog-max-len", "128", Integer(0, 100_000),
+        "Redis: entries of ACL LOG that each node keeps";
+    LATENCY = Redis, "latency-monitor-threshold", "0", Integer(0, i64::MAX),
+        "Redis: milliseconds from which on LATENCY records a command; 0 = never";
+    CLIENTS_MAX = Redis, "maxclients", "10000", Integer(1, u32::MAX as i64),
+        "Redis: connections that each node takes, if its limit of open files allows so many";
+    MEMORY_MAX = Redis, "maxmemory", "0", Memory,
+        "Redis: bytes of keys and values in the whole cluster, each counted once, such as 4gb; 0 = as many as the disks hold";
+    POLICY = Redis, "maxmemory-policy", "noeviction", Word(&POLICIES),
+        "Redis: which keys are evicted beyond maxmemory, such as allkeys-lru; noeviction = writes are refused";
+    EVENTS = Redis, "notify-keyspace-events", "", Events,
+        "Redis: the classes of keyspace events that are published, such as Ex";
+    MASTER_NAMES = Redis, "sentinel-master-name", "mymaster", Names,
+        "Redis: the name for which clients ask the nodes as sentinels; several names have commas between them";
+    SLOWER_THAN = Redis, "slowlog-log-slower-than", "10000", Integer(-1, i64::MAX),
+        "Redis: microseconds from which on SLOWLOG records a command; -1 = never";
+    // Each entry takes a few kilobytes at most.
+    SLOW_MAX_LEN = Redis, "slowlog-max-len", "128", Integer(0, 100_000),
+        "Redis: entries of SLOWLOG that each node keeps";
+    TIMEOUT = Redis, "timeout", "0", Integer(0, i32::MAX as i64),
+        "Redis: seconds after which an idle client is disconnected; 0 = never";
+    TRACKED_KEYS_MAX = Redis, "tracking-table-max-keys", "1000000", Integer(0, i64::MAX),
+        "Redis: keys that each node remembers for client-side caches; 0 = as many as its memory allows";
+}
+
+/// The values of `maxmemory-policy`, in Redis's order.
+pub const POLICIES: [&str; 10] = [
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+    "volatile-lrm",
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "allkeys-lrm",
+    "noeviction",
+];
+
+const ON_OFF: &[&str] = &["on", "off"];
+/// The letters of `notify-keyspace-events`.
+const EVENT_CLASSES: &str = "Ag$lshzxeKEtmdnoc";
+/// The longest name, bytes, as for a label of Kubernetes.
+const ZONE_BYTES_MAX: usize = 63;
+
+const MIB: u64 = 1 << 20;
+const SECOND: u64 = 1_000;
+const HOUR: u64 = 3_600 * SECOND;
+
+/// Suffixes and their factors. The first suffix that matches is used.
+type Units = &'static [(&'static str, u64)];
+const BYTE_UNITS: Units = &[("KiB", 1 << 10), ("MiB", MIB), ("GiB", 1 << 30)];
+const TIME_UNITS: Units = &[("ms", 1), ("s", SECOND), ("m", 60 * SECOND), ("h", HOUR)];
+/// Redis's units, and those of the other settings, in lower case.
+#[rustfmt::skip]
+const MEMORY_UNITS: Units = &[
+    ("kib", 1 << 10), ("mib", MIB), ("gib", 1 << 30),
+    ("kb", 1 << 10), ("mb", MIB), ("gb", 1 << 30),
+    ("k", 1_000), ("m", 1_000_000), ("g", 1_000_000_000), ("b", 1),
+];
+
+impl Scope {
+    /// Its settings, sorted by name.
+    pub fn settings(self) -> impl Iterator<Item = &'static Setting> {
+        SETTINGS.iter().filter(move |it| it.scope == self)
+    }
+
+    /// Its setting called `name`.
+    pub fn find(self, name: &str) -> Option<&'static Setting> {
+        self.settings().find(|it| it.name == name)
+    }
+}
+
+impl Setting {
+    /// Converts `typed` to canonical form. The error says why it is invalid.
+    pub fn check(&self, typed: &[u8]) -> Result<String, String> {
+        let (name, typed) = (self.name, &*String::from_utf8_lossy(typed));
+        let within = |units, min: u64, max: u64, unit: &str| match number(units, typed) {
+            Some(n) if (min..=max).contains(&n) => Ok(n.to_string()),
+            _ => Err(format!(
+                "{name} is a number from {min} to {max}{unit}, not \"{typed}\""
+            )),
+        };
+        let is_name =
+            |it: &str| (1..=128).contains(&it.len()) && it.bytes().all(|b| b.is_ascii_graphic());
+        let lower = typed.to_ascii_lowercase();
+        match self.kind {
+            Kind::Word(words) => match (self.scope, words.join(", ")) {
+                (Scope::Placement, _) if words.contains(&typed) => Ok(typed.into()),
+                (Scope::Placement, all) => Err(format!("{name} is one of {all}, not \"{typed}\"")),
+                (Scope::Redis, _) if words.contains(&&*lower) => Ok(lower),
+                (Scope::Redis, all) => {
+                    Err(format!("argument(s) must be one of the following: {all}"))
+                }
+            },
+            Kind::Count(min, max) => within(&[], min, max, ""),
+            Kind::Bytes(min, max) => within(BYTE_UNITS, min, max, " bytes"),
+            Kind::Millis(min, max) => within(TIME_UNITS, min, max, " milliseconds"),
+            Kind::Zone => check_zone(typed),
+            // Redis takes no plus sign and no leading zero.
+            Kind::Integer(min, max) => {
+                match typed.parse().ok().filter(|n: &i64| n.to_string() == typed) {
+                    None => Err("argument couldn't be parsed into an integer".into()),
+                    Some(n) if (min..=max).contains(&n) => Ok(typed.into()),
+                    Some(_) => Err(format!(
+                        "argument must be between {min} and {max} inclusive"
+                    )),
+                }
+            }
+            Kind::Memory => match number(MEMORY_UNITS, &lower).map(i64::try_from) {
+                Some(Ok(bytes)) => Ok(bytes.to_string()),
+                _ => Err("argument must be a memory value".into()),
+            },
+            Kind::Events => check_events(typed),
+            Kind::Names if typed.split(',').all(is_name) => Ok(typed.into()),
+            Kind::Names => {
+                Err("argument must be names without spaces, with commas between them".into())
+            }
+        }
+    }
+
+    /// Whether its values are `on` and `off`.
+    pub fn is_switch(&self) -> bool {
+        matches!(self.kind, Kind::Word(words) if words == ON_OFF)
+    }
+
+    /// The name of its record in the cluster metadata.
+    pub fn record_name(&self) -> String {
+        format!("config/{}", self.name)
+    }
+}
+
+/// Valid values of some settings. The others have their defaults.
+#[derive(Clone, Debug, Default)]
+pub struct Values(BTreeMap<&'static str, String>);
+
+impl Values {
+    /// Reads the settings of [`Scope::Redis`] from the records of the cluster metadata.
+    pub fn new(records: &BTreeMap<String, Bytes>) -> Self {
+        let stored =
+            |it: &Setting| Some((it.name, it.check(records.get(&it.record_name())?).ok()?));
+        Values(Scope::Redis.settings().filter_map(stored).collect())
+    }
+
+    /// Adds the settings of [`Scope::Placement`] from pairs of name and value.
+    pub fn with<'a>(mut self, pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
+        self.0.extend(pairs.into_iter().filter_map(|(name, value)| {
+            let setting = Scope::Placement.find(name)?;
+            Some((setting.name, setting.check(value.as_bytes()).ok()?))
+        }));
+        self
+    }
+
+    /// Sets a value. The error is that of [`Setting::check`].
+    pub fn set(&mut self, setting: &Setting, typed: &[u8]) -> Result<(), String> {
+        self.0.insert(setting.name, setting.check(typed)?);
+        Ok(())
+    }
+
+    /// Whether the setting is set.
+    pub fn has(&self, setting: &Setting) -> bool {
+        self.0.contains_key(setting.name)
+    }
+
+    /// Whether no setting is set.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The setting's value as it is stored, or else its default.
+    pub fn text(&self, setting: &Setting) -> &str {
+        let value = self.0.get(setting.name);
+        value.map_or(setting.default, String::as_str)
+    }
+
+    /// The value of a setting that is a number.
+    pub fn number(&self, setting: &Setting) -> i64 {
+        self.text(setting).parse().expect("a checked number")
+    }
+
+    /// Writes the settings of [`Scope::Redis`] that are set to the records of the cluster metadata.
+    pub fn store(&self, records: &mut BTreeMap<String, Bytes>) {
+        for setting in Scope::Redis.settings().filter(|it| self.has(it)) {
+            records.insert(setting.record_name(), self.text(setting).to_owned().into());
+        }
+    }
+}
+
+/// Returns `typed` if it is the name of a zone, or empty. The error quotes it.
+pub fn check_zone(typed: &str) -> Result<String, String> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+    if typed.len() > ZONE_BYTES_MAX || !typed.chars().all(is_allowed) || typed == "default" {
+        return Err(format!(
+            "the name of a zone has up to {ZONE_BYTES_MAX} letters, digits, '-', '_' and '.', and is not \"default\"; it can't be {typed:?}"
+        ));
+    }
+    Ok(typed.to_owned())
+}
+
+/// Parses a number of bytes, such as `64MiB` or `67108864`.
+pub fn bytes(typed: &str) -> Option<u64> {
+    number(BYTE_UNITS, typed)
+}
+
+fn number(units: Units, typed: &str) -> Option<u64> {
+    let (digits, scale) = units
+        .iter()
+        .find_map(|(suffix, scale)| Some((typed.strip_suffix(suffix)?, *scale)))
+        .unwrap_or((typed, 1));
+    let digits_only = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    digits_only
+        .then(|| digits.parse::<u64>().ok()?.checked_mul(scale))
+        .flatten()
+}
+
+/// Keeps the first of each letter. The form that `CONFIG GET` shows would lose an `n` beside `A`.
+fn check_events(typed: &str) -> Result<String, String> {
+    match typed.chars().find(|letter| "aSTIV".contains(*letter)) {
+        Some('a') => Err("the event class 'a' is not supported: RangeKV has no arrays".into()),
+        Some(letter) => Err(format!(
+            "the event class '{letter}' is not supported: RangeKV publishes no events of single fields"
+        )),
+        None => typed.chars().try_fold(String::new(), |mut kept, letter| {
+            if !EVENT_CLASSES.contains(letter) {
+                return Err(format!("Invalid event class character. Use '{EVENT_CLASSES}'."));
+            }
+            kept.extend((!kept.contains(letter)).then_some(letter));
+            Ok(kept)
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_sorted_and_unique_and_defaults_are_canonical() {
+        assert!(SETTINGS.is_sorted_by_key(|it| (it.scope as u8, it.name)));
+        for setting @ Setting { name, default, .. } in SETTINGS {
+            assert_eq!(SETTINGS.iter().filter(|it| it.name == *name).count(), 1);
+            assert_eq!(setting.check(default.as_bytes()).as_deref(), Ok(*default));
+        }
+    }
+
+    #[test]
+    fn values_are_read_as_redis_reads_them() {
+        for (setting, typed, stored) in [
+            (MEMORY_MAX, "1k", Some("1000")),
+            (MEMORY_MAX, "1KB", Some("1024")),
+            (MEMORY_MAX, "1MiB", Some("1048576")),
+            (MEMORY_MAX, "07b", Some("7")),
+            (MEMORY_MAX, "9223372036854775808", None),
+            (SLOWER_THAN, "-1", Some("-1")),
+            (SLOWER_THAN, "-0", None),
+            (SLOWER_THAN, "+1", None),
+            (SLOWER_THAN, "01", None),
+            (POLICY, "AllKeys-LRU", Some("allkeys-lru")),
+            (EVENTS, "AnnEA", Some("AnE")),
+            (MASTER_NAMES, "a,", None),
+        ] {
+            assert_eq!(
+                setting.check(typed.as_bytes()).ok().as_deref(),
+                stored,
+                "{typed}"
+            );
+        }
+    }
+}

@@ -9,6 +9,7 @@
 //! - [`placement`] has both ends of heartbeats. [`gateway`] and [`sentinel`] choose the store to which clients are sent.
 //! - [`metadata`] is the node's copy of users, settings and closed databases. [`backups`] has the records about backups.
 //! - [`sweep`] and [`eviction`] remove keys in the background. [`activity`] records the load.
+//! - [`jobs`] is the registry of background jobs, such as backfills and imports.
 //! - [`operator`] has all questions and orders that a cluster accepts from people and programs.
 
 #![allow(
@@ -35,6 +36,7 @@ pub mod metadata;
 
 pub mod activity;
 pub mod eviction;
+pub mod jobs;
 pub mod sweep;
 
 pub mod operator;

@@ -7,6 +7,7 @@ use crate::eviction::{self, Eviction};
 use crate::identity::book::AddressBook;
 use crate::identity::membership::Membership;
 use crate::identity::{bootstrap, join, reunion, Contacts, DataDirError, Identity};
+use crate::jobs::{self, Jobs};
 use crate::metadata::Metadata;
 use crate::placement::heartbeat::{self, Heartbeats};
 use crate::placement::Placement;
@@ -85,6 +86,7 @@ pub struct Node {
     pub heartbeats: Heartbeats,
     pub metadata: Arc<Metadata>,
     pub backups: Backups,
+    pub jobs: Jobs,
     pub eviction: Arc<Eviction>,
     /// Which keys are used, and the history of the cluster.
     pub activity: Activity,
@@ -129,6 +131,7 @@ impl Node {
             heartbeats: Heartbeats::new(&identity, reports),
             backups: Backups::new(parts.buckets, parts.closed, &metadata),
             eviction: Eviction::new(&metadata, machine.clone()),
+            jobs: Jobs::default(),
             activity: Activity::default(),
             book: membership.book.clone(),
             shared: parts.shared,
@@ -168,6 +171,7 @@ impl Node {
             forever(sweep::run(self.clone())),
             forever(eviction::run(self.clone())),
             forever(backups::run(self.clone())),
+            forever(jobs::run(self.clone())),
         ]
     }
 

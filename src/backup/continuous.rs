@@ -4,7 +4,6 @@
 //! it has not changed for a while by that node's own clock. The lease only saves work: of two tailers, one loses the race for an
 //! object, and stops (created-once).
 
-use super::jobs;
 use super::remote::Remote;
 use super::target::{self, Location};
 use super::world::Process;
@@ -12,7 +11,6 @@ use crate::ctl::login::Login;
 use crate::node::options::BackupOptions;
 use crate::node::running::Running;
 use anyhow::Context;
-use parking_lot::Mutex;
 use rangekv_backup::archive::{Archive, Keys};
 use rangekv_backup::tailer::{Settings, Tailer};
 use rangekv_backup::Error;
@@ -20,7 +18,6 @@ use rangekv_node::backups::{read_status, replace, CONTINUOUS};
 use rangekv_proto::backup::{ContinuousBackup, StoredPoints};
 use rangekv_proto::ClusterVersion;
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
@@ -53,8 +50,6 @@ pub struct Continuous {
     pub(super) is_chosen: AtomicBool,
     /// As they were typed.
     pub(super) options: BackupOptions,
-    /// Why a job for a table has failed; empty = none has.
-    pub(super) job_trouble: Mutex<String>,
 }
 
 impl Continuous {
@@ -65,20 +60,21 @@ impl Continuous {
             keys: target::keys(options.key_file.as_deref()).map_err(anyhow::Error::msg)?,
             options: options.clone(),
             is_chosen: AtomicBool::new(false),
-            job_trouble: Mutex::default(),
         }))
     }
 
-    /// Starts the threads. They run until the process ends.
+    /// Starts the thread. It runs until the process ends.
     pub fn start(self: Arc<Self>, node: &Arc<Running>) -> anyhow::Result<()> {
-        let (this, own) = (self.clone(), node.clone());
-        spawn("backup", || async move { this.run(&own).await })?;
-        // Apart, so that a job never keeps the tailer from ending a hold.
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .thread_name("backup")
+            .enable_all()
+            .build()?;
         let node = node.clone();
-        spawn(
-            "backup-jobs",
-            || async move { jobs::run(&self, &node).await },
-        )
+        std::thread::Builder::new()
+            .name("backup".into())
+            .spawn(move || runtime.block_on(self.run(&node)))
+            .context("a thread for the backup")?;
+        Ok(())
     }
 
     /// The archive at `location`, under this node's keys.
@@ -156,9 +152,6 @@ impl Continuous {
             };
             requested.set(status.requested);
             let mut new = next.borrow().clone();
-            if new.trouble.is_empty() {
-                new.trouble.clone_from(&self.job_trouble.lock());
-            }
             new.beat = written.beat;
             if new != written || renewed.elapsed() >= RENEW_EVERY {
                 new.beat = old.beat + 1;
@@ -274,22 +267,6 @@ pub(super) fn remote(node: &Running) -> Remote {
         endpoints,
         TARGET_PAUSE,
     )
-}
-
-/// Runs `work` on a thread and a runtime of its own.
-fn spawn<F: Future<Output = ()>>(
-    name: &str,
-    work: impl FnOnce() -> F + Send + 'static,
-) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .thread_name(name)
-        .enable_all()
-        .build()?;
-    let thread = std::thread::Builder::new().name(name.into());
-    thread
-        .spawn(move || runtime.block_on(work()))
-        .context("a thread for the backup")?;
-    Ok(())
 }
 
 /// For a node without `--backup-to`: says that the continuous backup has ended, if this node ran it last. If another node has the

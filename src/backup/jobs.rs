@@ -1,170 +1,182 @@
-//! The work behind DynamoDB's operations on backups. The door only writes records. The node that runs the continuous backup
-//! finds them, and does one job after the other. Each job may run twice, and may be cut off at any point.
+//! Executes the [external jobs](rangekv_node::jobs::external) of a node: backups and restores of tables here, imports and exports in
+//! [`transfer::jobs`]. Each attempt has a thread and a runtime of its own, so it holds up neither clients nor the tailer.
 
 use super::continuous::{remote, Continuous};
-use super::remote::Remote;
+use super::transfer;
 use super::world::Process;
 use crate::node::running::Running;
-use rangekv_backup::restore::{table, Observer, Site};
-use rangekv_backup::{time_text, Error};
-use rangekv_node::backups::{replace_table_backup, table_backups};
+use anyhow::Context;
+use futures::future::BoxFuture;
+use rangekv_backup::archive::Archive;
+use rangekv_backup::restore::{everything, table, Loader, Observer, Site};
+use rangekv_backup::time_text;
+use rangekv_node::backups::replace_table_backup;
+use rangekv_node::jobs::external::{Executor, External, ProgressCell};
+use rangekv_node::operator::wire::JobProgress;
 use rangekv_proto::backup::table_backup::State;
 use rangekv_proto::backup::TableBackup;
-use rangekv_proto::internal::placement_command::{Kind, ReadTables};
-use rangekv_proto::internal::{TableRecord, TableRestore};
-use rangekv_router::retry::DoorError;
-use rangekv_router_dynamo::needs_backup;
-use std::collections::BTreeMap;
+use rangekv_proto::internal::TableRecord;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use tokio::sync::{oneshot, Mutex};
 
-/// Between two looks for jobs.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Takes the result of an attempt. It is closed when the attempt is to stop.
+type Reply = oneshot::Sender<anyhow::Result<()>>;
 
-/// A job that has failed is tried again after this time.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
-
-/// Range 1 has this long to answer.
-const CALL_TIME_MAX: Duration = Duration::from_secs(3);
-
-enum Job {
-    /// Copies a table from the cluster's archive to one of its own.
-    Copy(TableBackup),
-    /// Removes that archive.
-    Remove(TableBackup),
-    /// Loads a table.
-    Restore(TableRecord, TableRestore),
+struct Threads {
+    node: Arc<Running>,
+    backup: Option<Arc<Continuous>>,
+    /// One backup or restore runs at a time, and one import or export. This bounds their memory.
+    archive_turn: Arc<Mutex<()>>,
+    transfer_turn: Arc<Mutex<()>>,
 }
 
-/// Runs until the process ends.
-pub(super) async fn run(backup: &Continuous, node: &Running) {
-    let remote = remote(node);
-    // When each job has failed last, and why.
-    let mut failed: BTreeMap<String, (Instant, Error)> = BTreeMap::new();
-    loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        if !backup.is_chosen.load(Ordering::Relaxed) {
-            continue;
+/// Lets the node execute external jobs.
+pub fn register(node: &Arc<Running>, backup: Option<Arc<Continuous>>) {
+    let threads = Arc::new(Threads {
+        node: node.clone(),
+        backup,
+        archive_turn: Arc::default(),
+        transfer_turn: Arc::default(),
+    });
+    node.jobs.executions.executor.get_or_init(|| threads);
+}
+
+impl Executor for Threads {
+    fn can_run(&self, job: &External) -> bool {
+        let mut backup = self.backup.iter();
+        match job {
+            External::Import(job) => transfer::jobs::source(&self.node, job).is_ok(),
+            // Only the node that writes the archive is known to reach it.
+            _ => backup.any(|it| it.is_chosen.load(Ordering::Relaxed)),
         }
-        // The tailer reports a range 1 that does not answer.
-        let Ok(jobs) = find(node).await else { continue };
-        failed.retain(|name, _| jobs.iter().any(|job| job.name() == *name));
-        let is_due = |job: &&Job| {
-            failed
-                .get(&job.name())
-                .is_none_or(|(at, _)| at.elapsed() >= RETRY_AFTER)
-        };
-        for job in jobs.iter().filter(is_due).collect::<Vec<_>>() {
-            let name = job.name();
-            match job.run(backup, node, &remote).await {
-                Ok(()) => {
-                    tracing::info!("{name} is done");
-                    failed.remove(&name);
+    }
+
+    fn run(
+        self: Arc<Self>,
+        job: External,
+        progress: ProgressCell,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let attempt = async move {
+            let turn = match job {
+                External::Import(_) | External::Export(_) => self.transfer_turn.clone(),
+                _ => self.archive_turn.clone(),
+            };
+            let (turn, (mut reply, result)) = (turn.lock_owned().await, oneshot::channel());
+            let thread = std::thread::Builder::new().name("job".into());
+            thread.spawn(move || {
+                let done = self.execute(&job, &Reporter(progress), &mut reply);
+                if let Err(Err(error)) = reply.send(done) {
+                    tracing::warn!(%error, "a job has failed while it was being stopped");
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "{name} has failed");
-                    failed.insert(name, (Instant::now(), error));
-                }
-            }
-        }
-        let trouble = failed
-            .first_key_value()
-            .map(|(name, (_, error))| format!("{name} has failed: {error}"));
-        *backup.job_trouble.lock() = trouble.unwrap_or_default();
+                drop(turn);
+            })?;
+            result.await?
+        };
+        Box::pin(async { attempt.await.map_err(|error| format!("{error:#}")) })
     }
 }
 
-async fn find(node: &Running) -> Result<Vec<Job>, DoorError> {
-    let backups = table_backups(node).await?;
-    let tables = node
-        .client
-        .placement(Kind::ReadTables(ReadTables {}), CALL_TIME_MAX)
-        .await?
-        .tables;
-    let of_backup = |backup: TableBackup| match backup.state() {
-        State::Creating => Some(Job::Copy(backup)),
-        State::Deleted if tables.iter().any(|table| needs_backup(table, &backup)) => None,
-        State::Deleted => Some(Job::Remove(backup)),
-        State::Available => None,
-    };
-    let of_table = |table: TableRecord| {
-        let restore = table
-            .restore
-            .clone()
-            .filter(|it| it.in_progress && it.is_job && it.import.is_empty() && !table.deleting)?;
-        Some(Job::Restore(table, restore))
-    };
-    // Copies first: a restore may need one.
-    Ok(backups
-        .into_iter()
-        .filter_map(of_backup)
-        .chain(tables.iter().cloned().filter_map(of_table))
-        .collect())
-}
-
-impl Job {
-    fn name(&self) -> String {
-        match self {
-            Job::Copy(backup) => format!("creating the backup {} ({})", backup.name, backup.id),
-            Job::Remove(backup) => format!("deleting the backup {} ({})", backup.name, backup.id),
-            Job::Restore(table, _) => format!("restoring the table {}", table.name),
+impl Threads {
+    fn execute(
+        &self,
+        job: &External,
+        reporter: &Reporter,
+        reply: &mut Reply,
+    ) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("job-io")
+            .enable_all()
+            .build()?;
+        let (node, remote) = (&*self.node, remote(&self.node));
+        let site = Site {
+            destination: &remote,
+            world: &Process,
+        };
+        match job {
+            External::Backup(record) => runtime.block_on(self.copy(record, reply)),
+            External::Remove(record) => runtime.block_on(async {
+                self.archive(&record.id)?.remove().await?;
+                replace_table_backup(&node.client, Some(record), None).await?;
+                Ok(())
+            }),
+            External::Restore(table) => {
+                runtime.block_on(self.restore(site, table, reporter, reply))
+            }
+            External::Import(job) => transfer::jobs::import(node, &runtime, site, job),
+            External::Export(job) => {
+                let is_wanted = || !reply.is_closed();
+                transfer::jobs::export(node, &runtime, self.backup()?, job, is_wanted)
+            }
         }
     }
 
-    async fn run(&self, backup: &Continuous, node: &Running, remote: &Remote) -> Result<(), Error> {
-        let archive = |id: &str| match id {
-            "" => backup.archive(&backup.location),
-            id => backup.archive(&backup.location.of_table_backup(id)),
-        };
-        let (old, new) = match self {
-            Job::Copy(record) => {
-                let wanted = (&record.table.clone().unwrap_or_default(), record.created_ms);
-                table::copy(
-                    &archive("")?,
-                    wanted,
-                    Rc::new(archive(&record.id)?),
-                    Rc::new(Process),
-                )
-                .await?;
-                let state = State::Available.into();
-                (
-                    record,
-                    Some(TableBackup {
-                        state,
-                        ..record.clone()
-                    }),
-                )
+    fn backup(&self) -> anyhow::Result<&Continuous> {
+        self.backup.as_deref().context("the node lacks --backup-to")
+    }
+
+    /// The archive of the table's backup with this id; empty = that of the cluster.
+    fn archive(&self, id: &str) -> anyhow::Result<Archive> {
+        let backup = self.backup()?;
+        Ok(match id {
+            "" => backup.archive(&backup.location)?,
+            id => backup.archive(&backup.location.of_table_backup(id))?,
+        })
+    }
+
+    async fn copy(&self, record: &TableBackup, reply: &mut Reply) -> anyhow::Result<()> {
+        let (from, to) = (self.archive("")?, Rc::new(self.archive(&record.id)?));
+        let wanted = (&record.table.clone().unwrap_or_default(), record.created_ms);
+        tokio::select! {
+            copied = table::copy(&from, wanted, to, Rc::new(Process)) => copied?,
+            () = reply.closed() => return Ok(()),
+        }
+        let mut done = record.clone();
+        done.set_state(State::Available);
+        // If the record has changed meanwhile, the owner finds what follows from that.
+        replace_table_backup(&self.node.client, Some(record), Some(&done)).await?;
+        tracing::info!(backup = record.name, "a table's backup is copied");
+        Ok(())
+    }
+
+    async fn restore(
+        &self,
+        site: Site<'_>,
+        record: &TableRecord,
+        reporter: &Reporter,
+        reply: &mut Reply,
+    ) -> anyhow::Result<()> {
+        let archive = self.archive(record.restore.as_ref().map_or("", |it| &it.backup))?;
+        tokio::select! {
+            restored = table::restore_job(site, &archive, record, reporter) => return Ok(restored?),
+            () = reply.closed() => {}
+        }
+        // If the table is deleted, loads may have come after its records were removed. Otherwise another attempt goes on.
+        let name = table::record_name(record.id);
+        let is_deleted = table::current(site, record.id).await?.is_none();
+        if let Some(left) = site.record(&name).await?.filter(|_| is_deleted) {
+            let scope = left.scope.clone().unwrap_or_default();
+            let mut loader = Loader::take_over(site, &name, left).await?;
+            if !loader.record.is_loaded {
+                loader.clear(&scope, [everything()]).await?;
             }
-            Job::Remove(record) => {
-                archive(&record.id)?.remove().await?;
-                (record, None)
-            }
-            Job::Restore(record, restore) => {
-                let site = Site {
-                    destination: remote,
-                    world: &Process,
-                };
-                return table::restore_job(site, &archive(&restore.backup)?, record, &Logged).await;
-            }
-        };
-        // If the record has changed meanwhile, the next look finds what follows from that.
-        let replaced = replace_table_backup(&node.client, Some(old), new.as_ref()).await;
-        replaced
-            .map(drop)
-            .map_err(|error| Error::Cluster(error.to_string()))
+            loader.open().await?;
+        }
+        Ok(())
     }
 }
 
-/// Nobody watches a job.
-struct Logged;
+struct Reporter(ProgressCell);
 
-impl Observer for Logged {
+impl Observer for Reporter {
     fn chosen(&self, time_ms: u64, resumes: bool) {
-        tracing::info!(
-            point = time_text(time_ms),
-            resumes,
-            "a table is being restored"
-        );
+        let point = time_text(time_ms);
+        tracing::info!(point, resumes, "a table is being restored");
+    }
+
+    fn progress(&self, done_bytes: u64, total_bytes: u64) {
+        *self.0.lock() = Some(JobProgress::new(done_bytes, total_bytes, "bytes"));
     }
 }

@@ -152,6 +152,11 @@ pub enum CtlSubcommand {
     /// Show or cancel operators: the changes of ranges that the placement driver carries out
     #[command(subcommand)]
     Operators(OperatorsCommand),
+    /// Show or cancel background jobs, such as backfills, restores, imports and exports
+    Jobs {
+        #[command(subcommand)]
+        command: Option<JobsCommand>,
+    },
     /// Show the state of each scheduler, and the reason why it waits
     Schedulers,
     /// Reset Redis's user `default` if its password is lost. The user may then do everything, and needs
@@ -327,6 +332,18 @@ pub enum OperatorsCommand {
     },
 }
 
+/// See [`CtlSubcommand::Jobs`].
+#[derive(Subcommand, Debug)]
+pub enum JobsCommand {
+    /// List the jobs that have not ended, with their progress and errors. This is the default
+    List,
+    /// Cancel a job, and delete the unfinished index, table or backup that it was creating
+    Cancel {
+        /// As listed by `jobs list`
+        id: String,
+    },
+}
+
 /// Where to cut.
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("at").required(true))]
@@ -403,6 +420,10 @@ impl CtlSubcommand {
             Self::Operators(OperatorsCommand::Cancel { id }) => {
                 CtlCommand::OperatorCancel { id: *id }
             }
+            Self::Jobs { command } => match command {
+                None | Some(JobsCommand::List) => CtlCommand::JobList,
+                Some(JobsCommand::Cancel { id }) => CtlCommand::JobCancel { job: id.clone() },
+            },
             Self::ResetDefaultUser => CtlCommand::UserResetDefault,
             Self::Promote { .. } => CtlCommand::Promote,
             Self::HotKeys { largest, .. } => CtlCommand::HotKeys { largest: *largest },

@@ -5,9 +5,9 @@ use comfy_table::{presets, CellAlignment, ContentArrangement, Table};
 use rangekv_backup::time_text;
 use rangekv_model_redis::layout::keys;
 use rangekv_node::operator::wire::{
-    AccessKey, Change, CtlCommand, Drain, MovesInfo, OperatorInfo, Overview, Promotion, RaftState,
-    RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo, SecretKey, Setting,
-    SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
+    AccessKey, Change, CtlCommand, Drain, JobInfo, JobProgress, MovesInfo, OperatorInfo, Overview,
+    Promotion, RaftState, RangeDetail, RangeInfo, ReplicaInfo, ReplicaState, SchedulerInfo,
+    SecretKey, Setting, SplitDone, Status, Stopping, StoreDetail, StoreInfo, TransferDone, WhyInfo,
 };
 use rangekv_proto::hex::unhex;
 use rangekv_store::clocks::OFF_MS;
@@ -31,6 +31,7 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
         CtlCommand::NodeReport { .. }
         | CtlCommand::NodeKeys { .. }
         | CtlCommand::NodeHistory
+        | CtlCommand::NodeJob { .. }
         | CtlCommand::NodeColumns { .. } => json.to_owned(),
         CtlCommand::StoreList => stores(&parse::<Vec<StoreInfo>>(json)?),
         CtlCommand::StoreShow { .. } => store(&parse(json)?, names),
@@ -79,6 +80,8 @@ pub fn render(command: &CtlCommand, json: &str, names: &Names) -> serde_json::Re
             let found: Option<OperatorInfo> = parse(json)?;
             operators(found.as_slice())
         }
+        CtlCommand::JobList => jobs(parse(json)?, names),
+        CtlCommand::JobCancel { .. } => jobs(vec![parse(json)?], names),
         CtlCommand::SchedulerList => schedulers(&parse::<Vec<SchedulerInfo>>(json)?),
         CtlCommand::UserResetDefault => "the user default is as in a new cluster".into(),
         CtlCommand::Promote => match parse::<Promotion>(json)? {
@@ -420,6 +423,28 @@ fn operators(operators: &[OperatorInfo]) -> String {
         ]
     };
     table(header, &[0, 1, 6], operators.iter().map(row))
+}
+
+fn jobs(jobs: Vec<JobInfo>, names: &Names) -> String {
+    let header = ["JOB", "STATE", "STORE", "PROGRESS", "DESCRIPTION", "ERROR"];
+    let progress = |JobProgress { done, total, unit }| {
+        let amount = |count| match &unit[..] {
+            "bytes" => bytes(count),
+            unit => format!("{count} {unit}"),
+        };
+        amount(done) + &total.map_or(String::new(), |it| format!(" of {}", amount(it)))
+    };
+    let row = |job: JobInfo| {
+        [
+            job.id,
+            job.state,
+            job.store.map(|it| name(names, it)).unwrap_or_default(),
+            job.progress.map(progress).unwrap_or_default(),
+            job.description,
+            job.error.unwrap_or_default(),
+        ]
+    };
+    table(header, &[], jobs.into_iter().map(row))
 }
 
 fn schedulers(schedulers: &[SchedulerInfo]) -> String {

@@ -4,10 +4,11 @@
 use crate::node::running::Running;
 use crate::secure::access::{Caller, Refusal};
 use rangekv_net::tls::Role;
+use rangekv_node::jobs::external;
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::members::MembershipChange;
 use rangekv_node::operator::wire::CtlCommand;
-use rangekv_node::operator::{hot_keys, Cluster};
+use rangekv_node::operator::{hot_keys, jobs, Cluster};
 use rangekv_proto::hex::unhex;
 use rangekv_proto::{RangeId, StoreId, PLACEMENT_RANGE};
 use serde::Serialize;
@@ -31,6 +32,10 @@ pub async fn answer(
     if let CtlCommand::NodeReport { .. } | CtlCommand::NodeKeys { .. } = command {
         // A log may name keys.
         caller.require(Role::Operator, "ctl report")?;
+    }
+    if let CtlCommand::NodeJob { .. } = command {
+        // It starts and stops work without an entry in the audit log.
+        caller.require(Role::Store, "ctl NodeJob")?;
     }
     if !command.changes() {
         return Ok(carry_out((node, cluster), may_read_keys, command).await);
@@ -127,6 +132,10 @@ async fn carry_out(
         CtlCommand::OperatorShow { id } => encode(cluster.operator(id).await),
         CtlCommand::OperatorCancel { id } => encode(cluster.cancel(id).await),
         CtlCommand::SchedulerList => encode(cluster.schedulers().await),
+
+        CtlCommand::JobList => encode(jobs::list(node, cluster).await),
+        CtlCommand::JobCancel { job } => encode(jobs::cancel(node, &job).await),
+        CtlCommand::NodeJob { job, order } => encode(external::answer(node, &job, order).await),
 
         CtlCommand::UserResetDefault => encode(cluster.reset_default_user().await),
         CtlCommand::Promote => encode(cluster.promote().await),

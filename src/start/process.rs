@@ -171,7 +171,7 @@ fn start_background_work(
     backup: Option<Arc<Continuous>>,
     background: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    background.spawn(forever(dynamo::background_jobs(node.clone())));
+    crate::backup::jobs::register(node, backup.clone());
     spawn_all(node.data_tasks(), background);
     background.spawn(crate::node::search::run(node.clone()));
     let doors = site.clone();
@@ -179,7 +179,6 @@ fn start_background_work(
         doors.answered()
     })));
     node.metrics.get_or_init(|| site.gatherer());
-    crate::backup::transfer::jobs::start(node, backup.clone())?;
     match backup {
         Some(backup) => backup.start(node)?,
         None => drop(background.spawn(forever(continuous::resign(node.clone())))),

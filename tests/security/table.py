@@ -21,7 +21,7 @@ from reflection import Client, Refused  # noqa: E402
 INTERNAL = "rangekv.internal.Internal"
 ADMIN = "certs/client.admin"
 # Values with which a command of `ctl` is understood, and changes nothing.
-VALUES = ["nothing", 9999, False, {"kind": "remove", "store": 9999}, []]
+VALUES = ["nothing", 9999, False, {"kind": "remove", "store": 9999}, [], "offer"]
 node = Node("n1")
 
 

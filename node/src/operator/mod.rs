@@ -9,6 +9,7 @@
 //! - To order: [`ranges`] splits and merges ranges and moves their leaders, [`members`] changes who holds
 //!   them, [`stores`] empties and removes stores, [`settings`] configures the cluster. [`versioned`] makes
 //!   changes that were decided by a version of the catalog. [`backups`] carries out the orders of a restore.
+//!   [`jobs`] lists and cancels background jobs.
 //!
 //! A [`Failure`] says why something was not done, and what would help.
 
@@ -28,6 +29,7 @@ mod names;
 pub mod placement;
 
 mod direct;
+pub mod jobs;
 pub mod members;
 mod metadata;
 pub mod ranges;

@@ -151,6 +151,12 @@ pub enum CtlCommand {
         /// The operator's id.
         id: u64,
     },
+    /// → `Vec<`[`JobInfo`]`>`
+    JobList,
+    /// → [`JobInfo`]
+    JobCancel { job: String },
+    /// From the owner of a job to a store that may execute it. → [`ExecutionState`](crate::jobs::external::ExecutionState)
+    NodeJob { job: String, order: JobOrder },
     /// → `Vec<`[`SchedulerInfo`]`>`, in order of urgency.
     SchedulerList,
     /// → `Option<`[`OperatorInfo`]`>`; `None` = not known, or no longer
@@ -200,6 +206,8 @@ impl CtlCommand {
             | Self::OperatorList
             | Self::OperatorHistory
             | Self::OperatorShow { .. }
+            | Self::JobList
+            | Self::NodeJob { .. }
             | Self::SchedulerList
             | Self::ConfigList
             | Self::ConfigGet { .. } => false,
@@ -217,10 +225,56 @@ impl CtlCommand {
             | Self::PlacementRemove { .. }
             | Self::UserResetDefault
             | Self::Promote
+            | Self::JobCancel { .. }
             | Self::OperatorCancel { .. }
             | Self::ConfigSet { .. } => true,
         }
     }
+}
+
+/// A background job that has not ended.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct JobInfo {
+    /// Its kind and its subject, such as `backfill-7`.
+    pub id: String,
+    pub description: String,
+    /// `waiting`, `running`, `retrying`, `interrupted` or `cancelled`.
+    pub state: String,
+    /// The store that runs it now.
+    pub store: Option<u64>,
+    pub progress: Option<JobProgress>,
+    /// Why its last attempt has failed.
+    pub error: Option<String>,
+}
+
+/// How far a job is.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct JobProgress {
+    pub done: u64,
+    /// An estimate; `None` = not known.
+    pub total: Option<u64>,
+    /// `items`, `keys` or `bytes`.
+    pub unit: String,
+}
+
+impl JobProgress {
+    /// A `total` of 0 is not known.
+    pub fn new(done: u64, total: u64, unit: &str) -> JobProgress {
+        let (total, unit) = ((total > 0).then_some(total), unit.into());
+        JobProgress { done, total, unit }
+    }
+}
+
+/// What a store shall do about an external job.
+#[derive(Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub enum JobOrder {
+    /// Say whether it runs the job, or could.
+    Offer,
+    Start,
+    /// Wait a moment for the result.
+    Watch,
+    Stop,
 }
 
 /// An access key of the DynamoDB door, without its secret.

@@ -224,7 +224,7 @@ pub async fn remove<B: Backend>(
 }
 
 /// Changes the current record of the table of `record`, but not that of a later table with the same name.
-pub(super) async fn amend<B: Backend>(
+pub async fn amend<B: Backend>(
     backend: &B,
     record: &TableRecord,
     edit: impl Fn(&mut TableRecord),

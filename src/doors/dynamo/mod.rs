@@ -1,13 +1,11 @@
 //! The DynamoDB door: takes HTTP requests and sends commands to ranges.
 //!
 //! `server.rs` speaks HTTP, and `compression.rs` compresses its answers. [`rangekv_node::tables`] reaches the ranges.
-//! `background_jobs.rs` removes deleted and expired records.
 //!
 //! `verifier.rs` admits a request: `body.rs` reads it, and `signature.rs` verifies it. `memory_budget.rs` bounds its
 //! memory. `audit.rs` records refusals.
 
 mod audit;
-mod background_jobs;
 mod body;
 mod compression;
 mod memory_budget;
@@ -15,6 +13,5 @@ mod server;
 mod signature;
 mod verifier;
 
-pub use background_jobs::run as background_jobs;
 pub use server::{counters, run};
 pub use verifier::Verifier;

@@ -1,6 +1,6 @@
 //! Imports and exports of tables: ImportTable, ExportTableToPointInTime, and their Describe and List operations.
 //!
-//! The door only checks requests and writes records. Nodes find the records, and do the work (`src/backup/transfers.rs`). They use their
+//! The door only checks requests and writes records. Nodes find the records, and do the work (`node/src/jobs/`). They use their
 //! own credentials for S3, so a request can name only a bucket that the operator has listed.
 
 use super::backups::{members, read_time, recoverable_time, usable};
@@ -29,6 +29,9 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// SDKs refuse a shorter `NextToken` of ListImports.
 const PAGE_TOKEN_BYTES: usize = 112;
+
+/// The failure code of an import or export that an operator has cancelled.
+pub const CANCELLED: &str = "Cancelled";
 
 /// The parameter of ImportTable that defines its table.
 pub(crate) const CREATION: &str = "TableCreationParameters";
@@ -271,8 +274,12 @@ impl Direction {
     fn describe(&self, transfer: &TableTransfer, region: &str) -> Json {
         let (mut json, has_ended) = (request_of(transfer), transfer.ended_ms != 0);
         let has_failed = has_ended && !transfer.failure_code.is_empty();
+        // DynamoDB has no such status for exports.
+        let is_cancelled = !self.is_export && transfer.failure_code == CANCELLED;
         json[format!("{}Arn", self.word)] = self.arn(transfer, region).into();
         json[format!("{}Status", self.word)] = match (has_ended, has_failed) {
+            (false, _) if is_cancelled => "CANCELLING",
+            (true, _) if is_cancelled => "CANCELLED",
             (false, _) => "IN_PROGRESS",
             (true, false) => "COMPLETED",
             (true, true) => "FAILED",

@@ -1,0 +1,217 @@
+//! The jobs that need an archive, a bucket or a thread. The binary supplies their [`Executor`], and not every store can run each job.
+//!
+//! The owner asks all stores about such a job, chooses one, and keeps asking that store until the execution has ended. A new owner
+//! finds the execution by the same question, so it survives a change of leader. A store stops an execution about which no owner
+//! has asked for 20 seconds.
+
+use super::find::{self, Work};
+use crate::operator::failure::Failure;
+use crate::operator::stores::store_name;
+use crate::operator::wire::{CtlCommand, JobOrder, JobProgress};
+use crate::operator::Cluster;
+use crate::tables::Ranges;
+use crate::Node;
+use futures::future::{BoxFuture, RemoteHandle, Shared};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use rangekv_proto::backup::{TableBackup, TableTransfer};
+use rangekv_proto::internal::TableRecord;
+use rangekv_proto::StoreId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// See the module's documentation. It also gives a job time to clean up after it has replaced its record.
+const LEASE: Duration = Duration::from_secs(20);
+/// A store waits so long for the end of an execution before it answers with the progress.
+const WATCH_TIME: Duration = Duration::from_secs(1);
+/// Once a store has offered to run a job, each further store has this long to answer.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+
+/// See the module's documentation.
+pub enum External {
+    /// Copies a table from the cluster's archive to an archive of its own.
+    Backup(TableBackup),
+    /// Removes that archive.
+    Remove(TableBackup),
+    Restore(TableRecord),
+    Import(TableTransfer),
+    Export(TableTransfer),
+}
+
+/// Where an execution notes how far it is.
+pub type ProgressCell = Arc<Mutex<Option<JobProgress>>>;
+
+/// Carries out external jobs.
+pub trait Executor: Send + Sync {
+    /// Whether this store has the archive or the bucket that `job` needs.
+    fn can_run(&self, job: &External) -> bool;
+
+    /// Makes one attempt, and updates the job's record. Dropping the future asks the work to stop. The error is for people.
+    fn run(
+        self: Arc<Self>,
+        job: External,
+        progress: ProgressCell,
+    ) -> BoxFuture<'static, Result<(), String>>;
+}
+
+/// The executions of one store.
+#[derive(Default)]
+pub struct Executions {
+    /// A store without one runs no external jobs.
+    pub executor: OnceLock<Arc<dyn Executor>>,
+    /// By the ids of their jobs. Held for a moment, never while waiting.
+    all: Mutex<BTreeMap<String, Execution>>,
+}
+
+#[derive(Clone)]
+struct Execution {
+    /// The uptime at which it is stopped, unless an owner asks about it.
+    expires: Duration,
+    result: Shared<RemoteHandle<Result<(), String>>>,
+    progress: ProgressCell,
+}
+
+/// A store's answer to a [`JobOrder`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ExecutionState {
+    /// The store does not run the job, and does not offer to.
+    Absent,
+    /// The store can run the job, and has so many other executions.
+    Offered(usize),
+    Running(Option<JobProgress>),
+    Ended(Result<(), String>),
+}
+
+impl Executions {
+    pub(super) fn expire(&self, now: Duration) {
+        self.all.lock().retain(|_, it| now < it.expires);
+    }
+}
+
+/// The owner's side: has a store execute the job `id`, unless one does, and waits for the result.
+pub(super) async fn supervise(node: &Arc<Node>, id: &str) -> Result<(), String> {
+    let store = choose(node, id).await.ok_or(
+        "no store that answers has the archive or the bucket: see --backup-to and --dynamo-bucket",
+    )?;
+    let on_store = |why: String| format!("on {}: {why}", store_name(node, store));
+    let mut order = JobOrder::Start;
+    loop {
+        let state = ask(node, store, id, order).await;
+        match state.map_err(|failure| on_store(failure.to_string()))? {
+            ExecutionState::Running(progress) => node.jobs.report(id, store, progress),
+            ExecutionState::Ended(result) => return result.map_err(on_store),
+            // The store has restarted, or the job was cancelled. The records say whether another attempt follows.
+            ExecutionState::Absent | ExecutionState::Offered(_) => return Ok(()),
+        }
+        order = JobOrder::Watch;
+    }
+}
+
+/// The store that executes the job already, or else the least busy one that can.
+async fn choose(node: &Arc<Node>, id: &str) -> Option<StoreId> {
+    let (mut answers, mut offers) = (ask_all(node, id, JobOrder::Offer), Vec::new());
+    loop {
+        let wait = offers.first().map_or(LEASE, |_| STRAGGLER_WAIT);
+        match node.world.timeout(wait, answers.next()).await.flatten() {
+            Some((store, ExecutionState::Running(_) | ExecutionState::Ended(_))) => {
+                return Some(store)
+            }
+            Some((store, ExecutionState::Offered(others))) => offers.push((others, store)),
+            Some((_, ExecutionState::Absent)) => {}
+            None => return offers.into_iter().min().map(|(_, store)| store),
+        }
+    }
+}
+
+/// The answers of all stores, as they arrive. A store that fails to answer counts as absent.
+pub(crate) fn ask_all<'a>(
+    node: &'a Arc<Node>,
+    id: &'a str,
+    order: JobOrder,
+) -> FuturesUnordered<BoxFuture<'a, (StoreId, ExecutionState)>> {
+    let of_store = |store: StoreId| async move {
+        let state = ask(node, store, id, order).await.unwrap_or_else(|error| {
+            tracing::debug!(job = id, %store, %error, "a store does not answer about a job");
+            ExecutionState::Absent
+        });
+        (store, state)
+    };
+    let stores = node.book.all().into_iter();
+    stores.map(|it| of_store(it.0).boxed()).collect()
+}
+
+async fn ask(
+    node: &Arc<Node>,
+    store: StoreId,
+    id: &str,
+    order: JobOrder,
+) -> Result<ExecutionState, Failure> {
+    if store == node.identity.store_id() {
+        return answer(node, id, order).await;
+    }
+    let job = id.to_owned();
+    let command = CtlCommand::NodeJob { job, order };
+    Cluster::of(node).ask_store(store, command).await
+}
+
+/// The store's side: carries out an order about the job `id`.
+pub async fn answer(
+    node: &Arc<Node>,
+    id: &str,
+    order: JobOrder,
+) -> Result<ExecutionState, Failure> {
+    let (all, expires) = (&node.jobs.executions.all, node.world.uptime() + LEASE);
+    let known = all.lock().get_mut(id).map(|execution| {
+        execution.expires = expires;
+        execution.clone()
+    });
+    match (order, known) {
+        (JobOrder::Offer | JobOrder::Start, None) => offer_or_start(node, id, order).await,
+        (JobOrder::Watch, None) | (JobOrder::Stop, _) => {
+            all.lock().remove(id);
+            Ok(ExecutionState::Absent)
+        }
+        (_, Some(execution)) => {
+            if order == JobOrder::Watch {
+                if let Some(result) = node.world.timeout(WATCH_TIME, execution.result).await {
+                    all.lock().remove(id);
+                    return Ok(ExecutionState::Ended(result));
+                }
+            }
+            let progress = execution.progress.lock().clone();
+            Ok(ExecutionState::Running(progress))
+        }
+    }
+}
+
+async fn offer_or_start(
+    node: &Arc<Node>,
+    id: &str,
+    order: JobOrder,
+) -> Result<ExecutionState, Failure> {
+    let Some(executor) = node.jobs.executions.executor.get() else {
+        return Ok(ExecutionState::Absent);
+    };
+    // The store reads the records itself, so a late order starts nothing that has ended.
+    let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
+    let found = jobs.find(|job| job.id == id && job.is_ready);
+    let job = match found.map(|job| job.work) {
+        Some(Work::External(job)) if executor.can_run(&job) => job,
+        _ => return Ok(ExecutionState::Absent),
+    };
+    let mut all = node.jobs.executions.all.lock();
+    if order == JobOrder::Offer {
+        return Ok(ExecutionState::Offered(all.len()));
+    }
+    let progress = ProgressCell::default();
+    all.entry(id.to_owned()).or_insert_with(|| Execution {
+        expires: node.world.uptime() + LEASE,
+        result: super::spawn(node, executor.clone().run(job, progress.clone())).shared(),
+        progress,
+    });
+    Ok(ExecutionState::Running(None))
+}

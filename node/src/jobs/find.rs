@@ -1,0 +1,202 @@
+//! Derives the jobs from the records of range 1 (jobs-follow-records).
+
+use super::external::External;
+use super::upkeep::Upkeep;
+use crate::backups;
+use crate::operator::wire::JobProgress;
+use crate::operator::CALL_TIME_MAX;
+use crate::tables::Ranges;
+use prost::Message;
+use rangekv_backup::restore::table::{is_left_over, record_name};
+use rangekv_model_dynamo::restored::is_loading;
+use rangekv_proto::backup::table_backup::State;
+use rangekv_proto::backup::{Restore, TableBackup, TableTransfer};
+use rangekv_proto::internal::placement_command::{Kind, ReadTables};
+use rangekv_proto::internal::{PlacementReply, TableRecord};
+use rangekv_router::retry::DoorError;
+use rangekv_router_dynamo::transfers::CANCELLED;
+use rangekv_router_dynamo::{needs_backup, streams, table};
+use std::fmt::Display;
+
+/// A command that has not written its record for so long is shown as interrupted, ms.
+const SILENT_MS: u64 = 30_000;
+
+/// Work that the records ask for.
+pub struct Job {
+    /// Its kind and its subject, such as `backfill-7`. All nodes derive the same id.
+    pub id: String,
+    pub description: String,
+    pub work: Work,
+    /// Otherwise it is only listed, because something else must happen first.
+    pub is_ready: bool,
+    /// As far as the records tell.
+    pub progress: Option<JobProgress>,
+}
+
+/// How a job is carried out.
+pub enum Work {
+    Upkeep(Upkeep),
+    External(External),
+    /// By a process of `rangekv restore` or `rangekv import`. `abort` is the command that gives it up.
+    Command {
+        abort: String,
+        is_silent: bool,
+    },
+}
+
+/// All jobs, as the records are now.
+pub async fn all(ranges: &Ranges) -> Result<Vec<Job>, DoorError> {
+    let node = &ranges.node;
+    // The tables are read last, so they are at least as new as the records that refer to them.
+    let restores = node.backups.closed.restores();
+    let backups = backups::table_backups(node).await?;
+    let transfers = backups::transfers(node).await?;
+    let read = rangekv_pd::state::encode(Kind::ReadTables(ReadTables {}));
+    let reply = PlacementReply::decode(node.client.read_placement(read, CALL_TIME_MAX).await?);
+    let reply = reply.map_err(|error| DoorError::Invalid(format!("the catalog: {error}")))?;
+    if !reply.error.is_empty() {
+        return Err(DoorError::Invalid(reply.error));
+    }
+
+    let mut jobs = JobList(Vec::new());
+    for table in &reply.tables {
+        jobs.of_table(ranges, table, &backups);
+    }
+    for backup in backups {
+        jobs.of_backup(backup, &reply.tables);
+    }
+    for transfer in transfers.into_iter().filter(|it| it.ended_ms == 0) {
+        jobs.of_transfer(restores.get(&record_name(transfer.table_id)), transfer);
+    }
+    for (name, restore) in restores {
+        jobs.of_restore(name, restore, &reply.tables, node.time_ms());
+    }
+    let what = "forgetting the tokens of old transactions".into();
+    jobs.add("sweep", "tokens", what, Work::Upkeep(Upkeep::SweepTokens));
+    Ok(jobs.0)
+}
+
+struct JobList(Vec<Job>);
+
+impl JobList {
+    fn add(&mut self, kind: &str, of: impl Display, description: String, work: Work) -> &mut Job {
+        self.0.push(Job {
+            id: format!("{kind}-{of}"),
+            description,
+            work,
+            is_ready: true,
+            progress: None,
+        });
+        self.0.last_mut().expect("a job was just added")
+    }
+
+    fn of_table(&mut self, ranges: &Ranges, table: &TableRecord, backups: &[TableBackup]) {
+        let name = &table.name;
+        let mut add = |kind, doing: &str, upkeep: fn(TableRecord) -> Upkeep| {
+            let work = Work::Upkeep(upkeep(table.clone()));
+            self.add(kind, table.id, format!("{doing} the table {name}"), work);
+        };
+        if !table::is_published(table) {
+            add("publish", "publishing the plan of", Upkeep::Publish);
+        }
+        if streams::is_due(ranges, table) {
+            add("streams", "rotating the streams of", Upkeep::Streams);
+        }
+        if table.deleting {
+            if !table.gone {
+                add("drop-table", "removing", Upkeep::DropTable);
+            }
+            return;
+        }
+        if !table.ttl_attribute.is_empty() {
+            add("expire", "removing expired items of", Upkeep::Expire);
+        }
+        // The indexes of a restored table are filled one after the other.
+        let mut is_first = true;
+        for index in &table.indexes {
+            let what = |doing| format!("{doing} the index {} of the table {name}", index.name);
+            if let Some(backfill) = &index.backfill {
+                let work = Work::Upkeep(Upkeep::Fill(table.clone(), index.id));
+                let job = self.add("backfill", index.id, what("filling"), work);
+                job.progress = Some(JobProgress::new(backfill.items, 0, "items"));
+                job.is_ready = std::mem::take(&mut is_first);
+            }
+            if index.deleting {
+                let work = Work::Upkeep(Upkeep::DropIndex(table.clone(), index.id));
+                self.add("drop-index", index.id, what("removing"), work);
+            }
+        }
+        let mut restore = table.restore.iter();
+        if restore.any(|it| it.in_progress && it.is_job && it.import.is_empty()) {
+            let work = Work::External(External::Restore(table.clone()));
+            let what = format!("restoring the table {name}");
+            let mut needed = backups.iter().filter(|it| needs_backup(table, it));
+            let job = self.add("restore", table.id, what, work);
+            job.is_ready = needed.all(|it| it.state() != State::Creating);
+        }
+    }
+
+    fn of_backup(&mut self, backup: TableBackup, tables: &[TableRecord]) {
+        let (kind, doing, work) = match backup.state() {
+            State::Available => return,
+            State::Creating => ("backup", "creating", External::Backup(backup.clone())),
+            State::Deleted => ("drop-backup", "removing", External::Remove(backup.clone())),
+        };
+        let is_needed = tables.iter().any(|table| needs_backup(table, &backup));
+        let what = format!("{doing} the backup {}", backup.name);
+        let job = self.add(kind, &backup.id, what, Work::External(work));
+        job.is_ready = backup.state() == State::Creating || !is_needed;
+    }
+
+    fn of_transfer(&mut self, loading: Option<&Restore>, transfer: TableTransfer) {
+        let (id, name) = (transfer.id.clone(), transfer.table_name.clone());
+        let (kind, doing, work) = if transfer.is_export {
+            let work = Work::External(External::Export(transfer));
+            ("export", "exporting", work)
+        } else if transfer.failure_code == CANCELLED {
+            let work = Work::Upkeep(Upkeep::EndImport(transfer));
+            ("end-import", "cancelling the import of", work)
+        } else {
+            let work = Work::External(External::Import(transfer));
+            ("import", "importing", work)
+        };
+        let job = self.add(kind, id, format!("{doing} the table {name}"), work);
+        job.progress = loading.and_then(|it| imported(it, "items"));
+    }
+
+    /// For the record by which a restore or an import has closed its destination.
+    fn of_restore(&mut self, name: String, restore: Restore, tables: &[TableRecord], now_ms: u64) {
+        let scope = restore.scope.clone().unwrap_or_default();
+        let id = name.to_lowercase().replace(' ', "-");
+        let mut loading = tables.iter().filter(|it| is_loading(it) && !it.deleting);
+        let table = loading.find(|it| scope.tables.contains(&it.id));
+        if table.is_none() && !scope.tables.is_empty() {
+            let is_ready = is_left_over(&restore, tables, now_ms);
+            let what = format!("cleaning up after loading {}", restore.what);
+            let work = Work::Upkeep(Upkeep::EndRestore(name, restore));
+            self.add("end-restore", id, what, work).is_ready = is_ready;
+            return;
+        }
+        if table.iter().flat_map(|it| &it.restore).any(|it| it.is_job) {
+            return;
+        }
+        let (is_import, db) = (restore.import.is_some(), scope.databases.trailing_zeros());
+        let abort = match table {
+            Some(it) if is_import => format!("rangekv import abort --table {}", it.name),
+            Some(it) => format!("aws dynamodb delete-table --table-name {}", it.name),
+            None if is_import => format!("rangekv import abort --database {db}"),
+            None if scope.is_cluster => "rangekv restore --abort".into(),
+            None => format!("rangekv restore --abort --database {db}"),
+        };
+        let kind = if is_import { "import" } else { "restore" };
+        let into = table.map_or(name, |it| format!("table {}", it.name));
+        let what = format!("`rangekv {kind}` of {} into the {into}", restore.what);
+        let is_silent = now_ms > restore.noted_ms + SILENT_MS;
+        let job = self.add(kind, id, what, Work::Command { abort, is_silent });
+        job.progress = imported(&restore, table.map_or("keys", |_| "items"));
+    }
+}
+
+fn imported(restore: &Restore, unit: &str) -> Option<JobProgress> {
+    Some(JobProgress::new(restore.import.as_ref()?.keys, 0, unit))
+}

@@ -1,0 +1,191 @@
+//! The registry of background jobs: backfills, removals, expiry, and the backups, restores, imports and exports of tables.
+//!
+//! **The leader of range 1 owns all jobs.** It finds them ([`find`]), starts them, tries them again and reports on them. It carries out
+//! the [`upkeep`] of tables itself. An [`external`] job needs an archive or a bucket, so the owner has a suitable store execute it.
+//!
+//! Invariants:
+//! - jobs-follow-records: a job exists exactly while a record of range 1 asks for it. The registry stores nothing, so it writes nothing
+//!   while the cluster is idle, and a new owner needs no handover.
+//! - jobs-may-repeat: an attempt may be cut off at any point, and may run beside another attempt, such as that of a deposed owner or of
+//!   an older release. Ownership only saves work.
+//! - attempts-read-anew: an owner has one attempt of a job at a time. The next one uses records that were read after the last one ended.
+//! - cancel-or-finish: cancelling replaces the record that the job must replace to finish, and only if that record is unchanged. So it
+//!   never removes what a job has handed to clients ([`crate::operator::jobs`]).
+
+pub mod external;
+pub mod find;
+pub mod upkeep;
+
+use crate::operator::wire::{JobInfo, JobProgress};
+use crate::tables::Ranges;
+use crate::Node;
+use find::{Job, Work};
+use futures::future::RemoteHandle;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use rangekv_proto::StoreId;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The owner reads the records this often.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The pause after a failed attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// For an external job, that pause grows with each failure up to this time.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+
+/// See the module's documentation.
+#[derive(Default)]
+pub struct Jobs {
+    /// By id; empty unless this store leads range 1. Held for a moment, never while waiting.
+    owned: Mutex<BTreeMap<String, Owned>>,
+    /// One table at a time is scanned for expired items.
+    expiry_turn: tokio::sync::Mutex<()>,
+    /// The external jobs that this store executes for their owner.
+    pub executions: external::Executions,
+}
+
+/// What the owner remembers of a job.
+#[derive(Default)]
+struct Owned {
+    /// No attempt begins before this uptime.
+    due: Duration,
+    /// Yields the pause before the next attempt. Dropping it stops the attempt.
+    attempt: Option<RemoteHandle<Result<Duration, String>>>,
+    /// Where the attempt runs, and how far it is.
+    store: Option<StoreId>,
+    progress: Option<JobProgress>,
+    /// Attempts that have failed in a row, and the error of the last one.
+    failures: u32,
+    error: Option<String>,
+}
+
+/// Owns the jobs whenever this store leads range 1, until the process ends.
+pub async fn run(node: Arc<Node>) {
+    let (ranges, jobs) = (Ranges::new(node.clone()), &node.jobs);
+    loop {
+        node.world.sleep(LOOK_EVERY).await;
+        jobs.executions.expire(node.world.uptime());
+        // attempts-read-anew
+        jobs.collect_ended(node.world.uptime());
+        if node.placement.inspect(|_, _, _| ()).await.is_err() {
+            jobs.owned.lock().clear();
+            continue;
+        }
+        match find::all(&ranges).await {
+            Ok(found) => jobs.start_due(&ranges, found),
+            Err(error) => tracing::debug!(%error, "the records of jobs could not be read"),
+        }
+    }
+}
+
+impl Jobs {
+    /// A job as operators see it. Only the owner knows of attempts.
+    pub(crate) fn describe(&self, job: Job) -> JobInfo {
+        let (all, unknown) = (self.owned.lock(), Owned::default());
+        let owned = all.get(&job.id).unwrap_or(&unknown);
+        let state = match job.work {
+            Work::Command {
+                is_silent: true, ..
+            } => "interrupted",
+            Work::Command { .. } => "running",
+            _ if owned.store.is_some() => "running",
+            _ if owned.error.is_some() => "retrying",
+            _ => "waiting",
+        };
+        JobInfo {
+            id: job.id,
+            description: job.description,
+            state: state.into(),
+            store: owned.store.map(|store| store.0),
+            progress: owned.progress.clone().or(job.progress),
+            error: owned.error.clone(),
+        }
+    }
+
+    fn report(&self, id: &str, store: StoreId, progress: Option<JobProgress>) {
+        if let Some(owned) = self.owned.lock().get_mut(id) {
+            (owned.store, owned.progress) = (Some(store), progress);
+        }
+    }
+
+    /// Takes the results of the attempts that have ended. It passes their panics on.
+    fn collect_ended(&self, now: Duration) {
+        for (id, owned) in self.owned.lock().iter_mut() {
+            let Some(result) = owned.attempt.as_mut().and_then(FutureExt::now_or_never) else {
+                continue;
+            };
+            (owned.attempt, owned.store, owned.progress) = (None, None, None);
+            owned.due = owned
+                .due
+                .max(now + *result.as_ref().unwrap_or(&RETRY_AFTER));
+            owned.failures = if result.is_ok() {
+                0
+            } else {
+                owned.failures + 1
+            };
+            owned.error = result.err();
+            if let Some(error) = &owned.error {
+                tracing::warn!(job = id, error, "a job has failed, and is tried again");
+            }
+        }
+    }
+
+    /// Starts the jobs of `found` that are due, and stops all that are not in `found`.
+    fn start_due(&self, ranges: &Ranges, found: Vec<Job>) {
+        let (now, mut all) = (ranges.node.world.uptime(), self.owned.lock());
+        let mut before = std::mem::take(&mut *all);
+        for job in found.into_iter().filter(|job| job.is_ready) {
+            let earlier = before.remove(&job.id);
+            let (delay, backoff) = match &job.work {
+                Work::Upkeep(upkeep) => (upkeep.delay(), Duration::ZERO),
+                Work::External(_) => (Duration::ZERO, RETRY_AFTER),
+                Work::Command { .. } => continue,
+            };
+            let owned = all
+                .entry(job.id.clone())
+                .or_insert(earlier.unwrap_or(Owned {
+                    due: now + delay,
+                    ..Owned::default()
+                }));
+            let due = owned.due + (backoff * owned.failures).min(RETRY_AFTER_MAX);
+            if owned.attempt.is_none() && now >= due {
+                owned.due = now + delay;
+                owned.attempt = Some(spawn(&ranges.node, attempt(ranges.clone(), job)));
+            }
+        }
+    }
+}
+
+/// Returns the pause before the next attempt, which follows if the records still ask for the job.
+async fn attempt(ranges: Ranges, job: Job) -> Result<Duration, String> {
+    let node = &ranges.node;
+    let Work::Upkeep(upkeep) = &job.work else {
+        return external::supervise(node, &job.id)
+            .await
+            .map(|()| Duration::ZERO);
+    };
+    let _turn = match upkeep {
+        upkeep::Upkeep::Expire(_) => Some(node.jobs.expiry_turn.lock().await),
+        _ => None,
+    };
+    node.jobs.report(&job.id, node.identity.store_id(), None);
+    let began = node.world.uptime();
+    let records = upkeep.run(&ranges).await.map_err(|error| error.message)?;
+    if records > 0 {
+        tracing::info!(job = job.id, records, "{}", job.description);
+    }
+    Ok(upkeep.rest(node.world.since(began), records))
+}
+
+/// Runs `work` as a task of its own, until it ends or the handle is dropped.
+fn spawn<T: Send + 'static>(
+    node: &Node,
+    work: impl Future<Output = T> + Send + 'static,
+) -> RemoteHandle<T> {
+    let (task, handle) = work.remote_handle();
+    node.world.spawn(task);
+    handle
+}

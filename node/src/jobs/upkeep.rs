@@ -1,0 +1,144 @@
+//! The jobs that need nothing but the cluster, so that their owner runs them itself. Most of their steps are in [`upkeep`].
+
+use crate::operator::Cluster;
+use crate::tables::catalog::FRESH;
+use crate::tables::Ranges;
+use rangekv_model_dynamo::command::Command;
+use rangekv_model_dynamo::keys;
+use rangekv_model_dynamo::restored::is_loading;
+use rangekv_model_dynamo::token::WINDOW_MS;
+use rangekv_proto::backup::{order, Restore, SetRestore, TableTransfer};
+use rangekv_proto::internal::TableRecord;
+use rangekv_router_dynamo::backend::Backend;
+use rangekv_router_dynamo::error::{DynamoError, Exception};
+use rangekv_router_dynamo::{streams, upkeep};
+use std::time::Duration;
+
+/// Between two scans over a table whose items expire.
+const EXPIRE_EVERY: Duration = Duration::from_secs(10);
+/// Longest pause after such a scan.
+const EXPIRE_REST_MAX: Duration = Duration::from_secs(3600);
+/// The records of a deleted table or index are left alone for this time. After that no node takes it for alive, and nothing is
+/// written behind the scan that removes them.
+const LEAVE_ALONE: Duration = FRESH.saturating_mul(3);
+/// Items that one step of a backfill looks at. Their writers wait for the step.
+const FILL_MAX: u32 = 200;
+/// Items that one step of expiry looks at.
+const EXPIRE_MAX: u32 = 500;
+/// A new owner scans the records of tokens after this time.
+const SWEEP_AFTER: Duration = Duration::from_secs(60);
+/// Records of tokens that one command looks at.
+const SWEEP_MAX: u32 = 2_000;
+
+/// See the module's documentation. A number is the id of an index.
+pub enum Upkeep {
+    Publish(TableRecord),
+    Fill(TableRecord, u32),
+    DropIndex(TableRecord, u32),
+    DropTable(TableRecord),
+    Expire(TableRecord),
+    Streams(TableRecord),
+    /// Removes the records of transactions that are too old to be repeated.
+    SweepTokens,
+    /// Removes the record of this name, which the restore or import of a table has left behind.
+    EndRestore(String, Restore),
+    /// Deletes the table of a cancelled import.
+    EndImport(TableTransfer),
+}
+
+impl Upkeep {
+    /// The least time until the first attempt, and from the start of one attempt to the next.
+    pub(super) fn delay(&self) -> Duration {
+        match self {
+            Self::DropIndex(..) | Self::DropTable(_) => LEAVE_ALONE,
+            Self::Expire(_) => EXPIRE_EVERY,
+            Self::SweepTokens => SWEEP_AFTER,
+            Self::Publish(_)
+            | Self::Fill(..)
+            | Self::Streams(_)
+            | Self::EndRestore(..)
+            | Self::EndImport(_) => Duration::ZERO,
+        }
+    }
+
+    /// Returns how many records it has handled.
+    pub(super) async fn run(&self, ranges: &Ranges) -> Result<u64, DynamoError> {
+        match self {
+            Self::Publish(table) => upkeep::publish(ranges, table).await.map(|_| 0),
+            Self::Fill(table, _) => upkeep::fill(ranges, table, FILL_MAX).await,
+            Self::DropIndex(table, id) => upkeep::drop_index(ranges, table, *id).await,
+            Self::DropTable(table) => upkeep::drop_table(ranges, table).await,
+            Self::Expire(table) => upkeep::expire(ranges, table, EXPIRE_MAX).await,
+            Self::Streams(table) => streams::tend(ranges, table).await,
+            Self::SweepTokens => {
+                let span = keys::table_start(keys::TOKENS)..keys::table_end(keys::TOKENS);
+                let max = SWEEP_MAX;
+                // As a read: it becomes a write where something is over.
+                upkeep::remove(ranges, span, true, |start| Command::Sweep { start, max }).await
+            }
+            Self::EndRestore(name, restore) => end_restore(ranges, name, restore).await,
+            Self::EndImport(import) => end_import(ranges, import).await.map(|()| 0),
+        }
+    }
+
+    /// The pause after a successful attempt.
+    pub(super) fn rest(&self, took: Duration, records: u64) -> Duration {
+        // A large table in which little expires is scanned for a tenth of the time. Each removed item shortens the pause, so that
+        // expiry keeps up where much expires.
+        let earned = Duration::from_millis(records.saturating_mul(10));
+        match self {
+            Self::Expire(_) => (took * 9).saturating_sub(earned).min(EXPIRE_REST_MAX),
+            Self::SweepTokens => Duration::from_millis(WINDOW_MS),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+/// If the table is deleted, this first removes what was loaded behind the deletion.
+async fn end_restore(ranges: &Ranges, name: &str, restore: &Restore) -> Result<u64, DynamoError> {
+    let (ids, mut removed) = (restore.scope.clone().unwrap_or_default().tables, 0);
+    let tables = ranges.tables().await?;
+    if !tables.iter().any(|it| ids.contains(&it.id) && !it.deleting) {
+        for id in ids {
+            removed += upkeep::drop_records(ranges, id).await?;
+        }
+    }
+    let end = order::Kind::SetRestore(SetRestore {
+        name: name.to_owned(),
+        expected: restore.owner,
+        restore: None,
+    });
+    let ended = Cluster::of(&ranges.node).restore(end).await;
+    ended.map_err(|failure| DynamoError::new(Exception::Internal, failure.to_string()))?;
+    Ok(removed)
+}
+
+async fn end_import(ranges: &Ranges, import: &TableTransfer) -> Result<(), DynamoError> {
+    let (tables, mut ended) = (ranges.tables().await?, import.clone());
+    if let Some(table) = tables.iter().find(|it| it.id == import.table_id) {
+        let table = upkeep::amend(ranges, table, |it| it.deleting |= is_loading(it)).await?;
+        // cancel-or-finish: an import without items notes no result, so it may have opened its table.
+        if !table.deleting {
+            (ended.failure_code, ended.failure) = Default::default();
+        }
+    }
+    ended.ended_ms = ranges.now_ms();
+    // If the record has changed, another attempt has ended the import.
+    ranges.replace_transfer(Some(import), Some(&ended)).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_rests_unless_it_has_much_to_do() {
+        let expiry = Upkeep::Expire(TableRecord::default());
+        let rest = |seconds, removed| expiry.rest(Duration::from_secs(seconds), removed).as_secs();
+        assert_eq!(
+            [rest(20, 0), rest(20, 100), rest(20, 50_000), rest(9_000, 0)],
+            [180, 179, 0, 3600]
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! Lists and cancels [background jobs](crate::jobs).
+
+use super::failure::Failure;
+use super::forward::inspect;
+use super::wire::{CtlCommand, JobInfo, JobOrder};
+use super::{Cluster, CALL_TIME_MAX};
+use crate::backups::{replace_table_backup, replace_transfer};
+use crate::jobs::external::{self, External};
+use crate::jobs::find::{self, Job, Work};
+use crate::jobs::upkeep::Upkeep;
+use crate::tables::Ranges;
+use crate::Node;
+use futures::StreamExt;
+use rangekv_proto::backup::table_backup::State;
+use rangekv_proto::internal::placement_command::{Kind, ReadTables, UpdateTable};
+use rangekv_proto::internal::TableRecord;
+use rangekv_router_dynamo::needs_backup;
+use rangekv_router_dynamo::transfers::CANCELLED;
+use std::sync::Arc;
+
+/// A cancellation is tried so often while the job keeps changing its record.
+const ATTEMPTS_MAX: usize = 10;
+
+/// All jobs, as their owner sees them.
+pub async fn list(node: &Arc<Node>, cluster: Cluster<'_>) -> Result<Vec<JobInfo>, Failure> {
+    let here = || async {
+        inspect(node, |_, _| Ok(())).await?;
+        let jobs = find::all(&Ranges::new(node.clone())).await;
+        let jobs = jobs.map_err(Failure::from)?.into_iter();
+        Ok(jobs.map(|job| node.jobs.describe(job)).collect())
+    };
+    cluster.of_leader(CtlCommand::JobList, here).await
+}
+
+/// Cancels a job. Other jobs then remove what it has written to the cluster.
+pub async fn cancel(node: &Arc<Node>, id: &str) -> Result<JobInfo, Failure> {
+    for _ in 0..ATTEMPTS_MAX {
+        let mut jobs = find::all(&Ranges::new(node.clone())).await?.into_iter();
+        let job = jobs.find(|job| job.id == id).ok_or_else(|| {
+            Failure::NotFound(format!(
+                "there is no job {id:?}; it may have ended. `rangekv ctl jobs` lists them"
+            ))
+        })?;
+        if withdraw(node, &job).await? {
+            if let Work::External(_) = job.work {
+                // A store that misses this order stops when the owner no longer asks about the job.
+                external::ask_all(node, id, JobOrder::Stop).count().await;
+            }
+            let mut info = node.jobs.describe(job);
+            (info.state, info.store) = ("cancelled".into(), None);
+            return Ok(info);
+        }
+    }
+    let why = format!("the record of the job {id} keeps changing");
+    Err(Failure::Unavailable(why))
+}
+
+/// Replaces the record that asks for `job`. Returns false if the record has changed since it was read (cancel-or-finish).
+async fn withdraw(node: &Node, job: &Job) -> Result<bool, Failure> {
+    let refuse = |why: &str| {
+        let why = format!("the job {} can't be cancelled: {why}", job.id);
+        Err(Failure::Refused(why))
+    };
+    match &job.work {
+        Work::Upkeep(Upkeep::Fill(table, id)) => {
+            let mut table = table.clone();
+            for index in table.indexes.iter_mut().filter(|index| index.id == *id) {
+                if index.local {
+                    return refuse("a local index is deleted only with its table");
+                }
+                (index.deleting, index.backfill) = (true, None);
+            }
+            table.plan_version += 1;
+            replace_table(node, table).await
+        }
+        Work::External(External::Restore(table)) => {
+            let mut table = table.clone();
+            table.deleting = true;
+            replace_table(node, table).await
+        }
+        Work::External(External::Backup(old)) => {
+            let read = Kind::ReadTables(ReadTables {});
+            let tables = node.client.placement(read, CALL_TIME_MAX).await?.tables;
+            if let Some(table) = tables.iter().find(|it| needs_backup(it, old)) {
+                let first = format!("rangekv ctl jobs cancel restore-{}", table.id);
+                return refuse(&format!("a restore needs the backup. Run `{first}` first"));
+            }
+            let mut new = old.clone();
+            new.set_state(State::Deleted);
+            Ok(replace_table_backup(&node.client, Some(old), Some(&new)).await?)
+        }
+        Work::External(External::Import(old) | External::Export(old)) => {
+            // An import notes its result before it opens its table.
+            if old.items > 0 || !old.failure_code.is_empty() {
+                let delete = format!("aws dynamodb delete-table --table-name {}", old.table_name);
+                return refuse(&format!("it is nearly done. `{delete}` removes its table"));
+            }
+            let mut new = old.clone();
+            new.failure_code = CANCELLED.into();
+            new.failure = "An operator has cancelled it".into();
+            if new.is_export {
+                new.ended_ms = node.time_ms();
+            }
+            Ok(replace_transfer(&node.client, Some(old), Some(&new)).await?)
+        }
+        Work::Command { abort, .. } => refuse(&format!("no node runs it. Run `{abort}`")),
+        Work::Upkeep(Upkeep::Expire(_)) => refuse("`aws dynamodb update-time-to-live` ends it"),
+        Work::Upkeep(_) | Work::External(External::Remove(_)) => {
+            refuse("it is maintenance that the cluster needs")
+        }
+    }
+}
+
+/// The catalog refuses a record whose revision is out of date.
+async fn replace_table(node: &Node, table: TableRecord) -> Result<bool, Failure> {
+    let record = Some(table);
+    let update = Kind::UpdateTable(UpdateTable { record });
+    let reply = node.client.placement_once(update, CALL_TIME_MAX).await?;
+    Ok(reply.error.is_empty())
+}

@@ -108,7 +108,7 @@ impl Threads {
             External::Import(job) => transfer::jobs::import(node, &runtime, site, job),
             External::Export(job) => {
                 let is_wanted = || !reply.is_closed();
-                transfer::jobs::export(node, &runtime, self.backup()?, job, is_wanted)
+                transfer::jobs::export(node, &runtime, self.backup()?, job, &reporter.0, is_wanted)
             }
         }
     }

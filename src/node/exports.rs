@@ -7,6 +7,7 @@ use crate::node::options::NodeOptions;
 use crate::node::running::Running;
 use crate::node::worker::disk::free_bytes;
 use parking_lot::Mutex;
+use rangekv_node::operator::wire::JobProgress;
 use serde_json::Value as Json;
 use std::fs::{self, File};
 use std::io;
@@ -15,6 +16,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const FILE: &str = "dump.rdb";
+const LOG: &str = "log";
 
 /// The node looks after the process this often.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -46,6 +48,21 @@ fn remove(directory: &Path) {
         }
         _ => {}
     }
+}
+
+/// How far the export that was given the path `file` is in its present step; `None` = it has not said so yet.
+pub fn progress(file: &Path) -> Option<JobProgress> {
+    let log = fs::read_to_string(file.with_file_name(LOG)).ok()?;
+    let line: Json = serde_json::from_str(log.lines().next_back()?).ok()?;
+    [("bytes", "bytes"), ("keys", "items")]
+        .into_iter()
+        .find_map(|(member, unit)| {
+            let number = |name| line[format!("{name}_{member}")].as_u64();
+            let done = number("done")?;
+            // A total that is not known is reported as equal to `done`.
+            let total = number("total").filter(|total| *total > done);
+            Some(JobProgress::new(done, total.unwrap_or(0), unit))
+        })
 }
 
 impl Exports {
@@ -111,7 +128,7 @@ impl Exports {
         is_wanted: &mut dyn FnMut() -> bool,
     ) -> io::Result<Json> {
         fs::create_dir_all(directory)?;
-        let (result, log) = (directory.join("result"), directory.join("log"));
+        let (result, log) = (directory.join("result"), directory.join(LOG));
         command
             .stdin(Stdio::null())
             .stdout(File::create(&result)?)

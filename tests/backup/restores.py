@@ -93,6 +93,7 @@ def interrupted_beside_clients(cluster):
         refused("Loading", cluster.redis().flushall)
         assert [it["into"] for it in cluster.ask("ctl status")["restores"]] == ["database 4", "database 5"]
         damaged.write_bytes(whole)
+        assert "`rangekv restore --abort --database 5`" in cluster.ask("ctl jobs cancel restore-database-5", 1)
         cluster.ask("restore --abort --database 5")
         assert cluster.ask("restore --from single --database 2 --as 4")["keys"] == 40
         assert dump(cluster.redis(1, db=4)) == dump(source) and cluster.redis(db=5).dbsize() == 0

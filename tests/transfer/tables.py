@@ -4,7 +4,9 @@ import base64
 import gzip
 import hashlib
 import json
+import os
 import random
+import signal
 import socket
 import sys
 from pathlib import Path
@@ -63,9 +65,19 @@ def follow(cluster, source, url, name):
     return words
 
 
+def job(cluster, kind, is_meant=lambda _: True):
+    """Waits until such a job is listed."""
+    return until(f"a job {kind}", lambda: [it for it in cluster.ask("ctl jobs") if it["id"].startswith(kind) and is_meant(it)])[0]
+
+
+def cancel(cluster, listed, status=0):
+    return cluster.ask(f"ctl jobs cancel {listed['id']}", status)
+
+
 def give_up(cluster, words):
     ours = cluster.dynamo()
     importer = Import(cluster, f"{words} --follow --as second").wait_until_ready()
+    assert "`rangekv import abort --table second`" in cancel(cluster, job(cluster, "import"), 1)
     importer.process.kill()
     cluster.ask("import abort --table second")
     until("the table is gone", lambda: "second" not in ours.list_tables()["TableNames"])
@@ -76,12 +88,16 @@ def ended(describe):
     return until("it ends", lambda: "IN_PROGRESS" not in (found := describe()).values() and found)
 
 
-def import_table(client, name, prefix, **more):
+def begin_import(client, name, prefix, **more):
     table = {"TableName": name, "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}], "BillingMode": "PAY_PER_REQUEST",
              "AttributeDefinitions": [{"AttributeName": it, "AttributeType": "N"} for it in ("id", "a")], "GlobalSecondaryIndexes": [index("by-a", "a")]}
     request = {"S3BucketSource": {"S3Bucket": "files", "S3KeyPrefix": prefix}, "InputFormat": "DYNAMODB_JSON", "TableCreationParameters": table}
     arn = client.import_table(**request | more)["ImportTableDescription"]["ImportArn"]
-    return ended(lambda: client.describe_import(ImportArn=arn)["ImportTableDescription"])
+    return lambda: client.describe_import(ImportArn=arn)["ImportTableDescription"]
+
+
+def import_table(client, name, prefix, **more):
+    return ended(begin_import(client, name, prefix, **more))
 
 
 def files(cluster, name):
@@ -132,6 +148,71 @@ def files(cluster, name):
     assert len(first["ImportSummaryList"] + client.list_imports(NextToken=first["NextToken"])["ImportSummaryList"]) == 4
 
 
+def add_index(client, name):
+    client.update_table(TableName="rows", AttributeDefinitions=[{"AttributeName": "a", "AttributeType": "N"}],
+                        GlobalSecondaryIndexUpdates=[{"Create": index(name, "a")}])
+
+
+def cancel_restore(cluster, client):
+    """A restore whose archive is lost shows its error until it is cancelled."""
+    arn = client.create_backup(TableName="back", BackupName="lost")["BackupDetails"]["BackupArn"]
+    until("the backup is copied", lambda: client.list_backups()["BackupSummaries"][0]["BackupStatus"] == "AVAILABLE")
+    Path("archive/tables").rename("lost")
+    client.restore_table_from_backup(TargetTableName="restored", BackupArn=arn)
+    cancel(cluster, job(cluster, "restore", lambda it: "archive/tables" in (it["error"] or "")))
+
+
+def cancel_export(cluster, client):
+    """The export's process is paused, so only the cancellation can end it."""
+    client.update_continuous_backups(TableName="rows", PointInTimeRecoverySpecification={"PointInTimeRecoveryEnabled": True})
+    table = client.describe_table(TableName="rows")["Table"]["TableArn"]
+    arn = client.export_table_to_point_in_time(TableArn=table, S3Bucket="files")["ExportDescription"]["ExportArn"]
+
+    def children():
+        lists = [file for node in cluster.nodes for file in Path(f"/proc/{node.process.pid}").glob("task/*/children")]
+        return [int(pid) for file in lists for pid in file.read_text().split() if b"--of-node" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+
+    # The export could end within a pause of `until`.
+    [pid] = until("the export runs", lambda: next(filter(None, (children() for _ in range(10_000))), None))
+    os.kill(pid, signal.SIGSTOP)
+    cancel(cluster, job(cluster, "export"))
+    until("its process has ended", lambda: not children())
+    export = client.describe_export(ExportArn=arn)["ExportDescription"]
+    assert (export["ExportStatus"], export["FailureCode"]) == ("FAILED", "Cancelled"), export
+
+
+def jobs(cluster):
+    """Jobs are listed, taken over and cancelled."""
+    client, nodes = cluster.dynamo(), {it["id"]: node for it in cluster.ask("ctl store list") for node in cluster.nodes if node.name == it["name"]}
+    assert "update-time-to-live" in cancel(cluster, job(cluster, "expire"), 1)
+    cancel_export(cluster, client)
+
+    # One node owns the jobs, fills an index and executes an import when it dies.
+    Path("bucket/endless.gz").write_bytes(gzip.compress(b'{"Item":{"id":{"N":"1"}}}\n' * 100_000) * 2_000)
+    arn = begin_import(client, "endless", "endless", InputCompressionType="GZIP")()["ImportArn"]
+    store = job(cluster, "import", lambda it: it["store"] and it["progress"] and it["progress"]["done"])["store"]
+    cluster.ask(f"ctl range transfer-leader 1 {store}")
+    client = cluster.dynamo(cluster.nodes.index(nodes[store]) - 1)
+    add_index(client, "kept")
+    kept = job(cluster, "backfill")
+    nodes[store].process.kill()
+    wait_for_table(client, "rows")
+    assert "there is no job" in cancel(cluster, kept, 1)
+    abandoned = job(cluster, "import")["progress"]
+
+    add_index(client, "unwanted")
+    assert cancel(cluster, job(cluster, "backfill"))["state"] == "cancelled"
+    cancel_restore(cluster, client)
+    assert [it["IndexName"] for it in wait_for_table(client, "rows")["GlobalSecondaryIndexes"]] == ["by-a", "kept"]
+    pages = client.get_paginator("scan").paginate(TableName="rows", IndexName="kept", Select="COUNT")
+    assert sum(page["Count"] for page in pages) == 29_992
+
+    cancel(cluster, job(cluster, "import", lambda it: it["store"] not in (None, store) and it["progress"] != abandoned))
+    until("it is cancelled", lambda: client.describe_import(ImportArn=arn)["ImportTableDescription"]["ImportStatus"] == "CANCELLED")
+    until("only periodic jobs are left", lambda: all(it["id"].startswith(("expire", "sweep")) for it in cluster.ask("ctl jobs list")))
+    assert not {"endless", "restored"} & set(client.list_tables()["TableNames"])
+
+
 def main():
     cluster, other = Cluster("n", 3, "--backup-to archive --dynamo-bucket files=bucket"), Cluster("old", 1)
     with socket.create_server((other.nodes[0].host, 0)) as held:
@@ -142,6 +223,7 @@ def main():
     until("moto answers", moto.list_tables)
     follow(cluster, moto, f"http://{host}:{port}", "of-moto")
     files(cluster, "orders")
+    jobs(cluster)
 
 
 run(main)

@@ -2,6 +2,7 @@
 
 use crate::backup::continuous::Continuous;
 use crate::backup::target::Location;
+use crate::node::exports;
 use crate::node::running::Running;
 use anyhow::{anyhow, Context, Result};
 use base64::prelude::{Engine, BASE64_STANDARD};
@@ -9,12 +10,15 @@ use prost::Message;
 use rangekv_backup::restore::Site;
 use rangekv_backup::time_text;
 use rangekv_node::backups::replace_transfer;
+use rangekv_node::jobs::external::ProgressCell;
 use rangekv_proto::backup::TableTransfer;
 use rangekv_router_dynamo::request::Parameters;
 use rangekv_router_dynamo::transfers::{request_of, Input, Output};
 use rangekv_transfer::dynamo::files;
 use rangekv_transfer::{Cluster, Error, Observer, Process, Stop, Unit};
 use serde_json::Value as Json;
+use std::cell::OnceCell;
+use std::path::Path;
 use std::process::Command;
 use tokio::runtime::Runtime;
 
@@ -56,7 +60,8 @@ pub fn export(
     runtime: &Runtime,
     backup: &Continuous,
     job: &TableTransfer,
-    mut is_wanted: impl FnMut() -> bool,
+    progress: &ProgressCell,
+    is_wanted: impl Fn() -> bool,
 ) -> Result<()> {
     let bucket = Output::of(job).map_err(|it| anyhow!(it.message))?.bucket;
     let mut done = job.clone();
@@ -68,7 +73,9 @@ pub fn export(
         );
         return end(node, runtime, job, done);
     };
-    let flags = |command: &mut Command, _: &_| {
+    let scratch = OnceCell::new();
+    let flags = |command: &mut Command, file: &Path| {
+        scratch.get_or_init(|| file.to_owned());
         command.args([
             "--table",
             &job.table_name,
@@ -88,7 +95,12 @@ pub fn export(
                 .flat_map(|file| ["--backup-key".as_ref(), file.as_os_str()]),
         );
     };
-    match node.exports.run(node, flags, &mut is_wanted) {
+    let mut watch = || {
+        let now = scratch.get().and_then(|file| exports::progress(file));
+        *progress.lock() = now;
+        is_wanted()
+    };
+    match node.exports.run(node, flags, &mut watch) {
         Ok((result, _)) => {
             let number = |name: &str| result[name].as_u64().unwrap_or_default();
             (done.items, done.bytes) = (number("items"), number("bytes"));

@@ -88,7 +88,15 @@ pub enum ExecutionState {
 
 impl Executions {
     pub(super) fn expire(&self, now: Duration) {
-        self.all.lock().retain(|_, it| now < it.expires);
+        self.all.lock().retain(|job, execution| {
+            if now < execution.expires {
+                return true;
+            }
+            if let Some(Err(error)) = execution.result.clone().now_or_never() {
+                tracing::warn!(job, error, "a job has failed after its owner has left it");
+            }
+            false
+        });
     }
 }
 

@@ -72,6 +72,16 @@ pub fn set_restore(records: &mut Records, set: &SetRestore) -> Result<(), String
         Some((name, _)) => return Err(format!("a restore of the {name} is under way")),
         None => {}
     }
+    // record-never-goes-back: a late copy of a write, or a new owner that has read an earlier record, changes only the owner.
+    if let Some(newer) = present
+        .clone()
+        .filter(|it| (1..=it.revision).contains(&restore.revision))
+    {
+        restore = Restore {
+            owner: restore.owner,
+            ..newer
+        };
+    }
     restore.cutover = present.as_ref().and_then(|it| it.cutover.clone());
     // These are never taken back, not even by a process that has read the record before they were set.
     restore.is_promoted |= present.as_ref().is_some_and(|it| it.is_promoted);

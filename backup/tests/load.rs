@@ -262,3 +262,31 @@ fn reads_of_large_records_end_early_and_go_on() {
         assert_eq!(pages, [&keys[1][..2], &keys[1][2..]]);
     }
 }
+
+/// Otherwise the next run finds the scope unchecked and not empty, and opens half a restore.
+#[test]
+fn a_new_owner_that_has_read_an_earlier_record_changes_only_the_owner() {
+    let mut records = closed::Records::new();
+    for (expected, owner, revision, is_checked) in
+        [(0, 7, 1, false), (7, 7, 2, true), (7, 8, 2, false)]
+    {
+        let restore = Some(Restore {
+            owner,
+            revision,
+            is_checked,
+            ..Restore::default()
+        });
+        let name = closed::CLUSTER.into();
+        closed::set_restore(
+            &mut records,
+            &SetRestore {
+                name,
+                expected,
+                restore,
+            },
+        )
+        .unwrap();
+    }
+    let stored = &closed::restores(&records)[closed::CLUSTER];
+    assert_eq!((stored.owner, stored.is_checked), (8, true));
+}

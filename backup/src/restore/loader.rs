@@ -263,6 +263,7 @@ impl<'a> Loader<'a> {
     /// Writes the record. Fails for good if another process has taken the restore over.
     pub async fn note(&mut self) -> Result<(), Error> {
         (self.noted_us, self.record.noted_ms) = (self.site.world.now_us(), self.time_ms());
+        self.record.revision += 1;
         let set = order::Kind::SetRestore(SetRestore {
             name: self.name.clone(),
             expected: self.record.owner,
@@ -276,7 +277,11 @@ impl<'a> Loader<'a> {
         self.record.owner = self.next_owner;
         self.record.is_promoted |= stored.is_promoted;
         self.record.is_loaded |= stored.is_loaded;
-        self.record.cutover = stored.cutover;
+        self.record.cutover.clone_from(&stored.cutover);
+        // record-never-goes-back: what this process has decided from its record no longer holds.
+        if stored.revision > 0 && stored != self.record {
+            return Err(Error::Cluster(format!("another process was loading the {} until now, and is stopped: run this command again", self.name)));
+        }
         Ok(())
     }
 

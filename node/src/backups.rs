@@ -19,7 +19,7 @@ use crate::Node;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_backup::closed::Closed;
+use rangekv_backup::closed::{self, Closed};
 use rangekv_proto::backup::Description;
 use rangekv_proto::backup::{Catalog, ContinuousBackup, StoredPoints, TableBackup, TableTransfer};
 use rangekv_proto::internal::placement_command::{Kind, ReadBackupRecords, WriteBackupRecord};
@@ -314,7 +314,12 @@ pub fn describe(node: &Node) -> Description {
         cluster_version: node.shared.cluster_version().0,
         time_ms: node.time_ms(),
         stores: stores.collect(),
-        restores: node.backups.closed.restores(),
+        // closed-while-loading: a store confirms a closing only when a restart would not undo it.
+        restores: node
+            .metadata
+            .durable()
+            .map(|set| closed::restores(&set.records))
+            .unwrap_or_default(),
         led_bytes: led
             .map(|(start, end)| node.engine.approximate_size(&start, &end))
             .sum(),

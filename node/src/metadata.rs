@@ -79,6 +79,12 @@ impl Metadata {
         self.known().set
     }
 
+    /// The copy, if the next start of this store would have it too.
+    pub fn durable(&self) -> Option<Arc<MetadataSet>> {
+        let known = self.known.borrow();
+        known.is_on_disk.then(|| known.set.clone())
+    }
+
     /// The copy; `None` until it is confirmed.
     pub fn current(&self) -> Option<Arc<MetadataSet>> {
         let known = self.known.borrow();

@@ -182,6 +182,14 @@ pub(crate) async fn keep_registered(node: Arc<Node>) -> anyhow::Error {
             }),
             Err(why) => return anyhow::anyhow!("the cluster refuses this store: {why}"),
         }
+        // closed-while-loading: a new store sends no heartbeat, and so gets no replica, before it knows what is closed.
+        while node.metadata.current().is_none() {
+            if node.metadata.read(&node, REGISTER_TIME_MAX).await.is_err() {
+                node.metadata
+                    .confirmed(&*node.world, REGISTER_TIME_MAX)
+                    .await;
+            }
+        }
         node.heartbeats
             .standing
             .registered

@@ -2,15 +2,20 @@
 
 use super::failure::Failure;
 use super::wire::{BackupInfo, ImportInfo, Promotion, RestoreInfo};
+use super::LOOK;
 use super::{Cluster, CALL_TIME_MAX};
 use crate::backups;
 use crate::bugs::is_planted;
+use crate::client::Target;
 use crate::Node;
+use bytes::Bytes;
 use prost::Message;
 use rangekv_backup::closed::{self, CLUSTER};
 use rangekv_proto::backup::{load, order, Load, Loaded, Outcome, Restore};
 use rangekv_proto::internal::placement_command::Kind;
+use rangekv_proto::{Body, LaneTag, Mark, Request, RequestError};
 use rangekv_proto::{ClusterVersion, EvaluatorId};
+use rangekv_router::cache::SentTo;
 use rangekv_router::dispatch::Destination;
 use std::time::Duration;
 
@@ -122,14 +127,106 @@ impl Cluster<'_> {
                 .pop_first()
                 .map_or(0, |it| it.1.owner);
         }
-        let to = Destination::At(load.span.clone().unwrap_or_default().start);
-        let read_only = matches!(
-            load.kind,
-            Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_))
+        let reply = match load.kind {
+            Some(load::Kind::Count(_) | load::Kind::Read(_) | load::Kind::Get(_)) => {
+                self.read(&load).await?
+            }
+            _ => {
+                let written = self
+                    .node
+                    .world
+                    .timeout(LOAD_TIME_MAX, self.write(&load))
+                    .await;
+                written.ok_or_else(|| {
+                    Failure::Unknown(format!("a load has no answer after {LOAD_TIME_MAX:?}"))
+                })??
+            }
+        };
+        Loaded::decode(reply).map_err(|error| Failure::Unknown(error.to_string()))
+    }
+
+    async fn read(self, load: &Load) -> Result<Bytes, Failure> {
+        let (to, command) = (
+            Destination::At(load.span.clone().unwrap_or_default().start),
+            load.encode_to_vec().into(),
         );
-        let (client, command) = (&self.node.client, load.encode_to_vec().into());
-        let reply = client.command(to, EvaluatorId::LOAD, read_only, command, LOAD_TIME_MAX);
-        Loaded::decode(reply.await?).map_err(|error| Failure::Unknown(error.to_string()))
+        Ok(self
+            .node
+            .client
+            .command(to, EvaluatorId::LOAD, true, command, LOAD_TIME_MAX)
+            .await?)
+    }
+
+    /// load-has-a-term: a new leader may have missed a change of the owner. So a load is valid only in a term that had begun before range 1
+    /// confirmed its owner. If a later owner's load comes first, it does so in that same term, and so the leader knows that owner.
+    async fn write(self, load: &Load) -> Result<Bytes, Failure> {
+        let (node, start) = (self.node, load.span.clone().unwrap_or_default().start);
+        let began = node.world.uptime();
+        let body = Body::Command {
+            evaluator: EvaluatorId::LOAD,
+            read_only: false,
+            command: load.encode_to_vec().into(),
+        };
+        loop {
+            let leader = node.client.route(Target::Key(&start)).and_then(|route| {
+                let hint = route.leader.filter(|hint| hint.term > 0)?;
+                Some(SentTo {
+                    range: route.range.id,
+                    version: route.range.epoch.version,
+                    store: hint.store,
+                    term: hint.term,
+                })
+            });
+            if let Some(
+                asked @ SentTo {
+                    range,
+                    version,
+                    store,
+                    term,
+                },
+            ) = leader
+            {
+                let metadata = node.metadata.read(node, CALL_TIME_MAX).await?;
+                if !closed::restores(&metadata.records)
+                    .values()
+                    .any(|it| it.owner == load.owner)
+                {
+                    return Err(Failure::Unavailable(
+                        "the owner of this load has been replaced".into(),
+                    ));
+                }
+                let (sink, response) = crate::responses::once();
+                let request = Request {
+                    range,
+                    version,
+                    term,
+                    mark: Mark::NONE,
+                    lane: LaneTag::NONE,
+                    body: body.clone(),
+                };
+                node.stores.send(store, request, &sink, 0);
+                match response.await {
+                    Ok(reply) => return Ok(reply),
+                    Err(error @ (RequestError::OutcomeUnknown(_) | RequestError::Invalid(_))) => {
+                        return Err(error.into())
+                    }
+                    Err(error) if node.cache.on_error(&asked, &error) => continue,
+                    // The reason, such as a full disk, reaches the operator.
+                    Err(error) if node.world.since(began) > CALL_TIME_MAX => {
+                        return Err(error.into())
+                    }
+                    Err(_) => {}
+                }
+            }
+            node.world.sleep(LOOK).await;
+            // An empty read finds the leader.
+            node.stores.want_route(&start);
+            self.read(&Load {
+                kind: Some(load::Kind::Get(Bytes::new())),
+                ..load.clone()
+            })
+            .await?;
+        }
     }
 }
 

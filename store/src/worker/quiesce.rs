@@ -210,6 +210,12 @@ impl Worker {
         if self.ticks % every == 1 % every {
             self.send_keepalives(now);
             self.count_replicas();
+            // A silent store whose replicas have moved away has no reason to speak when it is back.
+            let is_silent =
+                |store: &StoreId| self.shared.presence(*store) == Some(Presence::Silent);
+            if self.neighbours.keys().any(is_silent) {
+                self.publish_presence();
+            }
         }
     }
 

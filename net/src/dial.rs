@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Connecting, and the answer to the first call of a connection, take no longer.
 pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// A connection without traffic is asked for a sign of life this often,
+/// A connection without traffic gets a keepalive probe this often,
 pub const KEEPALIVE: Duration = Duration::from_secs(1);
 /// and is dead if none comes within this. Together they bound how long requests to a store
 /// that hangs stay unanswered.

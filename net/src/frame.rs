@@ -7,7 +7,7 @@
 //! ```
 //! The integers are lengths, little-endian. The text of a refusal is its reason. Any other answer's text
 //! lists, between commas, the optional features that the store has. `store/src/wire/mod.rs` encodes Raft envelopes, and
-//! `proto/src/frame.rs` requests and responses. An empty frame is a sign of life.
+//! `proto/src/frame.rs` requests and responses. An empty frame is a heartbeat.
 //!
 //! Links share the port with gRPC. Without TLS, `MAGIC` tells them apart: a gRPC connection begins with the `P` of
 //! HTTP/2's preface. With TLS, the handshake names the protocol.
@@ -150,7 +150,7 @@ impl Buffers {
     }
 
     /// A frame of nothing.
-    pub fn sign_of_life() -> Self {
+    pub fn heartbeat() -> Self {
         Buffers::new(Vec::new(), Bytes::new(), Bytes::new())
     }
 
@@ -239,7 +239,7 @@ mod tests {
             let requests = Bytes::from_static(b"rq");
             let mut parts = Buffers::new(sent, requests, sent_large);
             assert!(parts.write(&sender).unwrap());
-            assert!(Buffers::sign_of_life().write(&sender).unwrap());
+            assert!(Buffers::heartbeat().write(&sender).unwrap());
         });
         let (mut reader, mut frames) = (Reader::default(), Vec::new());
         let mut piece = vec![0; 100_003];

@@ -10,7 +10,7 @@
 //!   ready leaves in one frame, up to [`FRAME_BYTES`].
 
 use super::frame::{call_bytes, Buffers, Messages, FRAME_BYTES, MESSAGE_BYTES_MAX};
-use super::link::{Sending, Understood};
+use super::link::{PeerCapabilities, Sending};
 use super::outlet::{Outlet, Source};
 use super::tokens::{Tokens, Waiting};
 use crate::socket::Socket;
@@ -54,7 +54,7 @@ pub struct LaneQueue {
     /// The next frame is one of Pub/Sub, if there is any.
     pubsub_turn: bool,
     tokens: Tokens,
-    understood: Understood,
+    capabilities: PeerCapabilities,
 }
 
 impl Default for LaneQueue {
@@ -70,7 +70,7 @@ impl Default for LaneQueue {
             pubsub_bytes: 0,
             pubsub_turn: false,
             tokens: Tokens::default(),
-            understood: Understood::default(),
+            capabilities: PeerCapabilities::default(),
         }
     }
 }
@@ -111,7 +111,7 @@ impl LaneQueue {
     }
 
     fn push(&mut self, (mut call, sink, token): SentCall) {
-        if let (PeerCall::Range(request), false) = (&mut call, self.understood.traces) {
+        if let (PeerCall::Range(request), false) = (&mut call, self.capabilities.traces) {
             request.mark = Mark::NONE;
         }
         let pubsub = call.message().map(Bytes::len);
@@ -246,9 +246,9 @@ impl Lane {
     }
 
     /// The connection is up, to a store that understands so much; returns the number of its session.
-    pub fn open(&self, link: Arc<Socket>, understood: Understood) -> u64 {
+    pub fn open(&self, link: Arc<Socket>, capabilities: PeerCapabilities) -> u64 {
         let session = self.0.open(link);
-        self.0.lock().understood = understood;
+        self.0.lock().capabilities = capabilities;
         session
     }
 
@@ -376,18 +376,18 @@ mod tests {
     }
 
     fn open(lane: &Arc<Lane>) -> Far {
-        open_to(lane, Understood::default())
+        open_to(lane, PeerCapabilities::default())
     }
 
-    fn open_to(lane: &Arc<Lane>, understood: Understood) -> Far {
-        opened(lane.clone(), |link| lane.open(link, understood))
+    fn open_to(lane: &Arc<Lane>, capabilities: PeerCapabilities) -> Far {
+        opened(lane.clone(), |link| lane.open(link, capabilities))
     }
 
     #[test]
     fn only_a_store_that_understands_it_hears_that_a_request_is_traced() {
         for traces in [false, true] {
             let (lane, _, sink) = lane();
-            let mut far = open_to(&lane, Understood { traces });
+            let mut far = open_to(&lane, PeerCapabilities { traces });
             let traced = Request {
                 mark: Mark(9),
                 ..request(false)

@@ -45,7 +45,7 @@ const TRACES: &str = "traces";
 
 /// What the other end understands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Understood {
+pub struct PeerCapabilities {
     /// Requests that are traced.
     pub traces: bool,
 }
@@ -55,7 +55,7 @@ pub async fn open(
     dialer: &Dialer,
     address: &str,
     greeting: &Greeting,
-) -> Result<(Stream, Understood), String> {
+) -> Result<(Stream, PeerCapabilities), String> {
     let hello = [&MAGIC[..], &greeting.to_bytes()].concat();
     let opened = greet(dialer, address, &hello).await;
     opened.map_err(|e| format!("{address}: {e}"))?
@@ -66,7 +66,7 @@ async fn greet(
     dialer: &Dialer,
     address: &str,
     hello: &[u8],
-) -> io::Result<Result<(Stream, Understood), String>> {
+) -> io::Result<Result<(Stream, PeerCapabilities), String>> {
     let opening = async {
         let mut stream = dialer.open(address, Some(LINK)).await?;
         stream.write_all(hello).await?;
@@ -83,7 +83,7 @@ async fn greet(
     let answer = tokio::time::timeout(CONNECT_TIME_MAX, read_answer(&mut stream))
         .await
         .map_err(|_| late("connected, but no answer"))??;
-    Ok(answer.map(|understood| (stream, understood)))
+    Ok(answer.map(|capabilities| (stream, capabilities)))
 }
 
 /// Reads what [`open`] sends, on a connection that [is a link](Stream::is_link).
@@ -118,7 +118,7 @@ pub async fn answer(
 }
 
 /// What the other end understands, or why it refuses the link.
-async fn read_answer(stream: &mut Stream) -> io::Result<Result<Understood, String>> {
+async fn read_answer(stream: &mut Stream) -> io::Result<Result<PeerCapabilities, String>> {
     let refused = stream.read_u8().await? != 0;
     let length = stream.read_u32_le().await?;
     if length > WHY_BYTES_MAX {
@@ -131,7 +131,7 @@ async fn read_answer(stream: &mut Stream) -> io::Result<Result<Understood, Strin
         Err(text.into_owned())
     } else {
         // A newer store may say more.
-        Ok(Understood {
+        Ok(PeerCapabilities {
             traces: text.split(',').any(|word| word == TRACES),
         })
     })
@@ -382,9 +382,9 @@ mod tests {
             let (opened, (greeted, _stream)) =
                 tokio::join!(open(&dialer, &address, &greeting), answering);
             assert_eq!(greeted, greeting);
-            let understood = opened.as_ref().ok().map(|(_, understood)| *understood);
-            let all = Understood { traces: true };
-            assert_eq!(understood, refusal.is_none().then_some(all));
+            let capabilities = opened.as_ref().ok().map(|(_, capabilities)| *capabilities);
+            let all = PeerCapabilities { traces: true };
+            assert_eq!(capabilities, refusal.is_none().then_some(all));
             assert_eq!(opened.err().as_deref(), refusal);
         }
     }

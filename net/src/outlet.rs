@@ -39,7 +39,7 @@ pub struct OutletState<S> {
     /// How often the socket has become writable.
     writable: u64,
     /// The other side is to hear something.
-    sign_of_life: bool,
+    heartbeat: bool,
 }
 
 impl<S> Deref for OutletState<S> {
@@ -62,9 +62,9 @@ impl<S: Source> OutletState<S> {
     }
 
     fn next(&mut self) -> Option<Buffers> {
-        let sign_of_life = std::mem::take(&mut self.sign_of_life);
+        let heartbeat = std::mem::take(&mut self.heartbeat);
         let next = self.source.take();
-        next.or_else(|| sign_of_life.then(Buffers::sign_of_life))
+        next.or_else(|| heartbeat.then(Buffers::heartbeat))
     }
 }
 
@@ -78,7 +78,7 @@ impl<S: Source + Default> Default for Outlet<S> {
                 writing: false,
                 rest: None,
                 writable: 0,
-                sign_of_life: false,
+                heartbeat: false,
             }),
         }
     }
@@ -153,7 +153,7 @@ impl<S: Source> Outlet<S> {
     /// Sends a frame, if need be one of nothing.
     pub fn show_life(&self) {
         let mut state = self.state.lock();
-        state.sign_of_life = true;
+        state.heartbeat = true;
         self.send(state);
     }
 

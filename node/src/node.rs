@@ -220,7 +220,7 @@ impl Node {
         let (mut all, mut movable) = (0, 0);
         for route in led {
             all += 1;
-            let takes = |store| store != me && self.shared.is_taker(store);
+            let takes = |store| store != me && self.shared.may_take_leadership(store);
             movable += usize::from(route.range.replicas.iter().any(|r| takes(r.store)));
         }
         (all, movable)

@@ -1,12 +1,12 @@
 //! Passes on what this store's worker tells of changes of keys.
 //!
 //! A thread of its own does that: the worker only leaves its notices here. They are bounded. If too many wait, events are
-//! lost, and listeners hear that they have missed written keys ([`Herald::dropped`]).
+//! lost, and listeners hear that they have missed written keys ([`EventForwarder::dropped`]).
 
 use bytes::{Bytes, BytesMut};
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{Herald, Notice};
+use rangekv_router_redis::pubsub::events::{EventForwarder, Notice};
 use rangekv_router_redis::pubsub::Hub;
 use rangekv_store::notices::{Notices, NOTES, TAKEN_OVER, WRITTEN};
 use rangekv_store::shared::StoreShared;
@@ -26,7 +26,7 @@ const GREET_EVERY: Duration = Duration::from_secs(1);
 enum Heard {
     /// From the worker.
     Notice(u64, Bytes),
-    /// An answer to the herald.
+    /// An answer to the event forwarder.
     Answer(u64, Response),
 }
 
@@ -74,7 +74,7 @@ pub fn start(hub: &Arc<Hub>, stores: Arc<dyn Stores>, shared: &StoreShared) -> i
     let (send, heard) = channel();
     let load = Arc::<Load>::default();
     let answers = Arc::new(Answers(send.clone()));
-    let herald = Herald::new(hub.clone(), stores, answers);
+    let forwarder = EventForwarder::new(hub.clone(), stores, answers);
     let from_worker = Arc::new(FromWorker(send, load.clone()));
     let notices = Notices::new(hub.news.subscriptions(), from_worker);
     if shared.notices.set(notices).is_err() {
@@ -82,42 +82,42 @@ pub fn start(hub: &Arc<Hub>, stores: Arc<dyn Stores>, shared: &StoreShared) -> i
     }
     std::thread::Builder::new()
         .name("notices".into())
-        .spawn(move || run(&herald, &heard, &load))?;
+        .spawn(move || run(&forwarder, &heard, &load))?;
     Ok(())
 }
 
-fn run(herald: &Herald, heard: &Receiver<Heard>, load: &Load) {
+fn run(forwarder: &EventForwarder, heard: &Receiver<Heard>, load: &Load) {
     let mut greeted = Instant::now();
     loop {
         let left = GREET_EVERY.saturating_sub(greeted.elapsed());
         match heard.recv_timeout(left) {
             Ok(first) => {
                 let rest = heard.try_iter().take(1000);
-                take_in(herald, load, std::iter::once(first).chain(rest));
+                take_in(forwarder, load, std::iter::once(first).chain(rest));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
         if load.has_dropped.swap(false, Ordering::Relaxed) {
-            herald.dropped();
+            forwarder.dropped();
         }
         if greeted.elapsed() >= GREET_EVERY {
             greeted = Instant::now();
-            herald.tick();
+            forwarder.tick();
         }
     }
 }
 
 /// Passes notices on, those of one kind together.
-fn take_in(herald: &Herald, load: &Load, all: impl Iterator<Item = Heard>) {
+fn take_in(forwarder: &EventForwarder, load: &Load, all: impl Iterator<Item = Heard>) {
     let mut together: Option<(u64, BytesMut)> = None;
     let pass_on = |kind: u64, bytes: BytesMut| {
         let bytes = bytes.freeze();
         load.bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
         match kind {
-            NOTES => herald.pass_on(Notice::Events(bytes)),
-            WRITTEN => herald.pass_on(Notice::Written(bytes)),
-            TAKEN_OVER => herald.pass_on(Notice::TakenOver(bytes)),
+            NOTES => forwarder.pass_on(Notice::Events(bytes)),
+            WRITTEN => forwarder.pass_on(Notice::Written(bytes)),
+            TAKEN_OVER => forwarder.pass_on(Notice::TakenOver(bytes)),
             _ => unreachable!("the worker has three kinds of notices"),
         }
     };
@@ -125,7 +125,7 @@ fn take_in(herald: &Herald, load: &Load, all: impl Iterator<Item = Heard>) {
         let (kind, notice) = match heard {
             Heard::Notice(kind, notice) => (kind, notice),
             Heard::Answer(token, response) => {
-                herald.on_response(token, &response);
+                forwarder.on_response(token, &response);
                 continue;
             }
         };

@@ -260,7 +260,7 @@ impl Transport {
         let greeting = self.me.greeting(peer.store, registered);
         let name = self.book.get(peer.store).unwrap_or_default().name;
         let opened = link::open(&self.process.dialer.expecting(&name), &address, &greeting).await;
-        let (stream, understood) = match opened {
+        let (stream, capabilities) = match opened {
             Ok(opened) => opened,
             Err(why) => return why,
         };
@@ -270,7 +270,7 @@ impl Transport {
             Err(error) => return error.to_string(),
         };
         let lane = peer.lanes[way].clone();
-        let session = lane.open(stream.clone(), understood);
+        let session = lane.open(stream.clone(), capabilities);
         self.callers.send_modify(|_| {});
         tracing::info!(store = %peer.store, way, address, tls = stream.is_tls(), "link to store is up");
         let link = Open {

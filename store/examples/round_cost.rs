@@ -1,7 +1,7 @@
 //! Measures what a replicated write costs three workers, without sockets, threads and disk: admission, raft, the log's
 //! records, the encoding of messages, and applying to a map in memory.
 //!
-//! `round_cost RANGES WRITES COMPANY` does `WRITES` writes over `RANGES` ranges, `COMPANY` of them at a time. The
+//! `round_cost RANGES WRITES CONCURRENCY` does `WRITES` writes over `RANGES` ranges, `CONCURRENCY` of them at a time. The
 //! leaders are spread over the stores. With `unnamed` as a fourth word, the writes have no names under which their outcomes
 //! are remembered. To count instructions:
 //!
@@ -156,10 +156,10 @@ impl Cluster {
     }
 
     #[inline(never)]
-    fn drive(&mut self, ranges: u64, writes: u64, company: u64, named: bool) {
+    fn drive(&mut self, ranges: u64, writes: u64, concurrency: u64, named: bool) {
         let mut asked = 0;
         while asked < writes {
-            for _ in 0..company.min(writes - asked) {
+            for _ in 0..concurrency.min(writes - asked) {
                 // Not in their order, so that a batch touches ranges that lie apart.
                 let range = asked.wrapping_mul(7919) % ranges;
                 let evaluator = EvaluatorId::REDIS;
@@ -209,19 +209,19 @@ fn main() {
         let word = std::env::args().nth(n);
         let number = word.and_then(|word| word.parse::<u64>().ok());
         number.filter(|n| *n > 0).unwrap_or_else(|| {
-            eprintln!("usage: round_cost RANGES WRITES COMPANY");
+            eprintln!("usage: round_cost RANGES WRITES CONCURRENCY");
             std::process::exit(2)
         })
     };
-    let (ranges, writes, company) = (number(1), number(2), number(3));
+    let (ranges, writes, concurrency) = (number(1), number(2), number(3));
     let mut cluster = Cluster::new(ranges);
     let began = std::time::Instant::now();
     let named = std::env::args().nth(4).as_deref() != Some("unnamed");
-    cluster.drive(ranges, writes, company, named);
+    cluster.drive(ranges, writes, concurrency, named);
     let took = began.elapsed();
     assert_eq!(cluster.replies.0.load(Ordering::Relaxed), writes);
     println!(
-        "{writes} writes over {ranges} ranges, {company} at a time: {:.2} µs each",
+        "{writes} writes over {ranges} ranges, {concurrency} at a time: {:.2} µs each",
         took.as_secs_f64() * 1e6 / writes as f64
     );
 }

@@ -312,7 +312,7 @@ impl StoreShared {
 
     /// Whether `store` may be handed a leadership: it was heard within an election timeout, and has
     /// not announced that it is about to stop.
-    pub fn is_taker(&self, store: StoreId) -> bool {
+    pub fn may_take_leadership(&self, store: StoreId) -> bool {
         self.presence(store) == Some(Presence::Heard)
     }
 

@@ -18,7 +18,7 @@ const PAGE_BYTES: u64 = 1 << 20;
 const RECORD_BYTES: u64 = 200;
 
 /// After its first second, a scan rests so many times as long as it works.
-const UNBRAKED: Duration = Duration::from_secs(1);
+const UNTHROTTLED: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 9;
 
 /// A result serves for as long as its scan has taken, and for this long more.
@@ -126,7 +126,7 @@ async fn scan(node: Arc<Node>) {
             let (page_began, reader, end) = (node.world.uptime(), node.clone(), end.clone());
             let page = move || (read(&reader, &mut unit, &start, &end), unit);
             (next, unit) = node.world.blocking(page).await.unwrap_or_default();
-            if node.world.since(began) > UNBRAKED {
+            if node.world.since(began) > UNTHROTTLED {
                 node.world
                     .sleep(REST_FACTOR * node.world.since(page_began))
                     .await;

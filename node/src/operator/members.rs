@@ -36,7 +36,7 @@ pub enum MembershipChange {
 
 /// How a membership change stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outlook {
+pub enum ChangeStatus {
     /// The range is so.
     Met,
     /// It is neither so nor not: a membership change is half done.
@@ -49,8 +49,8 @@ pub enum Outlook {
 
 impl MembershipChange {
     /// How it stands with `range` as it is.
-    pub fn outlook(self, range: &RangeDescriptor) -> Outlook {
-        use Outlook::{Between, Met, Order, Vain};
+    pub fn change_status(self, range: &RangeDescriptor) -> ChangeStatus {
+        use ChangeStatus::{Between, Met, Order, Vain};
         let id = range.id;
         let role = |store| range.replica_on(store).map(|r| r.role);
         let is_learner = |role: ReplicaRole| role == ReplicaRole::Learner;
@@ -116,7 +116,7 @@ pub fn check_version(range: &RangeDescriptor, previous: u64) -> Result<(), Failu
 
 /// How far a membership change has come.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Pursuit {
+pub enum ChangeProgress {
     /// The range is so.
     Met(RangeDescriptor),
     /// It goes on; what it waits for.
@@ -134,8 +134,8 @@ impl Cluster<'_> {
             .pursue(range, wanted_change, CHANGE_TIME_BUDGET)
             .await?
         {
-            Pursuit::Met(range) => (range, String::new()),
-            Pursuit::UnderWay(what) => {
+            ChangeProgress::Met(range) => (range, String::new()),
+            ChangeProgress::UnderWay(what) => {
                 let (_, now) = leader_status(self.node, range, CALL_TIME_MAX).await?;
                 (now, what)
             }
@@ -154,22 +154,23 @@ impl Cluster<'_> {
         range: RangeId,
         wanted_change: MembershipChange,
         time_budget: Duration,
-    ) -> Result<Pursuit, Failure> {
+    ) -> Result<ChangeProgress, Failure> {
         let until = self.node.world.uptime() + time_budget;
         let mut following: Option<OperatorInfo> = None;
         let mut given = 0;
         loop {
             let status = leader_status(self.node, range, CALL_TIME_MAX.min(time_budget)).await;
             let problem = match status {
-                Ok((_, descriptor)) => match (wanted_change.outlook(&descriptor), &following) {
-                    (Outlook::Met, _) => return Ok(Pursuit::Met(descriptor)),
-                    (Outlook::Vain(why), _) => return Err(Failure::Refused(why)),
-                    (Outlook::Between, _) => "a membership change is half done".into(),
-                    (Outlook::Order(_), None) if given == TRIES_MAX => {
+                Ok((_, descriptor)) => match (wanted_change.change_status(&descriptor), &following)
+                {
+                    (ChangeStatus::Met, _) => return Ok(ChangeProgress::Met(descriptor)),
+                    (ChangeStatus::Vain(why), _) => return Err(Failure::Refused(why)),
+                    (ChangeStatus::Between, _) => "a membership change is half done".into(),
+                    (ChangeStatus::Order(_), None) if given == TRIES_MAX => {
                         let why = format!("range {range} is not as wished after {given} operators");
                         return Err(Failure::Refused(why));
                     }
-                    (Outlook::Order(change), None) => match self.order(range, change).await {
+                    (ChangeStatus::Order(change), None) => match self.order(range, change).await {
                         Ok(operator) => {
                             given += 1;
                             following = Some(operator);
@@ -178,27 +179,29 @@ impl Cluster<'_> {
                         Err(Failure::Unavailable(why) | Failure::Unknown(why)) => why,
                         Err(refused) => return Err(refused),
                     },
-                    (Outlook::Order(_), Some(operator)) => match self.operator(operator.id).await {
-                        Ok(Some(now)) if now.state == "running" => now.detail,
-                        Ok(Some(now)) if now.state == "failed" => {
-                            return Err(Failure::Refused(format!(
-                                "operator {} ({}) failed: {}",
-                                now.id, now.goal, now.detail
-                            )));
+                    (ChangeStatus::Order(_), Some(operator)) => {
+                        match self.operator(operator.id).await {
+                            Ok(Some(now)) if now.state == "running" => now.detail,
+                            Ok(Some(now)) if now.state == "failed" => {
+                                return Err(Failure::Refused(format!(
+                                    "operator {} ({}) failed: {}",
+                                    now.id, now.goal, now.detail
+                                )));
+                            }
+                            // It has ended, or its leader has: look at the range once more.
+                            Ok(_) => {
+                                following = None;
+                                "its operator has ended".into()
+                            }
+                            Err(failure) => failure.to_string(),
                         }
-                        // It has ended, or its leader has: look at the range once more.
-                        Ok(_) => {
-                            following = None;
-                            "its operator has ended".into()
-                        }
-                        Err(failure) => failure.to_string(),
-                    },
+                    }
                 },
                 Err(Failure::Unavailable(why)) => why,
                 Err(failure) => return Err(failure),
             };
             if self.node.world.uptime() >= until {
-                return Ok(Pursuit::UnderWay(problem));
+                return Ok(ChangeProgress::UnderWay(problem));
             }
             self.node.world.sleep(LOOK).await;
         }
@@ -211,7 +214,7 @@ mod tests {
     use rangekv_proto::{Epoch, Replica, ReplicaId};
 
     #[test]
-    fn outlooks() {
+    fn change_statuses() {
         use ReplicaRole::{DemotingVoter, Learner, Voter};
         let range = |roles: &[ReplicaRole]| RangeDescriptor {
             id: RangeId(7),
@@ -230,9 +233,9 @@ mod tests {
         let two = range(&[Voter, Learner]);
         let joint = range(&[Voter, DemotingVoter]);
         let s = StoreId;
-        let order = Outlook::Order;
-        for (range, wanted_change, outlook) in [
-            (&two, MembershipChange::Voter(s(1)), Outlook::Met),
+        let order = ChangeStatus::Order;
+        for (range, wanted_change, change_status) in [
+            (&two, MembershipChange::Voter(s(1)), ChangeStatus::Met),
             (
                 &two,
                 MembershipChange::Voter(s(2)),
@@ -246,7 +249,7 @@ mod tests {
                     voter: true,
                 }),
             ),
-            (&two, MembershipChange::Learner(s(2)), Outlook::Met),
+            (&two, MembershipChange::Learner(s(2)), ChangeStatus::Met),
             (
                 &two,
                 MembershipChange::Learner(s(3)),
@@ -255,28 +258,32 @@ mod tests {
                     voter: false,
                 }),
             ),
-            (&two, MembershipChange::Promoted(s(1)), Outlook::Met),
+            (&two, MembershipChange::Promoted(s(1)), ChangeStatus::Met),
             (
                 &two,
                 MembershipChange::Demoted(s(1)),
                 order(ManualChange::Demote { store: 1 }),
             ),
-            (&two, MembershipChange::Demoted(s(2)), Outlook::Met),
+            (&two, MembershipChange::Demoted(s(2)), ChangeStatus::Met),
             (
                 &two,
                 MembershipChange::Gone(s(1)),
                 order(ManualChange::Remove { store: 1 }),
             ),
-            (&two, MembershipChange::Gone(s(3)), Outlook::Met),
+            (&two, MembershipChange::Gone(s(3)), ChangeStatus::Met),
             (
                 &two,
                 MembershipChange::Moved(s(1), s(3)),
                 order(ManualChange::Move { from: 1, to: 3 }),
             ),
-            (&two, MembershipChange::Moved(s(3), s(1)), Outlook::Met),
-            (&joint, MembershipChange::Gone(s(3)), Outlook::Between),
+            (&two, MembershipChange::Moved(s(3), s(1)), ChangeStatus::Met),
+            (&joint, MembershipChange::Gone(s(3)), ChangeStatus::Between),
         ] {
-            assert_eq!(wanted_change.outlook(range), outlook, "{wanted_change:?}");
+            assert_eq!(
+                wanted_change.change_status(range),
+                change_status,
+                "{wanted_change:?}"
+            );
         }
         for wanted_change in [
             MembershipChange::Learner(s(1)),
@@ -285,7 +292,7 @@ mod tests {
             MembershipChange::Moved(s(3), s(4)),
         ] {
             assert!(
-                matches!(wanted_change.outlook(&two), Outlook::Vain(_)),
+                matches!(wanted_change.change_status(&two), ChangeStatus::Vain(_)),
                 "{wanted_change:?}"
             );
         }

@@ -43,8 +43,9 @@ impl Cluster<'_> {
             range: range.map(|range| range.0),
             key: hex(key),
         };
-        let outlook = |leader: &Leader, state: &PlacementState| split(leader, state, range, key);
-        let here = || see_to(self.node, CALL_TIME_MAX, &outlook);
+        let change_status =
+            |leader: &Leader, state: &PlacementState| split(leader, state, range, key);
+        let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
         let done: SplitDone = self.of_leader(command, here).await?;
         self.learn([&done.left, &done.right]);
         Ok(done)
@@ -79,11 +80,11 @@ impl Cluster<'_> {
             range: range.0,
             store: store_name(self.node, store),
         };
-        let outlook = |leader: &Leader, state: &PlacementState| {
+        let change_status = |leader: &Leader, state: &PlacementState| {
             let name = store_name(self.node, store);
             transfer(leader, state, range, (store, &name[..]))
         };
-        let here = || see_to(self.node, CALL_TIME_MAX, &outlook);
+        let here = || see_to(self.node, CALL_TIME_MAX, &change_status);
         let done = match self.of_leader(command, here).await {
             Err(Failure::Unavailable(why)) if !self.passed_on => {
                 tracing::info!(%range, why, "transferring a leader without the placement driver");
@@ -114,7 +115,7 @@ impl Cluster<'_> {
 }
 
 /// How an order stands with what the placement driver's leader knows.
-enum Outlook<T> {
+enum ChangeStatus<T> {
     /// The range is as ordered.
     Met(T),
     /// The placement driver is to do this.
@@ -123,19 +124,19 @@ enum Outlook<T> {
     Later(Failure),
 }
 
-/// Has the placement driver, whose leader this store is, do what `outlook` says, and waits until that is met.
+/// Has the placement driver, whose leader this store is, do what `change_status` says, and waits until that is met.
 async fn see_to<T>(
     node: &Node,
     time_budget: Duration,
-    outlook: impl Fn(&Leader, &PlacementState) -> Result<Outlook<T>, Failure>,
+    change_status: impl Fn(&Leader, &PlacementState) -> Result<ChangeStatus<T>, Failure>,
 ) -> Result<T, NotHere> {
     let until = node.world.uptime() + time_budget;
     let mut begun: Option<OperatorId> = None;
     loop {
         let changed = node.placement.changed(until);
         let seen = inspect(node, |leader, state| {
-            let wanted = match outlook(leader, state)? {
-                Outlook::Order(wanted) => wanted,
+            let wanted = match change_status(leader, state)? {
+                ChangeStatus::Order(wanted) => wanted,
                 other => return Ok(other),
             };
             begun = begun.or_else(|| under_way(leader, &wanted));
@@ -156,11 +157,13 @@ async fn see_to<T>(
                     }
                 },
             };
-            Ok(Outlook::Later(later))
+            Ok(ChangeStatus::Later(later))
         });
         match seen.await? {
-            Outlook::Met(done) => return Ok(done),
-            Outlook::Later(failure) if node.world.uptime() >= until => return Err(failure.into()),
+            ChangeStatus::Met(done) => return Ok(done),
+            ChangeStatus::Later(failure) if node.world.uptime() >= until => {
+                return Err(failure.into())
+            }
             _ => _ = changed.await,
         }
     }
@@ -233,24 +236,24 @@ fn split(
     state: &PlacementState,
     range: Option<RangeId>,
     key: &Bytes,
-) -> Result<Outlook<SplitDone>, Failure> {
+) -> Result<ChangeStatus<SplitDone>, Failure> {
     let unknown = || Failure::Unavailable("the range that holds the key is not known".into());
     let routes: Vec<&Route> = leader.routes().iter().collect();
     let Some(at) = routes.iter().position(|r| r.range.contains(key)) else {
-        return Ok(Outlook::Later(unknown()));
+        return Ok(ChangeStatus::Later(unknown()));
     };
     let holder = &routes[at].range;
     if holder.start == *key && at > 0 {
         let left = routes[at - 1];
         if left.range.end == *key && range.is_none_or(|asked| asked == left.range.id) {
-            return Ok(Outlook::Met(SplitDone {
+            return Ok(ChangeStatus::Met(SplitDone {
                 left: info(left),
                 right: info(routes[at]),
             }));
         }
     }
     if !leader.is_ready(state) {
-        return Ok(Outlook::Later(unknown()));
+        return Ok(ChangeStatus::Later(unknown()));
     }
     if let Some(asked) = range.filter(|asked| *asked != holder.id) {
         return Err(Failure::Invalid(format!(
@@ -273,7 +276,7 @@ fn transfer(
     state: &PlacementState,
     range: RangeId,
     (store, name): (StoreId, &str),
-) -> Result<Outlook<TransferDone>, Failure> {
+) -> Result<ChangeStatus<TransferDone>, Failure> {
     check_ready(leader, state)?;
     let route = reported(leader, range)?;
     if route.range.replica_on(store).is_none() {
@@ -283,7 +286,7 @@ fn transfer(
     }
     let is_led = leader.range(range).is_some_and(|status| status.led);
     match route.leader {
-        Some(hint) if is_led && hint.store == store => Ok(Outlook::Met(TransferDone {
+        Some(hint) if is_led && hint.store == store => Ok(ChangeStatus::Met(TransferDone {
             range: range.0,
             leader: store.0,
             term: hint.term,
@@ -308,21 +311,22 @@ async fn merge(node: &Node, left: RangeId) -> Result<RangeInfo, NotHere> {
         Ok(right.clone())
     };
     let right = inspect(node, find).await?;
-    let outlook = |leader: &Leader, _: &PlacementState| -> Result<Outlook<RangeInfo>, Failure> {
-        let route = reported(leader, left)?;
-        let absorbed = leader.routes().get(right.id).is_none();
-        if absorbed && route.range.end == right.end {
-            return Ok(Outlook::Met(info(route)));
-        }
-        Ok(unless_joint(
-            &route.range,
-            ManualOperator::Merge {
-                left,
-                right: right.id,
-            },
-        ))
-    };
-    match see_to(node, MERGE_TIME_MAX, outlook).await {
+    let change_status =
+        |leader: &Leader, _: &PlacementState| -> Result<ChangeStatus<RangeInfo>, Failure> {
+            let route = reported(leader, left)?;
+            let absorbed = leader.routes().get(right.id).is_none();
+            if absorbed && route.range.end == right.end {
+                return Ok(ChangeStatus::Met(info(route)));
+            }
+            Ok(unless_joint(
+                &route.range,
+                ManualOperator::Merge {
+                    left,
+                    right: right.id,
+                },
+            ))
+        };
+    match see_to(node, MERGE_TIME_MAX, change_status).await {
         // Ordered once more, it would merge the range with its next neighbour.
         Err(NotHere::Leads(why)) => Err(Failure::Unknown(format!(
             "the placement driver's leader has moved, and the ranges may have been merged: {why}"
@@ -373,12 +377,12 @@ fn check_ready(leader: &Leader, state: &PlacementState) -> Result<(), Failure> {
     ))
 }
 
-fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> Outlook<T> {
+fn unless_joint<T>(range: &RangeDescriptor, wanted: ManualOperator) -> ChangeStatus<T> {
     if range.is_joint() {
         let why = format!("a membership change of range {} is half done", range.id);
-        return Outlook::Later(Failure::Refused(why));
+        return ChangeStatus::Later(Failure::Refused(why));
     }
-    Outlook::Order(wanted)
+    ChangeStatus::Order(wanted)
 }
 
 /// Ranges merge where they are.
@@ -477,29 +481,32 @@ pub(super) mod tests {
             split(&leader, &state, range.map(RangeId), &key)
         };
         for range in [None, Some(3)] {
-            let Ok(Outlook::Order(wanted)) = cut(range, "q") else {
+            let Ok(ChangeStatus::Order(wanted)) = cut(range, "q") else {
                 panic!("not ordered: {range:?}");
             };
             let key = Bytes::from_static(b"q");
             let range = RangeId(3);
             assert_eq!(wanted, ManualOperator::Split { range, key });
         }
-        let Ok(Outlook::Met(done)) = cut(Some(2), "m") else {
+        let Ok(ChangeStatus::Met(done)) = cut(Some(2), "m") else {
             panic!("not found");
         };
         assert_eq!((done.left.id, done.right.id), (2, 3));
         assert!(matches!(cut(Some(2), "q"), Err(Failure::Invalid(_))));
         let nothing = (Leader::default(), &state);
         let early = split(&nothing.0, nothing.1, None, &Bytes::from_static(b"q"));
-        assert!(matches!(early, Ok(Outlook::Later(Failure::Unavailable(_)))));
+        assert!(matches!(
+            early,
+            Ok(ChangeStatus::Later(Failure::Unavailable(_)))
+        ));
     }
 
     #[test]
     fn a_leader_is_moved_to_a_store_that_has_a_replica() {
         let (leader, state) = cluster();
         let to = |range, store| transfer(&leader, &state, RangeId(range), (StoreId(store), "n"));
-        assert!(matches!(to(2, 1), Ok(Outlook::Met(done)) if done.term == 6));
-        assert!(matches!(to(2, 3), Ok(Outlook::Order(_))));
+        assert!(matches!(to(2, 1), Ok(ChangeStatus::Met(done)) if done.term == 6));
+        assert!(matches!(to(2, 3), Ok(ChangeStatus::Order(_))));
         assert!(matches!(to(2, 4), Err(Failure::Refused(_))));
         assert!(matches!(to(9, 1), Err(Failure::NotFound(_))));
         // The ranges' leaders are asked themselves then.

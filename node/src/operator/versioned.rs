@@ -7,7 +7,7 @@
 use super::catalog::{Catalog, Entry, Table};
 use super::failure::Failure;
 use super::forward::NotHere;
-use super::members::{MembershipChange, Pursuit};
+use super::members::{ChangeProgress, MembershipChange};
 use super::ranges::cut_at;
 use super::Cluster;
 use crate::Node;
@@ -90,8 +90,8 @@ pub async fn move_replica(
     catalog.claim(node, version, check).await?;
     let wanted_change = MembershipChange::Moved(from, to);
     let moved = match cluster.pursue(id, wanted_change, MOVE_TIME_BUDGET).await? {
-        Pursuit::Met(moved) => moved,
-        Pursuit::UnderWay(what) => {
+        ChangeProgress::Met(moved) => moved,
+        ChangeProgress::UnderWay(what) => {
             let why = format!("the move goes on: {what}; ListRoutes shows when it is done");
             return Err(Failure::Unknown(why).into());
         }

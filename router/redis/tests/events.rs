@@ -10,7 +10,7 @@ use rangekv_model_redis::layout::keys;
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::events::{Herald, Notice};
+use rangekv_router_redis::pubsub::events::{EventForwarder, Notice};
 use rangekv_router_redis::pubsub::{Ask, Hub};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,7 +72,7 @@ impl ReplySink for Answers {
 struct Node {
     world: World,
     link: Arc<Link>,
-    herald: Herald,
+    forwarder: EventForwarder,
     answers: Arc<Answers>,
 }
 
@@ -92,11 +92,11 @@ impl Node {
                 is_cut: AtomicBool::new(false),
             });
             let answers = Arc::<Answers>::default();
-            let herald = Herald::new(hub, link.clone(), answers.clone());
+            let forwarder = EventForwarder::new(hub, link.clone(), answers.clone());
             Node {
                 world,
                 link,
-                herald,
+                forwarder,
                 answers,
             }
         })
@@ -104,14 +104,14 @@ impl Node {
 
     /// A second passes.
     fn greet(&self) {
-        self.herald.tick();
+        self.forwarder.tick();
         self.hear();
     }
 
     fn hear(&self) {
         let answers = std::mem::take(&mut *self.answers.0.lock().unwrap());
         for (token, response) in answers {
-            self.herald.on_response(token, &response);
+            self.forwarder.on_response(token, &response);
         }
     }
 
@@ -134,7 +134,7 @@ impl Node {
         RedisModel.evaluate(&context, &command, &mut txn);
         let notes = txn.take_notes();
         if !notes.is_empty() {
-            self.herald.pass_on(Notice::Events(notes.into()));
+            self.forwarder.pass_on(Notice::Events(notes.into()));
         }
         if subscriptions & UNITS != 0 {
             let mut units = Vec::new();
@@ -143,7 +143,7 @@ impl Node {
                 units.extend_from_slice(unit);
                 units.push(0);
             }
-            self.herald.pass_on(Notice::Written(units.into()));
+            self.forwarder.pass_on(Notice::Written(units.into()));
         }
         self.hear();
     }
@@ -234,7 +234,7 @@ fn a_client_hears_once_of_each_key_that_it_has_read() {
     b.write("SET k 2");
     assert_eq!(b.received(), changed);
     // Another leader does not know what was told before it.
-    a.herald
+    a.forwarder
         .pass_on(Notice::TakenOver(Bytes::from_static(b"\0\0")));
     assert_eq!(b.received(), ">2 $10 invalidate *1 $1 l ");
     assert!(b.ask("INFO clients").contains("tracking_clients:1 "));

@@ -31,7 +31,7 @@ use tonic_health::server::HealthReporter;
 use tonic_health::ServingStatus;
 use tonic_reflection::pb::{v1, v1alpha};
 
-/// A caller that says nothing is asked for a sign of life this often,
+/// A caller that says nothing gets a keepalive probe this often,
 const SERVER_KEEPALIVE: Duration = Duration::from_secs(10);
 /// and has this long for it. Stores notice much sooner that another one is dead, from the calling
 /// end; but a client in Python, say, hears nothing between two of its calls.

@@ -9,7 +9,7 @@ use rangekv_node::operator::groups::{
     ask_leader_here, best_successor, collect_log, is_here, leader_address, leader_status, not_here,
     own_status,
 };
-use rangekv_node::operator::members::{check_version, MembershipChange, Pursuit};
+use rangekv_node::operator::members::{check_version, ChangeProgress, MembershipChange};
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::{Cluster, CALL_TIME_MAX};
 use rangekv_proto::admin::raft_admin_server::RaftAdmin;
@@ -92,8 +92,8 @@ impl Groups {
                 .pursue(group.range, wanted_change, CHANGE_TIME_MAX)
                 .await?
             {
-                Pursuit::Met(range) => Ok(range.epoch.conf_version),
-                Pursuit::UnderWay(what) => Err(Failure::Unknown(format!(
+                ChangeProgress::Met(range) => Ok(range.epoch.conf_version),
+                ChangeProgress::UnderWay(what) => Err(Failure::Unknown(format!(
                     "not done after {CHANGE_TIME_MAX:?}: {what}"
                 ))),
             }

@@ -102,14 +102,14 @@ impl Service {
             session,
         };
         let (worker, dialer) = (running.worker.clone(), running.process.dialer.clone());
-        let mut taker = Taker {
+        let mut receiver = LinkReceiver {
             from: greeting.from,
             running,
             messages: None,
             sink: replies.clone(),
         };
         let ended = tokio::select! {
-            ended = link::run(link, &worker, Reader::default(), move |frame| taker.take(frame), || false) => ended.to_string(),
+            ended = link::run(link, &worker, Reader::default(), move |frame| receiver.take(frame), || false) => ended.to_string(),
             why = dialer.revoked(visitor.principal.clone()) => why,
         };
         tracing::debug!(from = %greeting.from, %ended, "link from store ended");
@@ -131,7 +131,7 @@ fn check_id(caller: &Caller, running: &Running, store: StoreId) -> Result<(), St
 }
 
 /// Takes what comes on a link, on the worker's thread.
-struct Taker {
+struct LinkReceiver {
     from: StoreId,
     running: Arc<Running>,
     /// Begins with the first Pub/Sub message: they all come on one of a store's links.
@@ -139,7 +139,7 @@ struct Taker {
     sink: Arc<dyn ReplySink>,
 }
 
-impl Taker {
+impl LinkReceiver {
     /// Hands a frame to the worker's mailbox and to Pub/Sub, in order.
     fn take(&mut self, frame: Frame) {
         let running = &self.running;

@@ -32,7 +32,7 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 const TURN_MAX: Duration = Duration::from_secs(10);
 
 /// The rate of a snapshot that may wait while compactions have a backlog, bytes per second. Its files often go to level 0.
-/// If they came sooner than they are compacted, compactions would get the priority of clients, and no brake.
+/// If they came sooner than they are compacted, compactions would get the priority of clients, and no throttle.
 const RATE_WITH_BACKLOG: f64 = (1 << 20) as f64;
 
 /// Name of the threads. A panic there ends the snapshot, not the process.

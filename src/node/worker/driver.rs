@@ -3,7 +3,7 @@
 //! One round is one group commit. While it waits for the disk, the mailbox fills, and the next round takes all of it.
 //! Requests may first wait for their records ([`super::warming`]), and may go on to a helper ([`super::pool`]).
 
-use super::company::Company;
+use super::batching_delay::BatchingDelay;
 use super::lockstep::Rest;
 use super::mailbox::{Inbox, Taken};
 use super::pool::WorkerPool;
@@ -48,11 +48,11 @@ pub fn run(
     let syncers = rounds.syncers;
     let mut events: Vec<Event> = Vec::new();
     let mut outbox = Outbox::default();
-    let mut company = Company::default();
+    let mut batching_delay = BatchingDelay::default();
     let (mut arrived, mut late) = (0, 0);
     loop {
         let has_work = worker.has_work() || worker.has_called();
-        if let Some(pause) = company.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
+        if let Some(pause) = batching_delay.wait(clock::mono_ns(), arrived, syncers.mean_ns()) {
             std::thread::sleep(pause);
         }
         // One look at the links for each round. A wait returns at once if they have something.
@@ -89,7 +89,7 @@ pub fn run(
         if is_closed && !has_round && !syncers.are_busy() {
             return;
         }
-        let gait = pool.begin(worker);
+        let mode = pool.begin(worker);
         let mut rest = Rest::default();
         if has_round {
             let left = rounds.handle(worker, &mut events, now);
@@ -97,7 +97,7 @@ pub fn run(
             inbox.put_back(left);
             rest = rounds.run(worker, now, &mut outbox, pulse);
         }
-        pool.finish(worker, gait, rest, rounds, pulse);
+        pool.finish(worker, mode, rest, rounds, pulse);
         if has_round {
             worker.assign();
         }

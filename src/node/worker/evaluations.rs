@@ -40,11 +40,11 @@ impl Evaluations {
     /// Starts the threads. Further ones start only if `memory` has `job_bytes` for each.
     pub fn start(memory: Arc<MemoryWatch>, job_bytes: u64) -> io::Result<Self> {
         let (sender, jobs) = unbounded();
-        let (hand, taker) = bounded(0);
+        let (hand, receiver) = bounded(0);
         for _ in 0..THREADS_MIN {
-            start(&taker, &memory, true)?;
+            start(&receiver, &memory, true)?;
         }
-        let deal = move || deal(&jobs, &hand, &taker, &memory, job_bytes);
+        let deal = move || deal(&jobs, &hand, &receiver, &memory, job_bytes);
         Builder::new().name("evaluations".into()).spawn(deal)?;
         Ok(Evaluations(sender))
     }
@@ -60,7 +60,7 @@ impl Evaluations {
 fn deal(
     jobs: &Receiver<Job>,
     hand: &Sender<Job>,
-    taker: &Receiver<Job>,
+    receiver: &Receiver<Job>,
     memory: &Arc<MemoryWatch>,
     job_bytes: u64,
 ) {
@@ -73,7 +73,7 @@ fn deal(
             if THREADS_MIN + added.len() < THREADS_MAX && fits(added.len() + 1) {
                 let warn =
                     |error: &io::Error| tracing::warn!("no thread for a long command: {error}");
-                added.extend(start(taker, memory, false).inspect_err(warn));
+                added.extend(start(receiver, memory, false).inspect_err(warn));
             }
         }
     }

@@ -32,7 +32,7 @@ const SLOW_ROUND_NS: u64 = 500_000;
 
 /// How a worker runs its next rounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Gait {
+pub enum WorkerMode {
     /// One round, as a part of the lockstep round.
     InStep,
     /// As many rounds as it has work for.
@@ -53,7 +53,7 @@ pub struct WorkerPool {
     /// Workers that get work, the first one included.
     count: usize,
     /// For each helper: what wakes it, and the processor time of its rounds since the last measurement, ns.
-    helpers: Vec<(Sender<Gait>, Arc<AtomicU64>)>,
+    helpers: Vec<(Sender<WorkerMode>, Arc<AtomicU64>)>,
     /// When the load was last measured, monotonic ns, and the first worker's processor time then.
     measured_ns: (u64, u64),
     busiest_percent: Arc<AtomicU64>,
@@ -94,32 +94,32 @@ impl WorkerPool {
     }
 
     /// Wakes the helpers that have got work. The first worker must [`finish`](Self::finish) then, with or without a round.
-    pub fn begin(&self, worker: &mut Worker) -> Gait {
+    pub fn begin(&self, worker: &mut Worker) -> WorkerMode {
         let called = worker.take_called();
         let calls = called.iter().map(|number| &self.helpers[*number].0);
-        if !worker.has_company() || self.shared.round_ns.get() >= SLOW_ROUND_NS {
+        if !worker.shares_log() || self.shared.round_ns.get() >= SLOW_ROUND_NS {
             // If the channel is full, the helper has been called already.
-            calls.for_each(|call| _ = call.try_send(Gait::Free));
-            return Gait::Free;
+            calls.for_each(|call| _ = call.try_send(WorkerMode::Free));
+            return WorkerMode::Free;
         }
         self.shared.lockstep.begin(called.len() + 1);
         for call in calls {
-            let sent = call.send(Gait::InStep);
+            let sent = call.send(WorkerMode::InStep);
             sent.expect("a helper lives as long as its crew");
         }
-        Gait::InStep
+        WorkerMode::InStep
     }
 
     /// Concludes what the first worker's round has left. In a lockstep round, waits until all have finished.
     pub fn finish(
         &self,
         worker: &mut Worker,
-        gait: Gait,
+        mode: WorkerMode,
         rest: Rest,
         rounds: &Rounds<'_>,
         pulse: &Pulse,
     ) {
-        if gait == Gait::Free {
+        if mode == WorkerMode::Free {
             return rounds.conclude(rest);
         }
         let lockstep = &self.shared.lockstep;
@@ -172,7 +172,7 @@ fn needed(count: usize, percents: &[u64]) -> usize {
 
 fn help(
     helper: &Helper,
-    calls: &Receiver<Gait>,
+    calls: &Receiver<WorkerMode>,
     (rounds, first_pulse): (&Rounds<'_>, &Pulse),
     shared: &Shared,
     used_ns: &AtomicU64,
@@ -191,8 +191,8 @@ fn help(
         used_ns.fetch_add(took_ns, Ordering::Relaxed);
         shared.round_ns.add(took_ns);
     };
-    for gait in calls {
-        if gait == Gait::InStep {
+    for mode in calls {
+        if mode == WorkerMode::InStep {
             let rest = helper.turn(clock::now).map(|mut turn| run(&mut turn));
             // The first worker only waits by then. So its pulse can tell of a disk that hangs.
             let conclude = |rest| rounds.conclude_lockstep_round(rest, first_pulse);

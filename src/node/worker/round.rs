@@ -26,7 +26,7 @@ use std::vec::Drain;
 const REQUESTS_MAX: Duration = Duration::from_millis(20);
 /// The same with several workers. Helpers get nothing new during a round of the first worker, and nothing at all during
 /// one with a tick.
-const REQUESTS_IN_COMPANY_MAX: Duration = Duration::from_millis(3);
+const REQUESTS_WITH_SHARED_LOG_MAX: Duration = Duration::from_millis(3);
 
 /// Where a worker's messages go. Never blocks.
 pub trait Post: Send + Sync {
@@ -55,8 +55,8 @@ impl Rounds<'_> {
     /// is short.
     pub fn handle(&self, worker: &mut Worker, events: &mut Vec<Event>, now: Now) -> Vec<Event> {
         self.memory.give_back_if_scarce();
-        let (began_ns, most) = if worker.has_company() {
-            (clock::mono_ns(), REQUESTS_IN_COMPANY_MAX)
+        let (began_ns, most) = if worker.shares_log() {
+            (clock::mono_ns(), REQUESTS_WITH_SHARED_LOG_MAX)
         } else {
             (now.mono_ns, REQUESTS_MAX)
         };
@@ -87,9 +87,9 @@ impl Rounds<'_> {
     /// Runs the round that follows. `outbox` is empty before and afterwards. The caller must [`conclude`](Self::conclude)
     /// what is left.
     pub fn run(&self, worker: &mut Worker, now: Now, outbox: &mut Outbox, pulse: &Pulse) -> Rest {
-        outbox.to_nudge = worker.has_company().then(Vec::new);
+        outbox.to_nudge = worker.shares_log().then(Vec::new);
         let must_sync = worker.begin_round(now, outbox);
-        let is_later = must_sync && (worker.has_company() || self.syncers.are_worth_it());
+        let is_later = must_sync && (worker.shares_log() || self.syncers.are_worth_it());
         let mut sync = is_later.then(|| worker.sync_later()).flatten();
         if must_sync && sync.is_none() {
             send(self.post, outbox.envelopes.drain(..));
@@ -100,7 +100,7 @@ impl Rounds<'_> {
             self.syncers.observe(clock::mono_ns() - began.mono_ns);
             pulse.begin(Doing::Working);
         }
-        if let Some(job) = sync.take_if(|_| !worker.has_company()) {
+        if let Some(job) = sync.take_if(|_| !worker.shares_log()) {
             self.syncers.submit(job);
         }
         worker.finish_round(clock::now(), outbox);

@@ -7,7 +7,7 @@
 //! Dropping the engine and its last snapshot flushes it, so that a graceful stop is followed by a
 //! fast start.
 
-mod brake;
+mod compaction_throttle;
 mod figures;
 mod install;
 mod open;
@@ -24,8 +24,8 @@ use super::tombstone_spans::TombstoneSpans;
 use super::{Snapshot, Staged, Stager, StateEngine, Throttle, WriteBatch};
 use crate::fatal;
 use crate::metrics::Family;
-use brake::Brake;
 use bytes::Bytes;
+use compaction_throttle::CompactionThrottle;
 use rangekv_model::eval::{View, Visitor};
 use reclaim::Cleared;
 use rocksdb::{
@@ -64,7 +64,7 @@ const COMPACTED_FILES: u64 = 4;
 pub struct RocksEngine {
     db: Arc<DB>,
     compactions: Compactions,
-    brake: Arc<Brake>,
+    compaction_throttle: Arc<CompactionThrottle>,
     /// Directory of received snapshots that are not installed yet.
     staging: PathBuf,
     next_staged: AtomicU64,
@@ -83,8 +83,8 @@ pub struct RocksEngine {
 impl RocksEngine {
     /// Opens the engine in `dir`, or creates it. Discards received snapshots that were not installed.
     pub fn open(dir: &Path, config: &RocksConfig) -> Result<Self, OpenError> {
-        let brake = Arc::new(Brake::default());
-        let (db, compactions, staging) = open::open(dir, config, brake.meter())?;
+        let compaction_throttle = Arc::new(CompactionThrottle::default());
+        let (db, compactions, staging) = open::open(dir, config, compaction_throttle.meter())?;
         let shrinker =
             Shrinker::start(db.path().to_owned()).map_err(|error| OpenError::io(dir, error))?;
         let mut write_options = WriteOptions::default();
@@ -96,7 +96,7 @@ impl RocksEngine {
         Ok(RocksEngine {
             db: Arc::new(db),
             compactions,
-            brake,
+            compaction_throttle,
             staging,
             next_staged: AtomicU64::new(0),
             tombstone_spans: Arc::default(),
@@ -313,7 +313,7 @@ impl StateEngine for RocksEngine {
     fn keep_pace(&self) {
         let level0_files = self.property(&properties::num_files_at_level(0));
         self.compactions.keep_pace(level0_files);
-        self.brake
+        self.compaction_throttle
             .level0_files
             .store(level0_files, Ordering::Relaxed);
     }
@@ -323,7 +323,7 @@ impl StateEngine for RocksEngine {
     }
 
     fn throttle_compactions(&self, throttle: Throttle) {
-        let is_first = self.brake.throttle.set(throttle).is_ok();
+        let is_first = self.compaction_throttle.limiter.set(throttle).is_ok();
         assert!(is_first, "compactions have a throttle already");
     }
 
@@ -332,13 +332,17 @@ impl StateEngine for RocksEngine {
     }
 
     fn reclaim(&self, free_bytes: &dyn Fn() -> u64, enough: u64) {
-        self.brake.is_released.store(true, Ordering::Relaxed);
+        self.compaction_throttle
+            .is_released
+            .store(true, Ordering::Relaxed);
         self.compact_under_tombstones(free_bytes, enough);
         let free = free_bytes();
         if free < enough {
             self.compact_overwritten(free);
         }
-        self.brake.is_released.store(false, Ordering::Relaxed);
+        self.compaction_throttle
+            .is_released
+            .store(false, Ordering::Relaxed);
     }
 
     fn approximate_size(&self, start: &[u8], end: &[u8]) -> u64 {

@@ -36,9 +36,9 @@ const BYTES_MAX: usize = 1 << 20;
 const TOMBSTONE_SPAN_OVERHEAD_BYTES: usize = 160;
 /// How many tombstone spans that are too new a scan passes while it looks for one that it can use.
 const NEWER_MAX: usize = 16;
-const SIGHTINGS_MAX: usize = 8;
-/// Every write checks all sightings, so they are forgotten after at most this many writes.
-const SIGHTING_WRITES_MAX: u64 = 1024;
+const HINTS_MAX: usize = 8;
+/// Every write checks all tombstone hints, so they are forgotten after at most this many writes.
+const HINT_WRITES_MAX: u64 = 1024;
 
 /// Called with each record, and with `None` at the end, until it breaks. The number counts the tombstones that the walk
 /// has stepped over since the last call.
@@ -59,7 +59,7 @@ struct TombstoneSpan {
 }
 
 /// A tombstone span that a scan found empty while other threads were writing. No write after `since` has put a record there.
-struct Sighting {
+struct TombstoneHint {
     from: Bytes,
     to: Bytes,
     since: u64,
@@ -81,7 +81,7 @@ struct Known {
     bytes: usize,
     /// The tombstone span that was forgotten last. The next one in key order follows.
     hand: Bytes,
-    sightings: Vec<Sighting>,
+    hints: Vec<TombstoneHint>,
     /// Number of the last write that has begun.
     begun: u64,
     under_way: u64,
@@ -120,7 +120,7 @@ impl TombstoneSpans {
         let mut known = self.known.lock();
         known.begun += 1;
         known.under_way += 1;
-        if known.tombstone_spans.is_empty() && known.sightings.is_empty() {
+        if known.tombstone_spans.is_empty() && known.hints.is_empty() {
             return;
         }
         for (key, value) in &batch.puts {
@@ -141,8 +141,8 @@ impl TombstoneSpans {
         if known.under_way == 0 {
             self.moment.store(known.begun, Ordering::Release);
         }
-        if known.begun.is_multiple_of(SIGHTING_WRITES_MAX) {
-            known.sightings.clear();
+        if known.begun.is_multiple_of(HINT_WRITES_MAX) {
+            known.hints.clear();
         }
     }
 
@@ -386,7 +386,7 @@ impl Known {
     /// A scan of `moment` stepped over `tombstones` and found no record in `[from, to)`.
     ///
     /// If no write has begun since `moment`, the scan saw the newest state, and the tombstone span is recorded. Otherwise a
-    /// write may have put a record there that the scan could not see. Then the place is only noted as a sighting. If a
+    /// write may have put a record there that the scan could not see. Then the place is only noted as a tombstone hint. If a
     /// scan of a later moment finds it empty too, and no write has put a record there in between, it is empty in the
     /// newest state.
     fn learn(&mut self, from: &[u8], to: &[u8], tombstones: u64, moment: u64) {
@@ -396,20 +396,20 @@ impl Known {
         }
         let (mut from, mut to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
         if moment < self.begun {
-            let mut sightings = self.sightings.iter();
-            let Some(i) = sightings.position(|seen| seen.from < to && from < seen.to) else {
-                if self.sightings.len() == SIGHTINGS_MAX {
-                    self.sightings.remove(0);
+            let mut hints = self.hints.iter();
+            let Some(i) = hints.position(|seen| seen.from < to && from < seen.to) else {
+                if self.hints.len() == HINTS_MAX {
+                    self.hints.remove(0);
                 }
                 let since = self.begun;
-                return self.sightings.push(Sighting { from, to, since });
+                return self.hints.push(TombstoneHint { from, to, since });
             };
             // Scans that begin while a write is under way belong to an earlier moment. Tombstone spans that grew by this one
             // would be too new for them.
-            if self.sightings[i].since > moment || self.under_way > 0 {
+            if self.hints[i].since > moment || self.under_way > 0 {
                 return;
             }
-            let seen = self.sightings.remove(i);
+            let seen = self.hints.remove(i);
             (from, to) = (from.max(seen.from), to.min(seen.to));
         }
         let mut sum = tombstones;
@@ -434,8 +434,8 @@ impl Known {
     /// A write puts `key`.
     fn cut(&mut self, key: &[u8]) {
         let inside = |from: &Bytes, to: &Bytes| from <= key && key < to;
-        if !self.sightings.is_empty() {
-            self.sightings.retain(|seen| !inside(&seen.from, &seen.to));
+        if !self.hints.is_empty() {
+            self.hints.retain(|seen| !inside(&seen.from, &seen.to));
         }
         let last = self.last(key);
         let Some((from, _)) =
@@ -486,7 +486,7 @@ impl Known {
 
     /// Forgets all tombstone spans between `first` and `last`, where records may appear anywhere.
     fn forget_between(&mut self, first: &[u8], last: &[u8]) {
-        self.sightings.clear();
+        self.hints.clear();
         while let Some((from, _)) = self.touching(first, last) {
             let from = from.clone();
             self.take(&from);

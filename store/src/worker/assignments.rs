@@ -203,7 +203,7 @@ impl Worker {
     }
 
     /// Whether this worker shares its log with others now. It should then not wait for a sync unless it must.
-    pub fn has_company(&self) -> bool {
+    pub fn shares_log(&self) -> bool {
         self.is_helper || self.assignments.wanted > 0
     }
 

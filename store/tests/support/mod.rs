@@ -294,12 +294,14 @@ impl Cluster {
                 let worker = self.nodes.get_mut(&id).and_then(|n| n.worker.as_mut());
                 worker.expect("a running store").handle(now, Event::Drain);
             }
-            ["takers", s] => {
+            ["transferees", s] => {
                 let shared = &self.nodes[&store(s)].shared;
-                let takers = (1..=self.nodes.len() as u64).map(StoreId);
-                let takers = takers.filter(|other| shared.is_taker(*other));
-                let takers: Vec<String> = takers.map(|store| format!("s{store}")).collect();
-                writeln!(self.out, "{line} → [{}]", takers.join(" ")).expect("a string takes all");
+                let transferees = (1..=self.nodes.len() as u64).map(StoreId);
+                let transferees = transferees.filter(|other| shared.may_take_leadership(*other));
+                let transferees: Vec<String> =
+                    transferees.map(|store| format!("s{store}")).collect();
+                writeln!(self.out, "{line} → [{}]", transferees.join(" "))
+                    .expect("a string takes all");
             }
             ["barrier", s, r] => {
                 let d = self.descriptor(store(s), number(r));

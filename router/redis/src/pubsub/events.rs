@@ -1,7 +1,7 @@
 //! Messages between nodes about changed keys: for keyspace notifications, client-side caches and `MONITOR`.
 //!
 //! The leader of a key's range [notes](rangekv_model_redis::events) what happens there. Its process passes the notices on
-//! ([`Herald`]): events to all nodes, if `notify-keyspace-events` asks for any; written keys to nodes whose clients track
+//! ([`EventForwarder`]): events to all nodes, if `notify-keyspace-events` asks for any; written keys to nodes whose clients track
 //! keys.
 //!
 //! Nodes *greet* each other for that. A greeting says what the node listens to. The node that changes this greets before it
@@ -226,7 +226,7 @@ pub enum Notice {
 
 /// Passes a store's notices on to this node and the others. Its calls are answered to a sink, which hands the answers to
 /// [`on_response`](Self::on_response).
-pub struct Herald {
+pub struct EventForwarder {
     hub: Arc<Hub>,
     stores: Arc<dyn Stores>,
     sink: Arc<dyn ReplySink>,
@@ -235,10 +235,10 @@ pub struct Herald {
 /// Bit in the tokens of greetings. The others are store ids.
 const GREETED: u64 = 1 << 63;
 
-impl Herald {
+impl EventForwarder {
     /// For the store that `stores` belong to.
     pub fn new(hub: Arc<Hub>, stores: Arc<dyn Stores>, sink: Arc<dyn ReplySink>) -> Self {
-        Herald { hub, stores, sink }
+        EventForwarder { hub, stores, sink }
     }
 
     /// Passes a notice on.

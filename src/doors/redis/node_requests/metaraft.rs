@@ -6,7 +6,7 @@ use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::{self, Reply};
 use rangekv_node::operator::failure::Failure;
 use rangekv_node::operator::groups::leader_status;
-use rangekv_node::operator::members::{MembershipChange, Pursuit};
+use rangekv_node::operator::members::{ChangeProgress, MembershipChange};
 use rangekv_node::operator::stores::{role_name, store_name};
 use rangekv_node::operator::Cluster;
 use rangekv_node::sentinel::cluster_view;
@@ -56,8 +56,8 @@ async fn change(node: &Running, wanted_change: MembershipChange) -> Result<Bytes
         .pursue(PLACEMENT_RANGE, wanted_change, CHANGE_TIME_BUDGET)
         .await?
     {
-        Pursuit::Met(_) => Ok(reply::ok()),
-        Pursuit::UnderWay(waits_for) => Ok(reply::error(&format!(
+        ChangeProgress::Met(_) => Ok(reply::ok()),
+        ChangeProgress::UnderWay(waits_for) => Ok(reply::error(&format!(
             "TRYAGAIN the change is under way: {waits_for}"
         ))),
     }

@@ -1,6 +1,6 @@
 //! Opens RocksDB. If that fails, the error tells an operator what to do.
 
-use super::brake::Meter;
+use super::compaction_throttle::Meter;
 use super::threads::Compactions;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, LruCacheOptions,

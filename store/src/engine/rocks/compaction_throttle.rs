@@ -3,8 +3,8 @@
 //! RocksDB's own rate limiter also holds up flushes, which the worker may wait for, and its C interface can't change the
 //! rate. So a compaction filter does it. The filter keeps every record, counts the bytes, and sleeps.
 //!
-//! Invariant: the brake never causes a write stall. The least rate doubles with every two files in level 0, and the
-//! brake is off once compactions are [behind](super::threads::BEHIND_FILES).
+//! Invariant: the throttle never causes a write stall. The least rate doubles with every two files in level 0, and the
+//! throttle is off once compactions are [behind](super::threads::BEHIND_FILES).
 
 use super::threads::BEHIND_FILES;
 use crate::engine::Throttle;
@@ -21,9 +21,9 @@ const RATE_MIN: u64 = 2 << 20;
 
 /// What the compactions of one engine go by.
 #[derive(Default)]
-pub(super) struct Brake {
+pub(super) struct CompactionThrottle {
     /// Without one, compactions run freely.
-    pub throttle: OnceLock<Throttle>,
+    pub limiter: OnceLock<Throttle>,
     /// As of the last second.
     pub level0_files: AtomicU64,
     /// The disk is full, so clients wait for compactions.
@@ -33,15 +33,18 @@ pub(super) struct Brake {
 /// The filter of one compaction, and the factory of such filters.
 #[derive(Clone)]
 pub(super) struct Meter {
-    brake: Arc<Brake>,
+    compaction_throttle: Arc<CompactionThrottle>,
     /// Since the last turn.
     bytes: u64,
 }
 
-impl Brake {
+impl CompactionThrottle {
     pub fn meter(self: &Arc<Self>) -> Meter {
-        let brake = self.clone();
-        Meter { brake, bytes: 0 }
+        let compaction_throttle = self.clone();
+        Meter {
+            compaction_throttle,
+            bytes: 0,
+        }
     }
 
     fn wait(&self, bytes: u64) {
@@ -49,7 +52,7 @@ impl Brake {
         if files >= BEHIND_FILES || self.is_released.load(Ordering::Relaxed) {
             return;
         }
-        if let Some(throttle) = self.throttle.get() {
+        if let Some(throttle) = self.limiter.get() {
             throttle(bytes, RATE_MIN << (files / 2));
         }
     }
@@ -59,7 +62,8 @@ impl CompactionFilter for Meter {
     fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> Decision {
         self.bytes += (key.len() + value.len()) as u64;
         if self.bytes >= PIECE_BYTES {
-            self.brake.wait(std::mem::take(&mut self.bytes));
+            self.compaction_throttle
+                .wait(std::mem::take(&mut self.bytes));
         }
         Decision::Keep
     }
@@ -106,7 +110,10 @@ mod tests {
                 engine.flush();
             }
             assert_eq!(asked.load(Ordering::Relaxed), 0);
-            engine.brake.level0_files.store(files, Ordering::Relaxed);
+            engine
+                .compaction_throttle
+                .level0_files
+                .store(files, Ordering::Relaxed);
             engine.compact_range(b"", b"");
             assert_eq!(asked.swap(0, Ordering::Relaxed), expected);
         }

@@ -17,13 +17,13 @@ const MEMORY_NS: f64 = 1_000_000.0;
 
 /// Events per time, of late.
 #[derive(Default)]
-pub struct Company {
+pub struct BatchingDelay {
     /// Events per nanosecond.
     rate: f64,
     noted_ns: u64,
 }
 
-impl Company {
+impl BatchingDelay {
     /// A round has handled `events`; syncs take `sync_ns` on average. Returns for how long the next
     /// round should wait.
     pub fn wait(&mut self, now_ns: u64, events: usize, sync_ns: u64) -> Option<Duration> {
@@ -45,31 +45,36 @@ mod tests {
     use super::*;
 
     /// The last answer after `rounds` of `events` each, every `every_us`.
-    fn after(company: &mut Company, rounds: u64, events: usize, every_us: u64) -> Option<Duration> {
+    fn after(
+        batching_delay: &mut BatchingDelay,
+        rounds: u64,
+        events: usize,
+        every_us: u64,
+    ) -> Option<Duration> {
         let mut last = None;
         for _ in 0..rounds {
-            last = company.wait(company.noted_ns + every_us * 1000, events, 100_000);
+            last = batching_delay.wait(batching_delay.noted_ns + every_us * 1000, events, 100_000);
         }
         last
     }
 
     #[test]
     fn waits_when_more_is_about_to_come() {
-        let mut company = Company::default();
+        let mut batching_delay = BatchingDelay::default();
         // 10,000 events per second: half an event within a pause.
-        assert_eq!(after(&mut company, 100, 1, 100), None);
-        assert_eq!(after(&mut company, 100, 3, 100), Some(PAUSE));
-        assert_eq!(after(&mut company, 100, 1, 30), Some(PAUSE));
+        assert_eq!(after(&mut batching_delay, 100, 1, 100), None);
+        assert_eq!(after(&mut batching_delay, 100, 3, 100), Some(PAUSE));
+        assert_eq!(after(&mut batching_delay, 100, 1, 30), Some(PAUSE));
         // One large batch after a silence is no stream.
-        assert_eq!(after(&mut company, 1, 5, 1_000_000), None);
-        assert_eq!(after(&mut company, 100, 1, 100), None);
+        assert_eq!(after(&mut batching_delay, 1, 5, 1_000_000), None);
+        assert_eq!(after(&mut batching_delay, 100, 1, 100), None);
     }
 
     #[test]
     fn waits_longer_where_syncs_are_slow() {
         let pause = |sync_ns| {
-            let mut company = Company::default();
-            (0..100).fold(None, |_, i| company.wait(i * 20_000, 2, sync_ns))
+            let mut batching_delay = BatchingDelay::default();
+            (0..100).fold(None, |_, i| batching_delay.wait(i * 20_000, 2, sync_ns))
         };
         assert_eq!(pause(2_000_000), Some(Duration::from_micros(125)));
         assert_eq!(pause(50_000_000), Some(PAUSE_MAX));
@@ -77,9 +82,12 @@ mod tests {
 
     #[test]
     fn rounds_without_events_do_not_count() {
-        let mut company = Company::default();
-        assert_eq!(after(&mut company, 100, 3, 100), Some(PAUSE));
-        assert_eq!(company.wait(company.noted_ns + 10_000, 0, 0), None);
-        assert_eq!(after(&mut company, 1, 3, 100), Some(PAUSE));
+        let mut batching_delay = BatchingDelay::default();
+        assert_eq!(after(&mut batching_delay, 100, 3, 100), Some(PAUSE));
+        assert_eq!(
+            batching_delay.wait(batching_delay.noted_ns + 10_000, 0, 0),
+            None
+        );
+        assert_eq!(after(&mut batching_delay, 1, 3, 100), Some(PAUSE));
     }
 }

@@ -53,7 +53,7 @@ pub fn call_bytes(call: &PeerCall) -> usize {
         | PeerCall::PubSub(bytes)
         | PeerCall::Metadata(bytes)
         | PeerCall::Quarantine(bytes)
-        | PeerCall::Home(bytes) => bytes.len() + CALL_OVERHEAD_BYTES,
+        | PeerCall::Sequencer(bytes) => bytes.len() + CALL_OVERHEAD_BYTES,
     }
 }
 

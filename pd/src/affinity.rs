@@ -36,7 +36,7 @@ const GATHER_WAITING_MS_MIN: u64 = 1_000;
 const HOT_WAITING_MS_MIN: u64 = 200;
 /// A group is gathered when its transactions have lasted so long.
 pub const GATHER_AFTER_MS: u64 = 5_000;
-/// A group is gathered only if requests on one key would take less of a core on its home.
+/// A group is gathered only if requests on one key would take less of a core on its preferred store.
 pub const GATHER_BUSY_PERCENT_MAX: u64 = 40;
 /// A group stays as it is for so long after its transactions have stopped. Reports have gaps while leaders move.
 pub const QUIET_MS: u64 = 30_000;
@@ -63,9 +63,9 @@ pub enum Standing {
 
 impl AffinityGroup {
     /// The store on which the group is gathered.
-    pub fn home(&self) -> Option<StoreId> {
+    pub fn preferred_store(&self) -> Option<StoreId> {
         match self.standing {
-            Standing::Gathered(home) => Some(home),
+            Standing::Gathered(preferred_store) => Some(preferred_store),
             Standing::Spread(_) => None,
         }
     }
@@ -79,7 +79,9 @@ impl AffinityGroup {
     /// One sentence for people.
     pub fn describe(&self, view: &ClusterView) -> String {
         let standing = match &self.standing {
-            Standing::Gathered(home) => format!("gathered on {}", view.name(*home)),
+            Standing::Gathered(preferred_store) => {
+                format!("gathered on {}", view.name(*preferred_store))
+            }
             Standing::Spread(why) => format!("not gathered: {why}"),
         };
         format!(
@@ -191,7 +193,7 @@ impl Affinity {
         load: &Load,
         phase: &mut Phase,
     ) -> Standing {
-        let Some(home) = gather_ranges::home(view, ranges) else {
+        let Some(preferred_store) = gather_ranges::preferred_store(view, ranges) else {
             return Standing::Spread("no store can lead them".into());
         };
         if !view.config.is_on("range-gather") {
@@ -205,13 +207,17 @@ impl Affinity {
         if now_ms < phase.gathered_until_ms {
             let may_spread =
                 ranges.len() > 1 && !ranges.iter().any(|r| self.overloads.keeps_whole(r));
-            if !phase.has_lasted(now_ms, may_spread && load.overloads(view, home), HOT_MS) {
+            if !phase.has_lasted(
+                now_ms,
+                may_spread && load.overloads(view, preferred_store),
+                HOT_MS,
+            ) {
                 let is_wanted = gather_ranges::may_unite(view, ranges)
                     || load.waiting_ms >= HOT_WAITING_MS_MIN / 4;
                 if is_wanted && are_many(load, GATHER_QPS_MIN / 2) {
                     phase.gathered_until_ms = gathered.gathered_until_ms;
                 }
-                return Standing::Gathered(home);
+                return Standing::Gathered(preferred_store);
             }
             self.overloads.spread(now_ms, view, ranges);
             *phase = Phase::default();
@@ -223,7 +229,7 @@ impl Affinity {
         }
         self.overloads.gathered(now_ms, ranges);
         *phase = gathered;
-        Standing::Gathered(home)
+        Standing::Gathered(preferred_store)
     }
 
     /// Why `ranges` should not be gathered now.

@@ -594,7 +594,7 @@ impl Leader {
         let ranges = view
             .ranges
             .iter()
-            .filter(|r| r.transacts() || r.home.is_some());
+            .filter(|r| r.transacts() || r.preferred_store.is_some());
         let keyspaces = ranges.flat_map(|r| r.transactions.keyspaces.iter().copied());
         let is_due = |keyspace: &u64| {
             state

@@ -170,8 +170,10 @@ impl RangeView {
     /// The store must be one that can lead.
     pub fn balance_obstacle(&self, store: StoreId) -> Option<Obstacle> {
         let cooling = (self.cooling || self.held).then_some(Obstacle::Cooling);
-        let home = self.home.and_then(|home| self.range.replica_on(home));
-        let gathered = home.map(|_| Obstacle::Gathered);
+        let preferred_store = self
+            .preferred_store
+            .and_then(|preferred_store| self.range.replica_on(preferred_store));
+        let gathered = preferred_store.map(|_| Obstacle::Gathered);
         [self.obstacle(store), cooling, gathered]
             .into_iter()
             .flatten()

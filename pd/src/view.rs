@@ -108,22 +108,22 @@ pub struct RangeView {
     /// Splits by load have been undone twice just now, because they slowed its clients down.
     pub is_kept_whole: bool,
     /// The store on which the leaders of the range's [group](AffinityGroup) are gathered.
-    pub home: Option<StoreId>,
+    pub preferred_store: Option<StoreId>,
 }
 
 impl ClusterView {
-    /// This view with `groups`. Their ranges learn their homes.
+    /// This view with `groups`. Their ranges learn their preferred stores.
     pub fn with_groups(mut self, groups: Vec<AffinityGroup>) -> Self {
         for range in &mut self.ranges {
             let group = groups.iter().find(|g| g.ranges.contains(&range.range.id));
-            range.home = group.and_then(AffinityGroup::home);
+            range.preferred_store = group.and_then(AffinityGroup::preferred_store);
         }
         ClusterView { groups, ..self }
     }
 
     /// The size from which on `range` is split.
     pub fn split_bytes(&self, range: &RangeView) -> u64 {
-        if range.has_transacted || range.transacts() || range.home.is_some() {
+        if range.has_transacted || range.transacts() || range.preferred_store.is_some() {
             self.config.transacting_split_bytes
         } else {
             self.config.range_split_bytes
@@ -208,7 +208,7 @@ impl ClusterView {
 
     /// The stores that determine how many voters `range` can have: those on which it belongs. While
     /// range 1 is moving to placement nodes, all stores count.
-    fn homes(&self, range: &RangeView) -> impl Iterator<Item = &StoreView> + '_ {
+    fn eligible_stores(&self, range: &RangeView) -> impl Iterator<Item = &StoreView> + '_ {
         let id = range.range.id;
         let all = id == PLACEMENT_RANGE && !range.voters().all(|r| self.belongs(id, r.store));
         let stores = self.stores.iter();
@@ -221,12 +221,18 @@ impl ClusterView {
         let mut leaders = self.count(|range| {
             let leader = range.expected_leader();
             leader
-                .filter(|_| leader != range.home)
+                .filter(|_| leader != range.preferred_store)
                 .into_iter()
                 .collect()
         });
-        for home in self.groups.iter().filter_map(AffinityGroup::home) {
-            leaders.entry(home).and_modify(|count| *count += 1);
+        for preferred_store in self
+            .groups
+            .iter()
+            .filter_map(AffinityGroup::preferred_store)
+        {
+            leaders
+                .entry(preferred_store)
+                .and_modify(|count| *count += 1);
         }
         leaders
     }
@@ -274,7 +280,7 @@ impl ClusterView {
             self.config.replication_factor
         };
         let id = range.range.id;
-        let all = self.homes(range).count();
+        let all = self.eligible_stores(range).count();
         let staying = self.stores.iter().filter(|s| !s.draining);
         let staying = staying.filter(|s| self.belongs(id, s.id)).count();
         let least = factor.replicas(all).min(3);
@@ -285,7 +291,7 @@ impl ClusterView {
     /// unless the replication factor is 1 or there is only one store.
     pub fn may_shrink_to(&self, range: &RangeView, target: usize) -> bool {
         let one = self.config.replication_factor == ReplicationFactor::Fixed(1);
-        target >= 3 || one || self.homes(range).count() == 1
+        target >= 3 || one || self.eligible_stores(range).count() == 1
     }
 }
 

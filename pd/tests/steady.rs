@@ -246,11 +246,11 @@ fn without_leader_balance_leaders_move_only_for_a_merge() {
 fn a_leader_that_a_person_has_chosen_stays_for_the_cooldown() {
     let mut cluster = Cluster::new(5, 4, Machine::default());
     assert_eq!(cluster.shape_after(QUEUE, 60), (4, 1));
-    let (range, home) = (
+    let (range, preferred_store) = (
         cluster.data()[0].range.id,
         cluster.data()[0].leader.unwrap(),
     );
-    let to = StoreId(home.0 % 5 + 1);
+    let to = StoreId(preferred_store.0 % 5 + 1);
     cluster.order(ManualOperator::TransferLeader { range, to });
     assert_eq!(cluster.shape_after(QUEUE, 25), (4, 2));
     assert_eq!(cluster.shape_after(QUEUE, 10), (4, 1));

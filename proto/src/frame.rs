@@ -7,7 +7,7 @@
 //!
 //! Integers are LEB128 varints. Kinds of requests: 0 command, 1 read-only command (both begin with the evaluator's
 //! byte), 2 admin, 3 heartbeat, 4 Pub/Sub, 5 transaction, 6 named write (as a command), 7 question about a named write
-//! (its term), 8 transaction for a home. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
+//! (its term), 8 transaction for a sequencer. Kinds 6 and 7 have the write's id before the length. Kinds of responses: 0 reply, 1 `Error` in protobuf. A traced request has 64
 //! added to its kind, followed by its mark, little-endian. Traced requests are sent only to stores that have said that
 //! they understand them. A request with a lane has 32 added, followed by its tag, little-endian.
 //!
@@ -29,7 +29,7 @@ const PUBSUB: u8 = 4;
 const TXN: u8 = 5;
 const WRITE: u8 = 6;
 const OUTCOME: u8 = 7;
-const HOME: u8 = 8;
+const SEQUENCER: u8 = 8;
 static NOTHING: Bytes = Bytes::new();
 /// Added to the kind of a traced request.
 const TRACED: u8 = 64;
@@ -71,7 +71,7 @@ pub fn put_call(out: &mut BytesMut, token: u64, call: &PeerCall) {
             &[&[QUARANTINE], &bytes[..]].concat(),
         ),
         PeerCall::Ping => put_message(out, PLACEMENT_RANGE, HEARTBEAT, &[]),
-        PeerCall::Home(bytes) => put_message(out, RangeId(0), HOME, bytes),
+        PeerCall::Sequencer(bytes) => put_message(out, RangeId(0), SEQUENCER, bytes),
     }
 }
 
@@ -163,7 +163,7 @@ pub fn get_call(from: &mut Bytes) -> Result<(u64, PeerCall), Malformed> {
             };
             return Ok((token, call));
         }
-        HOME => return Ok((token, PeerCall::Home(bytes))),
+        SEQUENCER => return Ok((token, PeerCall::Sequencer(bytes))),
         TXN => Body::Txn(bytes),
         WRITE => Body::Write {
             id,
@@ -286,7 +286,7 @@ mod tests {
         ];
         let messages = [
             PeerCall::Heartbeat(Bytes::new()),
-            PeerCall::Home(Bytes::from_static(b"t")),
+            PeerCall::Sequencer(Bytes::from_static(b"t")),
             PeerCall::PubSub(Bytes::from_static(b"p")),
             PeerCall::Metadata(Bytes::from_static(b"m")),
             PeerCall::Quarantine(Bytes::new()),

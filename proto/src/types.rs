@@ -327,8 +327,8 @@ pub enum PeerCall {
     Quarantine(Bytes),
     /// Is answered at once. It measures the round trip.
     Ping,
-    /// A transaction for the other node's home: `internal::HomeRequest`, encoded.
-    Home(Bytes),
+    /// A transaction for the other node's sequencer: `internal::SequencerRequest`, encoded.
+    Sequencer(Bytes),
 }
 
 impl PeerCall {
@@ -341,7 +341,7 @@ impl PeerCall {
             | PeerCall::Metadata(_)
             | PeerCall::Quarantine(_)
             | PeerCall::Ping => true,
-            PeerCall::Home(_) => false,
+            PeerCall::Sequencer(_) => false,
         }
     }
 
@@ -353,9 +353,10 @@ impl PeerCall {
             PeerCall::PubSub(bytes) | PeerCall::Metadata(bytes) | PeerCall::Quarantine(bytes) => {
                 Some(bytes)
             }
-            PeerCall::Range(_) | PeerCall::Heartbeat(_) | PeerCall::Home(_) | PeerCall::Ping => {
-                None
-            }
+            PeerCall::Range(_)
+            | PeerCall::Heartbeat(_)
+            | PeerCall::Sequencer(_)
+            | PeerCall::Ping => None,
         }
     }
 }

@@ -24,7 +24,7 @@ pub enum Bug {
     GuessTrusted,
     /// A member of a batch that one range has refused keeps its writes in the others.
     RefusedMemberWrites,
-    /// A door that has lost its home runs the transaction itself, without a fence.
+    /// A door that has lost its sequencer runs the transaction itself, without a fence.
     ForwardedTwice,
     /// A `debug_assert!` in `Session::pump` is false. Nothing else goes wrong.
     FalseAssertion,

@@ -2,13 +2,13 @@
 //! tasks.
 
 use super::exports::Exports;
-use super::home;
 use super::memory::{warn_of_small_cache, Budget, MemoryWatch};
 use super::notices;
 use super::options::NodeOptions;
 use super::pubsub::Inbound;
 use super::rate_limiter::{RateLimiter, RATE_MAX, RATE_MIN};
 use super::running::Running;
+use super::sequencer;
 use super::snapshots::disk_budget::DiskBudget;
 use super::snapshots::receive::SnapshotReceiver;
 use super::snapshots::SnapshotSender;
@@ -140,7 +140,7 @@ pub async fn prepare(
         stores,
         reports,
         places,
-        home_mail,
+        sequencer_mail,
     } = transports(options, membership, process, &opened, (&ports, &mailbox))?;
     let node = Node::new(Parts {
         world: process.clone(),
@@ -157,13 +157,13 @@ pub async fn prepare(
         has_own_keys: options.dynamo_credentials_file.is_some(),
     })?;
     super::access_statistics::start(&node, memory.cache);
-    home::start(
+    sequencer::start(
         node.transactions.clone(),
         stores.clone(),
-        home_mail,
+        sequencer_mail,
         process.started,
     )
-    .context("the thread of the home")?;
+    .context("the thread of the sequencer")?;
     let (pulse, syncers) = helpers_of_worker(options, &mailbox)?;
     let rate_limiter = |most| RateLimiter::new(RATE_MIN..=most, mailbox.clone());
     let (compactions, snapshots) = (
@@ -311,8 +311,8 @@ fn publish(
 /// The ways to all stores.
 struct Transports {
     machine: Arc<RealMachine>,
-    /// What arrives for the home.
-    home_mail: crossbeam::channel::Receiver<home::Mail>,
+    /// What arrives for the sequencer.
+    sequencer_mail: crossbeam::channel::Receiver<sequencer::Mail>,
     /// Of the worker and the process's own calls.
     stores: Arc<NodeStores>,
     /// Of heartbeats.
@@ -371,10 +371,10 @@ fn transports(
         tracer: tracer.transpose()?,
         missed_route: Arc::default(),
     });
-    let (home, home_mail) = home::HomeMailbox::new();
+    let (sequencer, sequencer_mail) = sequencer::SequencerMailbox::new();
     let stores = NodeStores {
         me,
-        home,
+        sequencer,
         memory,
         disk_waits: Arc::default(),
         way: MAIN,
@@ -404,7 +404,7 @@ fn transports(
         reports: by(REPORTS),
         places: ports.into_iter().enumerate().map(place).collect(),
         stores: Arc::new(stores),
-        home_mail,
+        sequencer_mail,
     })
 }
 

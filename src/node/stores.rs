@@ -1,7 +1,7 @@
 //! The way from this process's callers to any store: the local worker's mailbox, or a link.
 
-use super::home::HomeMailbox;
 use super::memory::MemoryWatch;
+use super::sequencer::SequencerMailbox;
 use super::transport::{Transport, Way};
 use super::worker::evaluations::Evaluations;
 use super::worker::mailbox::Mailbox;
@@ -48,7 +48,7 @@ pub struct NodeStores {
     /// For what takes long.
     pub evaluations: Evaluations,
     /// Takes in the transactions that doors forward to this node.
-    pub home: HomeMailbox,
+    pub sequencer: SequencerMailbox,
 }
 
 impl Stores for NodeStores {
@@ -163,7 +163,7 @@ impl NodeStores {
     fn refuse(&self, calls: impl Iterator<Item = SentCall>) -> Vec<SentCall> {
         let is_client = |call: &PeerCall| match call {
             PeerCall::Range(request) => is_refusable(request),
-            PeerCall::Home(_) => true,
+            PeerCall::Sequencer(_) => true,
             PeerCall::Heartbeat(_)
             | PeerCall::PubSub(_)
             | PeerCall::Metadata(_)
@@ -197,8 +197,8 @@ impl NodeStores {
                 self.placement.answer(heartbeat, sink, token);
                 None
             }
-            PeerCall::Home(request) => {
-                self.home.request(request, sink, token);
+            PeerCall::Sequencer(request) => {
+                self.sequencer.request(request, sink, token);
                 None
             }
             // Messages of other nodes leave the link before this, and a node sends none to itself.

@@ -60,10 +60,12 @@ impl Load {
         self.cross_range_per_minute as f64 / all_per_minute.max(1) as f64
     }
 
-    /// Whether the requests that cross no ranges are too many for `home`, which leads all the ranges. The bounds are
+    /// Whether the requests that cross no ranges are too many for `preferred_store`, which leads all the ranges. The bounds are
     /// those at which a single range is split.
-    pub(super) fn overloads(&self, view: &ClusterView, home: StoreId) -> bool {
-        let busy_percent = view.store(home).map_or(0, |store| store.busy_percent);
+    pub(super) fn overloads(&self, view: &ClusterView, preferred_store: StoreId) -> bool {
+        let busy_percent = view
+            .store(preferred_store)
+            .map_or(0, |store| store.busy_percent);
         let work = self.single_key_writes + self.transaction_work;
         let is_burden = busy_percent * self.single_key_writes >= BUSY_PERCENT * work
             && self.single_key_writes >= BURDEN_QPS_MIN;

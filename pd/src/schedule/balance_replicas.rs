@@ -171,7 +171,7 @@ fn best_move<'a>(
                 let voters = r.expected_voters();
                 is_movable(r)
                     && voters.contains(&from)
-                    && r.home != Some(from)
+                    && r.preferred_store != Some(from)
                     && gap >= weight(view, r) * 5 / 4
                     && chooser.refusal(r, &voters, to).is_none()
                     && view.fits_as_well(r, &moved(&voters, from, to))

@@ -1,5 +1,5 @@
 //! Undoes splits that make transactions slow. It moves the leaders of an [affinity group](crate::affinity) to one store,
-//! the group's home, and merges the neighbours there.
+//! the group's preferred store, and merges the neighbours there.
 //!
 //! - A boundary that a person has made stays for `range-merge-after`. So does a person's choice of a leader or of
 //!   replicas, for as long as it does against the balancers.
@@ -35,10 +35,10 @@ pub fn schedule(view: &ClusterView) -> Verdict {
         round.verdict.because(ME, group.describe(view));
     }
     for group in &view.groups {
-        if let Standing::Gathered(home) = group.standing {
-            round.move_leaders(group, home);
+        if let Standing::Gathered(preferred_store) = group.standing {
+            round.move_leaders(group, preferred_store);
             round.move_replicas(group);
-            round.merge(group, home);
+            round.merge(group, preferred_store);
         }
     }
     round.verdict
@@ -46,7 +46,7 @@ pub fn schedule(view: &ClusterView) -> Verdict {
 
 /// The store on which the leaders of `ranges` are gathered: the one that leads most of them. So the choice does not
 /// change while they move. `None` = no store can lead them.
-pub fn home(view: &ClusterView, ranges: &[&RangeView]) -> Option<StoreId> {
+pub fn preferred_store(view: &ClusterView, ranges: &[&RangeView]) -> Option<StoreId> {
     let union = stores_of_union(view, ranges);
     let count = |is: &dyn Fn(&RangeView) -> bool| ranges.iter().filter(|r| is(r)).count();
     let rank = |store: &StoreId| {
@@ -125,20 +125,23 @@ impl Round {
         self.verdict.proposals.extend(proposals);
     }
 
-    fn move_leaders(&mut self, group: &AffinityGroup, home: StoreId) {
+    fn move_leaders(&mut self, group: &AffinityGroup, preferred_store: StoreId) {
         let (view, ranges) = (&self.view, group.members(&self.view));
         let pairs = ranges
             .windows(2)
             .filter(|pair| boundary_stays(view, pair[0], pair[1]).is_none());
         let to_merge: BTreeSet<RangeId> = pairs.flatten().map(|r| r.range.id).collect();
         let may_move = |r: &&RangeView| {
-            let is_away = r.leader.is_some_and(|leader| leader != home);
+            let is_away = r.leader.is_some_and(|leader| leader != preferred_store);
             let is_wanted = view.config.is_on("leader-balance") || to_merge.contains(&r.range.id);
-            is_away && is_wanted && r.obstacle(home).is_none() && !(r.held || r.led_by_hand)
+            is_away
+                && is_wanted
+                && r.obstacle(preferred_store).is_none()
+                && !(r.held || r.led_by_hand)
         };
         let movable = ranges.iter().copied().filter(may_move);
         let proposals_max = view.transfers_left() as usize;
-        let lead = |range| proposal(group, range, Goal::Lead(home));
+        let lead = |range| proposal(group, range, Goal::Lead(preferred_store));
         self.propose(movable.take(proposals_max).map(lead).collect());
     }
 
@@ -167,13 +170,13 @@ impl Round {
         self.propose(proposals);
     }
 
-    fn merge(&mut self, group: &AffinityGroup, home: StoreId) {
+    fn merge(&mut self, group: &AffinityGroup, preferred_store: StoreId) {
         let (view, ranges) = (&self.view, group.members(&self.view));
         let mut proposals = Vec::new();
         let mut absorbed = None;
         for pair in ranges.windows(2) {
             let (left, right) = (pair[0], pair[1]);
-            let is_here = |r: &RangeView| r.leader == Some(home) && is_ready(view, r);
+            let is_here = |r: &RangeView| r.leader == Some(preferred_store) && is_ready(view, r);
             let why = match boundary_stays(view, left, right) {
                 Some(why) => why,
                 None if left.expected_voters() != right.expected_voters() => {

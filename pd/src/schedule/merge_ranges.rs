@@ -94,7 +94,7 @@ fn is_ready(view: &ClusterView, range: &RangeView) -> bool {
         && range.goal.is_none()
         && !range.range.is_joint()
         && !(range.reshaped || range.hot || range.held || range.backing_off)
-        && range.home.is_none()
+        && range.preferred_store.is_none()
         && range.qps() <= COLD_QPS_MAX
         && range.learners().next().is_none()
         && voters.len() == view.target(range)

@@ -18,11 +18,13 @@ use rangekv_model_dynamo::stream::Shard;
 use rangekv_model_dynamo::token::Token;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Forwarded, HomeChoice, Member, Next, Vote, Work, LOOKS_MAX};
+use rangekv_router::txn::work::{
+    Ask, Forwarded, Member, Next, SequencerChoice, Vote, Work, LOOKS_MAX,
+};
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
 
-/// A transaction with a longer encoding is not forwarded to a home.
+/// A transaction with a longer encoding is not forwarded to a sequencer.
 const FORWARDED_BYTES_MAX: usize = 1 << 20;
 
 /// Carries out a transaction whose items lie in several ranges.
@@ -99,7 +101,7 @@ impl Items {
         }
     }
 
-    /// The [decoder](rangekv_router::txn::home::Decoder) of DynamoDB's transactions.
+    /// The [decoder](rangekv_router::txn::sequencer::Decoder) of DynamoDB's transactions.
     pub fn decode(encoded: &Bytes, _unix_us: u64) -> Option<Box<dyn Member>> {
         let (operations, token, independent) = match Command::decode(encoded)? {
             Command::Each(operations) => (operations, None, true),
@@ -355,7 +357,7 @@ impl Work for Items {
         true
     }
 
-    fn for_home(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<Forwarded> {
         let operations = (!self.read_only).then(|| self.operations.clone())?;
         let command = match &self.token {
             Some(token) => Command::Claim(operations, token.clone()),
@@ -365,7 +367,7 @@ impl Work for Items {
         Some(Forwarded {
             encoded: Some(command.encode()).filter(|it| it.len() <= FORWARDED_BYTES_MAX)?,
             units: self.keys.clone(),
-            home_choice: HomeChoice::ContendedUnit,
+            sequencer_choice: SequencerChoice::ContendedUnit,
         })
     }
 }

@@ -5,7 +5,7 @@
 //! Both doors of a process share one [`Transactions`].
 //!
 //! For speed, a [`batch`] runs several transactions as one, and guesses replies instead of waiting for each. Doors forward
-//! transactions that conflict to one [`home`], which makes batches of them. [`receipts`] keep those from taking effect twice.
+//! transactions that conflict to one [`sequencer`], which makes batches of them. [`receipts`] keep those from taking effect twice.
 //!
 //! Invariants:
 //! - No attempt's id is used twice: it names the process, and counts.
@@ -19,9 +19,9 @@
 pub mod batch;
 pub mod expiring_set;
 pub mod finisher;
-pub mod home;
 pub mod receipts;
 pub mod run;
+pub mod sequencer;
 pub mod wire;
 pub mod work;
 
@@ -60,7 +60,7 @@ pub struct Transactions {
     pub unguessable: ExpiringSet,
     /// The replies that batches have seen.
     pub guesses: Guesses,
-    /// For the transactions that are forwarded to a home.
+    /// For the transactions that are forwarded to a sequencer.
     pub receipts: Receipts,
     /// Ends the transactions that have an outcome.
     pub finisher: Finisher,
@@ -83,17 +83,17 @@ pub struct Metrics {
     pub reads_repeated: AtomicU64,
     /// Transactions whose client was not told the outcome in time.
     pub unknown: AtomicU64,
-    /// Transactions that were sent to a home.
+    /// Transactions that were sent to a sequencer.
     pub forwarded: AtomicU64,
-    /// Of these, those that the home gave back without an effect.
+    /// Of these, those that the sequencer gave back without an effect.
     pub returned: AtomicU64,
-    /// Of these, those whose home did not answer, so that their receipts were read.
+    /// Of these, those whose sequencer did not answer, so that their receipts were read.
     pub fenced: AtomicU64,
-    /// Batches that this process has begun as a home.
+    /// Batches that this process has begun as a sequencer.
     pub batches: AtomicU64,
     /// The transactions in these batches.
     pub members: AtomicU64,
-    /// Rounds of trials, at this process's doors and home.
+    /// Rounds of trials, at this process's doors and sequencer.
     pub trials: AtomicU64,
 }
 

@@ -1,14 +1,14 @@
-//! Receipts let a door find out what became of a transaction that it has forwarded to a [home](super::home).
+//! Receipts let a door find out what became of a transaction that it has forwarded to a [sequencer](super::sequencer).
 //!
 //! A receipt is an ordinary record. Each store has [`SLOTS`] keys for them, and a forwarded transaction has one key to itself, with a
 //! number above all earlier ones. A leader writes a receipt only over a lower number. So the number is a fencing token, and two
 //! writers compete for it:
-//! - The home writes it in the attempt that runs the transaction. The receipt has the client's reply if that is short.
-//! - A door that has lost the home writes a [`Fence`], in a transaction of its own.
+//! - The sequencer writes it in the attempt that runs the transaction. The receipt has the client's reply if that is short.
+//! - A door that has lost the sequencer writes a [`Fence`], in a transaction of its own.
 //!
 //! Whoever comes second is refused, and sees the other's receipt.
 //!
-//! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the home has returned it, or can no longer write its
+//! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the sequencer has returned it, or can no longer write its
 //! receipt. Each is sent once.
 
 use super::work::{Next, Vote, Work};
@@ -71,7 +71,7 @@ pub(super) struct Slot {
 pub(super) enum Found {
     /// It has taken effect, with this reply if that was short.
     Done(Option<Bytes>),
-    /// It never takes effect at a home.
+    /// It never takes effect at a sequencer.
     Absent,
     /// An earlier process of this store has written a higher number, perhaps over the transaction's receipt.
     Overwritten,
@@ -97,7 +97,7 @@ impl Slot {
         })
     }
 
-    /// The work that keeps the transaction from taking effect at a home, if it has not done so.
+    /// The work that keeps the transaction from taking effect at a sequencer, if it has not done so.
     pub fn fence(&self, evaluator: EvaluatorId) -> Fence {
         Fence {
             evaluator,
@@ -125,7 +125,7 @@ impl Slot {
     }
 }
 
-/// Whether a home has written `stored` for the transaction that was forwarded with `sent`.
+/// Whether a sequencer has written `stored` for the transaction that was forwarded with `sent`.
 pub(super) fn is_receipt_of(sent: &Receipt, stored: &Receipt) -> bool {
     (stored.number, stored.boot) == (sent.number, sent.boot) && !stored.is_fence
 }

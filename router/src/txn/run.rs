@@ -12,7 +12,7 @@
 //!   is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the other ranges answer.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
-//! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a home,
+//! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a sequencer,
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
 mod forwarding;
@@ -88,7 +88,7 @@ pub struct Run {
     progress_max: u32,
     mark: Mark,
     asked: trace::Asked,
-    /// It has not been to a home yet.
+    /// It has not been to a sequencer yet.
     may_forward: bool,
     role: Role,
     /// Tries that ended with an error, in all and since the last pause.
@@ -193,9 +193,9 @@ enum Stage {
     Stepping,
     Trying,
     Voting,
-    /// This home has the transaction.
+    /// This sequencer has the transaction.
     Forwarded(Slot, SentTo),
-    /// The home is lost, and this run asks the receipt.
+    /// The sequencer is lost, and this run asks the receipt.
     Fencing(Slot, Box<Run>),
     /// The finisher asks what has become of the participants.
     Settling,
@@ -294,7 +294,7 @@ impl Run {
         match &mut self.stage {
             Stage::Computing(_) => return self.on_computed(token, io),
             Stage::Forwarded(..) if token == self.first_token => {
-                let flow = self.home_answered(response, io);
+                let flow = self.sequencer_answered(response, io);
                 return self.follow(flow, io);
             }
             Stage::Fencing(_, fence) => {

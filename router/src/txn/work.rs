@@ -65,19 +65,19 @@ pub enum Vote {
 /// See [`Work::name`].
 pub type Name = [u8; 8];
 
-/// A transaction on its way to a home.
+/// A transaction on its way to a sequencer.
 pub struct Forwarded {
-    /// The home's [decoder](super::home::Decoder) makes a [`Member`] of this.
+    /// The sequencer's [decoder](super::sequencer::Decoder) makes a [`Member`] of this.
     pub encoded: Bytes,
     /// The units that it names.
     pub units: Vec<Bytes>,
     /// Where it meets the transactions that it conflicts with.
-    pub home_choice: HomeChoice,
+    pub sequencer_choice: SequencerChoice,
 }
 
-/// Whose leader is the home of a transaction. All transactions of a model must choose alike.
+/// Whose leader is the sequencer of a transaction. All transactions of a model must choose alike.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HomeChoice {
+pub enum SequencerChoice {
     /// That of its first contended unit. So the trials of a hot unit stay within one store.
     ContendedUnit,
     /// That of the receipts, which is one for the cluster. This is for scripts, which find their units only as they run.
@@ -144,8 +144,8 @@ pub trait Work: Any + Send {
         None
     }
 
-    /// What a [home](super::home) needs to run it; `None` if only this door can.
-    fn for_home(&self) -> Option<Forwarded> {
+    /// What a [sequencer](super::sequencer) needs to run it; `None` if only this door can.
+    fn for_sequencer(&self) -> Option<Forwarded> {
         None
     }
 

@@ -1,4 +1,4 @@
-//! BullMQ and Celery on five stores with 16 ranges. Stores are killed and paused, the home of conflicting transactions
+//! BullMQ and Celery on five stores with 16 ranges. Stores are killed and paused, the sequencer of conflicting transactions
 //! among them. Links break, and ranges are split and merged. No job is lost or done twice.
 //!
 //! `tests/redis/applications/under_faults.py` runs the libraries and chooses the faults. To have one made, it prints a
@@ -78,6 +78,6 @@ fn run(rounds: u32) {
         .map(|node| gauge(node.http, "rangekv_door_transactions_forwarded_total"));
     assert!(
         forwarded.sum::<f64>() > 0.0,
-        "no transaction went to the home"
+        "no transaction went to the sequencer"
     );
 }

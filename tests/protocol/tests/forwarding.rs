@@ -1,12 +1,12 @@
 //! A forwarded transaction takes effect at most once, and its client is told the truth (forwarded-once, T21).
 //!
-//! A door forwards a transaction, a *member*, to a *home*, which runs it in an ordinary attempt. One participant of the
-//! attempt *claims* the member's number: it writes the *receipt* of the door's slot. A door that has lost the home runs a
-//! *fence* on the receipt, which either finds the member's reply or makes sure that no home will ever run the member.
+//! A door forwards a transaction, a *member*, to a *sequencer*, which runs it in an ordinary attempt. One participant of the
+//! attempt *claims* the member's number: it writes the *receipt* of the door's slot. A door that has lost the sequencer runs a
+//! *fence* on the receipt, which either finds the member's reply or makes sure that no sequencer will ever run the member.
 //!
-//! The model has one slot, two homes, and some members that use the slot one after the other. The door may restart
-//! between them, and its numbers may go back then. Every message arrives late, repeatedly or never. So a home may begin an
-//! attempt for any member that was ever forwarded, any number of times. A home that dies or pauses just takes no step.
+//! The model has one slot, two sequencers, and some members that use the slot one after the other. The door may restart
+//! between them, and its numbers may go back then. Every message arrives late, repeatedly or never. So a sequencer may begin an
+//! attempt for any member that was ever forwarded, any number of times. A sequencer that dies or pauses just takes no step.
 //!
 //! The model relies on `commit.rs`: an attempt is committed when all its participants are prepared, and may be aborted
 //! until then. It leaves out the locks of the members' own keys, which could only prevent attempts.
@@ -31,20 +31,20 @@ enum Without {
     NumbersAcrossBoots,
     /// A fence takes any receipt with the member's number as the member's.
     FenceComparesBoot,
-    /// The door runs a member itself when a home says that the claim was refused.
+    /// The door runs a member itself when a sequencer says that the claim was refused.
     FenceAfterRefusal,
     /// A fence that finds a higher number says that the member is absent.
     UnknownIfHigher,
 }
 
 const MEMBERS_MAX: usize = 3;
-const HOMES: usize = 2;
+const SEQUENCERS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct State {
     receipt: Receipt,
-    /// The attempt that each home is running.
-    attempts: [Option<Attempt>; HOMES],
+    /// The attempt that each sequencer is running.
+    attempts: [Option<Attempt>; SEQUENCERS],
     members: [Member; MEMBERS_MAX],
     /// The last member that the door has forwarded. The door has answered the earlier ones, or has restarted since.
     current: u8,
@@ -79,16 +79,16 @@ struct Member {
     fence_sent: bool,
     /// The answer that the door has acted on.
     outcome: Option<Outcome>,
-    /// How many attempts of homes have committed its writes.
+    /// How many attempts of sequencers have committed its writes.
     commits: u8,
     /// One of them was committed after the door had acted.
     committed_late: bool,
-    /// Answers on their way to the door: the last one of a home, and the last one of a fence.
+    /// Answers on their way to the door: the last one of a sequencer, and the last one of a fence.
     answers: [Option<Outcome>; 2],
 }
 
 /// Indexes of `Member::answers`.
-const FROM_HOME: usize = 0;
+const FROM_SEQUENCER: usize = 0;
 const FROM_FENCE: usize = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -125,7 +125,7 @@ impl State {
         let m = &mut self.members[usize::from(member)];
         m.commits += 1;
         m.committed_late |= m.outcome.is_some();
-        self.answer(member, FROM_HOME, Outcome::Done(member));
+        self.answer(member, FROM_SEQUENCER, Outcome::Done(member));
     }
 }
 
@@ -157,20 +157,23 @@ impl Forwarding {
         }
     }
 
-    fn home(&self, state: &State, home: usize, next: &mut dyn FnMut(String, State)) {
+    fn sequencer(&self, state: &State, sequencer: usize, next: &mut dyn FnMut(String, State)) {
         let with = |attempt| {
             let mut to = state.clone();
-            to.attempts[home] = attempt;
+            to.attempts[sequencer] = attempt;
             to
         };
-        let Some(attempt) = state.attempts[home] else {
+        let Some(attempt) = state.attempts[sequencer] else {
             for member in 0..=state.current {
                 let attempt = Attempt {
                     member,
                     claimed: false,
                     written: false,
                 };
-                next(format!("{member}: home {home} begins"), with(Some(attempt)));
+                next(
+                    format!("{member}: sequencer {sequencer} begins"),
+                    with(Some(attempt)),
+                );
             }
             return;
         };
@@ -178,17 +181,20 @@ impl Forwarding {
         if attempt.claimed && attempt.written {
             let mut to = with(None);
             to.receipt = self.receipt_of(n);
-            next(format!("{n}: home {home} commits the receipt"), to);
+            next(
+                format!("{n}: sequencer {sequencer} commits the receipt"),
+                to,
+            );
             return;
         }
-        next(format!("{n}: home {home} is aborted"), with(None));
+        next(format!("{n}: sequencer {sequencer} is aborted"), with(None));
         let (may_claim, may_write) = match self.without {
             Without::SameAttempt { claim_first: true } => (true, attempt.claimed),
             Without::SameAttempt { claim_first: false } => (attempt.written, true),
             _ => (true, true),
         };
         if may_claim && !attempt.claimed && !state.is_receipt_locked() {
-            self.claim(state, home, attempt, next);
+            self.claim(state, sequencer, attempt, next);
         }
         if may_write && !attempt.written {
             let mut to = with(Some(Attempt {
@@ -198,7 +204,10 @@ impl Forwarding {
             if attempt.claimed || matches!(self.without, Without::SameAttempt { .. }) {
                 to.commit_writes(n);
             }
-            next(format!("{n}: home {home} prepares the writes"), to);
+            next(
+                format!("{n}: sequencer {sequencer} prepares the writes"),
+                to,
+            );
         }
     }
 
@@ -206,7 +215,7 @@ impl Forwarding {
     fn claim(
         &self,
         state: &State,
-        home: usize,
+        sequencer: usize,
         attempt: Attempt,
         next: &mut dyn FnMut(String, State),
     ) {
@@ -220,14 +229,17 @@ impl Forwarding {
         let mut to = state.clone();
         if !is_accepted {
             // The member's own receipt refuses a claim, too. So a refusal tells the door nothing but to send a fence.
-            to.attempts[home] = None;
+            to.attempts[sequencer] = None;
             if self.without == Without::FenceAfterRefusal {
-                to.answer(n, FROM_HOME, Outcome::Absent);
+                to.answer(n, FROM_SEQUENCER, Outcome::Absent);
             }
-            next(format!("{n}: the claim of home {home} is refused"), to);
+            next(
+                format!("{n}: the claim of sequencer {sequencer} is refused"),
+                to,
+            );
             return;
         }
-        to.attempts[home] = Some(Attempt {
+        to.attempts[sequencer] = Some(Attempt {
             claimed: true,
             ..attempt
         });
@@ -236,7 +248,7 @@ impl Forwarding {
         } else if attempt.written {
             to.commit_writes(n);
         }
-        next(format!("{n}: home {home} prepares the claim"), to);
+        next(format!("{n}: sequencer {sequencer} prepares the claim"), to);
     }
 
     fn receipt_of(&self, member: u8) -> Receipt {
@@ -283,7 +295,9 @@ impl Forwarding {
                 Some("gets another member's reply")
             }
             Some(Outcome::Done(_)) if member.commits == 0 => Some("has a reply but no effect"),
-            Some(Outcome::Absent) if member.commits > 0 => Some("is run by its door and by a home"),
+            Some(Outcome::Absent) if member.commits > 0 => {
+                Some("is run by its door and by a sequencer")
+            }
             // unknown-is-over (T17).
             Some(Outcome::Unknown) if member.committed_late => {
                 Some("takes effect after its client was told that the outcome is unknown")
@@ -305,8 +319,8 @@ impl Model for Forwarding {
 
     fn steps(&self, state: &State, next: &mut dyn FnMut(String, State)) {
         self.door(state, next);
-        for home in 0..HOMES {
-            self.home(state, home, next);
+        for sequencer in 0..SEQUENCERS {
+            self.sequencer(state, sequencer, next);
         }
         for n in (0..=state.current).filter(|n| state.members[usize::from(*n)].fence_sent) {
             self.fence(state, n, next);

@@ -7,7 +7,7 @@ with `DO`, and waits for the answer.
 
 The clients use the doors of the first two stores, which are never killed or paused. A library that loses its connection
 sends its command again, and would add a job twice on Redis too. Before each fault, one of the other stores becomes the
-home of conflicting transactions: the leader of the last range.
+sequencer of conflicting transactions: the leader of the last range.
 
 queue_clients.py has the clients, and says what they check.
 """
@@ -25,7 +25,7 @@ RANGEKV, ROUNDS, ENDPOINTS, DOORS = sys.argv[1:] if len(sys.argv) == 5 else sys.
 SAFE_STORES = 2
 # Each queue finishes this many jobs after each step.
 JOBS_PER_STEP = 6
-# The first round cuts the home's range. Later rounds cut anywhere.
+# The first round cuts the sequencer's range. Later rounds cut anywhere.
 FIRST_CUT = 16_000
 random.seed(int(os.environ.get("RANGEKV_FIRST_SEED", 1)))
 
@@ -48,15 +48,15 @@ def main():
     after("the start")
     for number in range(int(ROUNDS)):
         for fault, remedy in (("KILL", "START"), ("PAUSE", "RESUME")):
-            home = repeat(move_home)
-            after("a new home")
+            sequencer = repeat(move_sequencer)
+            after("a new sequencer")
             # Every third round hits any store that has no clients.
-            victim = random.randrange(SAFE_STORES, len(DOORS.split(","))) if number % 3 == 2 else home
+            victim = random.randrange(SAFE_STORES, len(DOORS.split(","))) if number % 3 == 2 else sequencer
             do(fault, victim)
             after(fault)
             do(remedy, victim)
-        # The requests of the doors break on their way to the home, and then the requests of the home and of the leaders.
-        for store in (repeat(move_home), *range(SAFE_STORES)):
+        # The requests of the doors break on their way to the sequencer, and then the requests of the sequencer and of the leaders.
+        for store in (repeat(move_sequencer), *range(SAFE_STORES)):
             do("CUT", store)
             after("CUT")
         # A slot that 1024 divides begins one of the 16 ranges.
@@ -77,7 +77,7 @@ def do(fault, store):
         sys.exit("the test has ended")
 
 
-def move_home():
+def move_sequencer():
     """Lets a store without clients lead the last range, and returns the index of this store."""
     indexes = {store["id"]: int(store["name"].removeprefix("n")) - 1 for store in ctl("store", "list")}
     last = next((one for one in ctl("range", "list") if one["id"] != 1 and not one["end"]), None)

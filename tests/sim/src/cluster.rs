@@ -192,13 +192,13 @@ pub struct Counts {
     pub merges: u64,
     /// Ranges absorbed by merges, counted on each store.
     pub absorbed: u64,
-    /// Transactions that doors have sent to homes.
+    /// Transactions that doors have sent to sequencers.
     pub forwarded: u64,
     /// Of these, those whose receipts were asked.
     pub fenced: u64,
-    /// How often a door has heard that a leader or a home is still working on its request.
+    /// How often a door has heard that a leader or a sequencer is still working on its request.
     pub at_work: u64,
-    /// Batches of homes,
+    /// Batches of sequencers,
     pub batches: u64,
     /// and their members.
     pub members: u64,

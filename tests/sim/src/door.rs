@@ -20,8 +20,8 @@ use rangekv_router::dispatch::RangeCommand;
 use rangekv_router::doubt::WriteNames;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::home::{Decoder, Home};
 use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::sequencer::{Decoder, Sequencer};
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::Failure;
 use rangekv_router_dynamo::Items;
@@ -95,9 +95,9 @@ impl ReplySink for SessionSink {
     }
 }
 
-/// What waits for the home: forwarded transactions with their tokens, and responses.
+/// What waits for the sequencer: forwarded transactions with their tokens, and responses.
 #[derive(Default)]
-struct HomeMail {
+struct SequencerMail {
     requests: Mutex<Vec<(Bytes, u64)>>,
     responses: Arc<Responses>,
 }
@@ -108,7 +108,7 @@ pub struct Front {
     ranges: Ranges,
     bell: Arc<Bell>,
     sessions: SessionMail,
-    home: Arc<HomeMail>,
+    sequencer: Arc<SequencerMail>,
     /// Each request that a client has left to the node holds a clone.
     busy: Arc<()>,
 }
@@ -122,10 +122,10 @@ impl Front {
             node.transactions.clone(),
             process,
         ));
-        let home = Arc::<HomeMail>::default();
-        world.spawn(run_home(
+        let sequencer = Arc::<SequencerMail>::default();
+        world.spawn(run_sequencer(
             node.clone(),
-            home.clone(),
+            sequencer.clone(),
             Arc::new(Responder(world.clone())),
         ));
         world.spawn(sentinel::watch(node.clone(), door.clone()));
@@ -134,7 +134,7 @@ impl Front {
             ranges: Ranges::new(node.clone()),
             bell: Arc::default(),
             sessions: Arc::default(),
-            home,
+            sequencer,
             busy: Arc::default(),
         }
     }
@@ -159,10 +159,10 @@ impl Front {
         )
     }
 
-    /// Takes in a transaction for the home.
+    /// Takes in a transaction for the sequencer.
     pub(crate) fn forward(&self, request: Bytes, token: u64) {
-        self.home.requests.lock().push((request, token));
-        self.home.responses.nudge();
+        self.sequencer.requests.lock().push((request, token));
+        self.sequencer.responses.nudge();
     }
 
     /// The number of [`DoorRequest`]s that have not ended.
@@ -171,16 +171,20 @@ impl Front {
     }
 }
 
-/// Stands for the home's thread. Its receipts begin at number 0, as if its clock had been set back.
-async fn run_home(node: Arc<rangekv_node::Node>, mail: Arc<HomeMail>, answers: Arc<Responder>) {
+/// Stands for the sequencer's thread. Its receipts begin at number 0, as if its clock had been set back.
+async fn run_sequencer(
+    node: Arc<rangekv_node::Node>,
+    mail: Arc<SequencerMail>,
+    answers: Arc<Responder>,
+) {
     let decoders: Vec<(EvaluatorId, Decoder)> = vec![
         (EvaluatorId::REDIS, member::decode),
         (EvaluatorId::DYNAMO, Items::decode),
     ];
-    let mut home = Home::new(node.transactions.clone(), decoders, Box::new(|| 0));
+    let mut sequencer = Sequencer::new(node.transactions.clone(), decoders, Box::new(|| 0));
     let sink: Arc<dyn ReplySink> = mail.responses.clone();
     loop {
-        let wait_ms = home
+        let wait_ms = sequencer
             .next_timer()
             .map_or(60_000, |due| due.saturating_sub(node.world.now_ms()));
         let heard = mail
@@ -193,12 +197,12 @@ async fn run_home(node: Arc<rangekv_node::Node>, mail: Arc<HomeMail>, answers: A
             sink: &sink,
         };
         if let Some((token, response)) = heard {
-            home.on_response(token, &response, io);
+            sequencer.on_response(token, &response, io);
         }
         for (request, token) in mail.requests.lock().drain(..) {
-            home.on_request(request, answers.clone(), token, io.now_ms);
+            sequencer.on_request(request, answers.clone(), token, io.now_ms);
         }
-        home.on_timer(io);
+        sequencer.on_timer(io);
     }
 }
 

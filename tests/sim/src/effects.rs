@@ -14,7 +14,7 @@ use rangekv_model_redis::internal::Internal;
 use rangekv_node::identity::{join, reunion};
 use rangekv_node::rpc::Rpc;
 use rangekv_node::world::World;
-use rangekv_proto::internal::{HomeRequest, TxnReply, TxnRequest};
+use rangekv_proto::internal::{SequencerRequest, TxnReply, TxnRequest};
 use rangekv_proto::{Body, PeerCall, ReplySink, RequestError, Response, StoreId};
 use std::sync::Arc;
 use tonic::Status;
@@ -217,7 +217,7 @@ impl Cluster {
                 process.machine.world.spawn_blocking(Box::new(answer));
             }
             PeerCall::Ping => sink.complete(token, Ok(Bytes::new())),
-            PeerCall::Home(request) => process.front.forward(request, token),
+            PeerCall::Sequencer(request) => process.front.forward(request, token),
             PeerCall::PubSub(message) => {
                 sink.complete(token, process.front.door.pubsub.answer_encoded(&message))
             }
@@ -344,7 +344,7 @@ fn asked(call: &PeerCall) -> String {
                 about(&request.body)
             )
         }
-        PeerCall::Home(request) => format!("{:?}", HomeRequest::decode(request.clone())),
+        PeerCall::Sequencer(request) => format!("{:?}", SequencerRequest::decode(request.clone())),
         other => format!("{other:?}"),
     }
 }

@@ -216,7 +216,11 @@ fn fixed_seeds_of_cross_range_keys() {
             sum(|r| r.counts.orphans),
             30,
         ),
-        ("transactions for homes", sum(|r| r.counts.forwarded), 1_200),
+        (
+            "transactions for sequencers",
+            sum(|r| r.counts.forwarded),
+            1_200,
+        ),
         (
             "members that shared a batch",
             sum(|r| r.counts.members - r.counts.batches),

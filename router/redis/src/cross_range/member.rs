@@ -1,4 +1,4 @@
-//! Redis commands as a member of a [batch](rangekv_router::txn::batch): which replies are alike, and how the commands travel to a home.
+//! Redis commands as a member of a [batch](rangekv_router::txn::batch): which replies are alike, and how the commands travel to a sequencer.
 //!
 //! A member sends each piece as a command of its own, and holds what it reads. Its `WATCH`ed keys are checked in a round before all
 //! others, so a failed check leaves nothing to undo.
@@ -22,7 +22,7 @@ use rangekv_model_redis::table::spec::{self, Scope, Spec};
 use rangekv_model_redis::{exec, reply};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::expiring_set::hash;
-use rangekv_router::txn::work::{Ask, Forwarded, HomeChoice, Member, Name};
+use rangekv_router::txn::work::{Ask, Forwarded, Member, Name, SequencerChoice};
 
 /// Commands with more bytes of arguments are no member.
 pub(crate) const BYTES_MAX: usize = 1 << 20;
@@ -95,7 +95,7 @@ impl Commands {
             .collect()
     }
 
-    /// What a home needs to run the commands; `None` if it can't.
+    /// What a sequencer needs to run the commands; `None` if it can't.
     pub(super) fn forwarded(&self) -> Option<Forwarded> {
         let sent_as = SENT_AS.iter().position(|it| *it == self.sent_as)?;
         let origin = self.commands.first()?.origin;
@@ -130,12 +130,12 @@ impl Commands {
                 .flatten()
                 .chain(watched)
                 .collect(),
-            home_choice: HomeChoice::Receipts,
+            sequencer_choice: SequencerChoice::Receipts,
         })
     }
 }
 
-/// The [decoder](rangekv_router::txn::home::Decoder) of Redis commands. Their scripts see the home's time, so it grows from member
+/// The [decoder](rangekv_router::txn::sequencer::Decoder) of Redis commands. Their scripts see the sequencer's time, so it grows from member
 /// to member.
 pub fn decode(encoded: &Bytes, unix_us: u64) -> Option<Box<dyn Member>> {
     let whole = decode_command(encoded).ok()?;

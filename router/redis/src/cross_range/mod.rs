@@ -8,7 +8,7 @@
 //! units are unchanged since. If so, all values stood together at the moment between the two rounds. If others keep
 //! writing, the third try locks what it reads. So does every try that visits all keys, since others could create more of them.
 //!
-//! [`member`] has what the commands need to be part of a batch, at their own door or at a home.
+//! [`member`] has what the commands need to be part of a batch, at their own door or at a sequencer.
 
 mod ends;
 pub mod execution;
@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 /// See the module's documentation.
 pub struct Commands {
-    /// Answers what scripts ask about this node. A home has none.
+    /// Answers what scripts ask about this node. A sequencer has none.
     door: Option<Arc<Door>>,
     protocol: Protocol,
     /// Record keys with the stamps of their `WATCH`.
@@ -677,7 +677,7 @@ impl Work for Commands {
             .find_map(|one| member::name(one.spec?, &one.args))
     }
 
-    fn for_home(&self) -> Option<Forwarded> {
+    fn for_sequencer(&self) -> Option<Forwarded> {
         self.forwarded()
     }
 

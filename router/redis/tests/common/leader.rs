@@ -316,7 +316,7 @@ impl Inner {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
-        // No home is lost here, so nobody reads receipts.
+        // No sequencer is lost here, so nobody reads receipts.
         replies.extend(prepare.receipts.iter().map(|_| Bytes::new()));
         let mut units = steps.reserved;
         units.entry(prepare.anchor.clone()).or_default();

@@ -1,4 +1,4 @@
-//! Scripts on guessed replies, and batches at a home: how many round trips and log entries they take, and that members fail alone.
+//! Scripts on guessed replies, and batches at a sequencer: how many round trips and log entries they take, and that members fail alone.
 
 use super::common::{Fake, Faults, World};
 use super::{ask, rest, world};
@@ -13,8 +13,8 @@ use rangekv_proto::{
 };
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::batch::Batch;
-use rangekv_router::txn::home::Home;
 use rangekv_router::txn::run::{Ended, Io};
+use rangekv_router::txn::sequencer::Sequencer;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{is_finishers, Run};
 use rangekv_router_redis::cross_range::{member, Commands, Origin};
@@ -147,10 +147,10 @@ fn pipelined_scripts_share_their_round_trips() {
     assert_eq!(world.fake.prepared() - entries, 3);
 }
 
-/// The fake cluster, with a home.
-struct WithHome(Arc<Fake>, Mutex<Vec<(Bytes, u64)>>);
+/// The fake cluster, with a sequencer.
+struct WithSequencer(Arc<Fake>, Mutex<Vec<(Bytes, u64)>>);
 
-impl Stores for WithHome {
+impl Stores for WithSequencer {
     fn local(&self) -> StoreId {
         self.0.local()
     }
@@ -161,7 +161,7 @@ impl Stores for WithHome {
         self.0.send(store, request, sink, token);
     }
     fn call(&self, _: StoreId, call: PeerCall, _: &Arc<dyn ReplySink>, token: u64) {
-        let PeerCall::Home(request) = call else {
+        let PeerCall::Sequencer(request) = call else {
             panic!("{call:?}");
         };
         self.1.lock().push((request, token));
@@ -211,30 +211,30 @@ fn script(world: &World, args: &[&str]) -> Box<dyn Work> {
     ))
 }
 
-/// The replies of [`end_at_home`].
-fn run_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
+/// The replies of [`end_at_sequencer`].
+fn run_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<String> {
     // The door learns all leaders.
     world.ask("DBSIZE");
-    let ended = end_at_home(world, works).into_iter();
+    let ended = end_at_sequencer(world, works).into_iter();
     let replies = ended.map(|(_, ended)| text(&ended.unwrap())).collect();
     rest(world);
     replies
 }
 
 /// Begins all transactions at once, while `a` is contended. Returns when and how each has ended.
-fn end_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)> {
+fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)> {
     world.ask(
         "MSET a0 0 b0 0 c0 0 d0 0 e0 0 f0 0 g0 0 h0 0 i0 0 j0 0 k0 0 l0 0 m0 0 n0 0 o0 0 p0 0",
     );
     let shared = world.door.transactions.clone();
     shared.conflicts.note(&record_key(0, b"a"), world.now);
-    let mut home = Home::new(
+    let mut sequencer = Sequencer::new(
         shared.clone(),
         vec![(EvaluatorId::REDIS, member::decode)],
         Box::new(|| 0),
     );
     let (stores, responses) = (
-        WithHome(world.fake.clone(), Mutex::default()),
+        WithSequencer(world.fake.clone(), Mutex::default()),
         Arc::new(Responses::default()),
     );
     let sink: Arc<dyn ReplySink> = responses.clone();
@@ -255,7 +255,7 @@ fn end_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)
                     .finisher
                     .on_response(*token, response.clone(), io.now_ms, &stores);
             }
-            home.on_response(*token, response, io);
+            sequencer.on_response(*token, response, io);
         }
         for (run, ended) in runs.iter_mut().filter(|(_, ended)| ended.is_none()) {
             let mut heard = heard.iter().cloned();
@@ -265,9 +265,9 @@ fn end_at_home(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, Ended)
                 .map(|ended| (io.now_ms, ended));
         }
         for (request, token) in std::mem::take(&mut *stores.1.lock()) {
-            home.on_request(request, sink.clone(), token, io.now_ms);
+            sequencer.on_request(request, sink.clone(), token, io.now_ms);
         }
-        home.on_timer(io);
+        sequencer.on_timer(io);
         shared.finisher.on_timer(io.now_ms, &stores);
     }
     runs.into_iter().filter_map(|(_, ended)| ended).collect()
@@ -280,7 +280,7 @@ fn scripts_that_conflict_take_one_log_entry_together() {
     (0..2).for_each(|_| drop(cost(&mut world, &add)));
     let trials = world.door.transactions.metrics.trials.load(Relaxed);
     let works = (0..100).map(|_| script(&world, &add)).collect();
-    let replies = run_at_home(&mut world, works);
+    let replies = run_at_sequencer(&mut world, works);
     assert_eq!(
         replies,
         (3..103).map(|id| format!(":{id}")).collect::<Vec<_>>()
@@ -302,7 +302,7 @@ fn a_poisonous_member_changes_no_other_reply() {
     ] {
         let mut world = world(7, Faults::default());
         let works = [count, poison, count].map(|text| script(&world, &["EVAL", text, "2", "a", "b"]));
-        let replies = run_at_home(&mut world, works.into());
+        let replies = run_at_sequencer(&mut world, works.into());
         assert!(replies[1].starts_with(expected), "{poison}: {replies:?}");
         assert_eq!([&replies[0], &replies[2]], [":1", ":2"], "{poison}");
         ask(&mut world, &[("MGET a b", "*2 $1 3 $1 2")]);
@@ -320,7 +320,7 @@ fn a_member_whose_watched_key_has_changed_fails_alone() {
     let stale = [(record_key(0, b"c"), Bytes::from("another leader's stamp"))];
     let works = vec![transaction(&[]), transaction(&stale), transaction(&[])];
     assert_eq!(
-        run_at_home(&mut world, works),
+        run_at_sequencer(&mut world, works),
         ["*2 :1 :1", "*-1", "*2 :2 :2"]
     );
     assert_eq!(world.door.transactions.metrics.batches.load(Relaxed), 1);
@@ -381,7 +381,7 @@ fn a_member_that_waits_for_a_held_key_does_not_hold_up_the_others() {
     let count = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
     let works = ["b", "held", "b"].map(|key| script(&world, &["EVAL", count, "2", "a", key]));
     let began = world.now;
-    let ended = end_at_home(&mut world, works.into());
+    let ended = end_at_sequencer(&mut world, works.into());
     for (at, reply) in [(0, ":1"), (2, ":2")] {
         let (ended_ms, ended) = &ended[at];
         assert_eq!(text(ended.as_ref().unwrap()), reply);

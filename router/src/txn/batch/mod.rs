@@ -214,7 +214,7 @@ impl Batch {
             }));
     }
 
-    /// A home takes the replies from the members' [fates](Self::fate).
+    /// A sequencer takes the replies from the members' [fates](Self::fate).
     fn reply(&self) -> Bytes {
         self.own()
             .and_then(|own| own.reply.clone())
@@ -303,8 +303,8 @@ impl Work for Batch {
         self.own()?.member.name()
     }
 
-    fn for_home(&self) -> Option<Forwarded> {
-        self.own()?.member.for_home()
+    fn for_sequencer(&self) -> Option<Forwarded> {
+        self.own()?.member.for_sequencer()
     }
 
     fn fallback(&mut self) -> Option<Box<dyn Work>> {

@@ -1,6 +1,6 @@
-//! Forwards a transaction to the [home](crate::txn::home) when others want its units as well.
+//! Forwards a transaction to the [sequencer](crate::txn::sequencer) when others want its units as well.
 //!
-//! A run forwards once at most. If the home gives the transaction back, or a [fence](crate::txn::receipts) shows that it has not run
+//! A run forwards once at most. If the sequencer gives the transaction back, or a [fence](crate::txn::receipts) shows that it has not run
 //! it, the run goes on by itself.
 
 use super::voting::VOTES_MS;
@@ -11,21 +11,21 @@ use crate::retry::DoorError;
 use crate::txn::count;
 use crate::txn::expiring_set::hash;
 use crate::txn::receipts::{Found, Slot};
-use crate::txn::work::HomeChoice;
+use crate::txn::work::SequencerChoice;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_proto::internal::home_reply::Fate;
-use rangekv_proto::internal::{HomeReply, HomeRequest};
+use rangekv_proto::internal::sequencer_reply::Fate;
+use rangekv_proto::internal::{SequencerReply, SequencerRequest};
 use rangekv_proto::{ClusterVersion, PeerCall, RequestError, Response};
 
-/// A home counts as lost after so many milliseconds without a word.
+/// A sequencer counts as lost after so many milliseconds without a word.
 const SILENCE_MS: u64 = 1_500;
 
-/// The home hears of so many units of a transaction. The contended ones come first.
+/// The sequencer hears of so many units of a transaction. The contended ones come first.
 const KEYS_MAX: usize = 128;
 
 impl Run {
-    /// Sends the transaction to the home, before the try holds anything. `None`: it has to run here.
+    /// Sends the transaction to the sequencer, before the try holds anything. `None`: it has to run here.
     pub(super) fn forward(&mut self, io: Io<'_>) -> Option<Flow> {
         let may_forward = std::mem::take(&mut self.may_forward)
             && io.now_ms + SILENCE_MS < self.deadline_ms
@@ -34,21 +34,21 @@ impl Run {
                 .work
                 .name()
                 .is_none_or(|it| !self.shared.unguessable.has(&it, io.now_ms));
-        let forwarded = may_forward.then(|| self.work.for_home())??;
+        let forwarded = may_forward.then(|| self.work.for_sequencer())??;
         let slot = Slot::take(&self.shared)?;
         let is_calm = |unit: &Bytes| !self.shared.conflicts.has(unit, io.now_ms);
-        let at = match forwarded.home_choice {
-            HomeChoice::ContendedUnit => {
+        let at = match forwarded.sequencer_choice {
+            SequencerChoice::ContendedUnit => {
                 forwarded.units.iter().min_by_key(|it| (is_calm(it), *it))?
             }
-            HomeChoice::Receipts => &slot.receipt.key,
+            SequencerChoice::Receipts => &slot.receipt.key,
         };
         let route = self.routes.cache.lookup(at);
         let Some((route, leader)) = route.and_then(|it| Some((it, it.leader?))) else {
             io.stores.want_route(at);
             return None;
         };
-        let home = SentTo {
+        let sequencer = SentTo {
             range: route.range.id,
             version: route.range.epoch.version,
             store: leader.store,
@@ -59,7 +59,7 @@ impl Run {
         let name = self.work.name();
         let keys = name.iter().map(|name| hash(0, name));
         let keys = keys.chain(units.iter().map(|unit| hash(0, unit)));
-        let request = HomeRequest {
+        let request = SequencerRequest {
             evaluator: self.work.evaluator().0.into(),
             member: forwarded.encoded.clone(),
             receipt: Some(slot.receipt.clone()),
@@ -70,17 +70,18 @@ impl Run {
         self.work.begin(self.repeats);
         self.expect(1);
         self.open = 0;
-        self.asked.note(home.range, home.store);
-        self.stage = Stage::Forwarded(slot, home);
+        self.asked.note(sequencer.range, sequencer.store);
+        self.stage = Stage::Forwarded(slot, sequencer);
         self.timer_ms = io.now_ms + SILENCE_MS;
-        let call = PeerCall::Home(request.encode_to_vec().into());
-        io.stores.call(home.store, call, io.sink, self.first_token);
+        let call = PeerCall::Sequencer(request.encode_to_vec().into());
+        io.stores
+            .call(sequencer.store, call, io.sink, self.first_token);
         Some(Flow::Wait)
     }
 
-    /// Takes in the home's response.
-    pub(super) fn home_answered(&mut self, response: Response, io: Io<'_>) -> Flow {
-        let reply = match response.map(HomeReply::decode) {
+    /// Takes in the sequencer's response.
+    pub(super) fn sequencer_answered(&mut self, response: Response, io: Io<'_>) -> Flow {
+        let reply = match response.map(SequencerReply::decode) {
             Ok(Ok(reply)) => reply,
             Err(RequestError::AtWork) => {
                 self.timer_ms = io.now_ms + SILENCE_MS;
@@ -88,7 +89,7 @@ impl Run {
             }
             // It was not sent.
             Err(RequestError::Unavailable(_) | RequestError::Busy { .. }) => {
-                self.suspect_home();
+                self.suspect_sequencer();
                 return self.returned();
             }
             Ok(Err(_)) | Err(_) => return self.fence(io),
@@ -97,7 +98,7 @@ impl Run {
             self.note_conflict(unit, io.now_ms);
         }
         match reply.fate {
-            Some(Fate::Done(reply)) => self.done_at_home(reply),
+            Some(Fate::Done(reply)) => self.done_at_sequencer(reply),
             Some(Fate::Returned(number)) => {
                 self.shared.receipts.met(number);
                 self.returned()
@@ -106,9 +107,9 @@ impl Run {
         }
     }
 
-    /// The home is lost, or does not know the outcome: asks the receipt.
+    /// The sequencer is lost, or does not know the outcome: asks the receipt.
     pub(super) fn fence(&mut self, io: Io<'_>) -> Flow {
-        self.suspect_home();
+        self.suspect_sequencer();
         let Stage::Forwarded(slot, _) = std::mem::replace(&mut self.stage, Stage::Paused) else {
             return Flow::Wait;
         };
@@ -130,7 +131,7 @@ impl Run {
             return Flow::Wait;
         };
         let why = match ended.map(|reply| slot.found(reply)) {
-            Ok(Found::Done(Some(reply))) => return self.done_at_home(reply),
+            Ok(Found::Done(Some(reply))) => return self.done_at_sequencer(reply),
             Ok(Found::Absent) => {
                 let why = "the store that was to run the transaction was lost";
                 self.why = Failure::Door(DoorError::Unavailable(why.into()));
@@ -145,13 +146,13 @@ impl Run {
         self.without_answer(DoorError::OutcomeUnknown, why)
     }
 
-    fn suspect_home(&self) {
-        if let Stage::Forwarded(_, home) = &self.stage {
-            self.shared.cache.suspect(home);
+    fn suspect_sequencer(&self) {
+        if let Stage::Forwarded(_, sequencer) = &self.stage {
+            self.shared.cache.suspect(sequencer);
         }
     }
 
-    fn done_at_home(&self, reply: Bytes) -> Flow {
+    fn done_at_sequencer(&self, reply: Bytes) -> Flow {
         count(&self.shared.metrics.committed);
         Flow::End(Ok(reply))
     }

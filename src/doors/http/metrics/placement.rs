@@ -58,7 +58,7 @@ impl Facts {
         Facts {
             cross_range_share: Load::of_cluster(&view).cross_range_share(),
             gathered: ranges()
-                .filter(|r| r.home.is_some() && r.home == r.leader)
+                .filter(|r| r.preferred_store.is_some() && r.preferred_store == r.leader)
                 .count() as u64,
             split_veto: ranges().filter_map(|r| SplitVeto::of(&view, r)).collect(),
             catching_up: lags.fold((0, 0), |(entries, ms), lag| {

@@ -10,7 +10,7 @@
 //! - After any other failure without effect, the members go one by one.
 //!
 //! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on guessed
-//! replies](rangekv_router::txn::batch), and may be forwarded to a home. It waits for keys as each of its scripts would.
+//! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
 use super::cross_range::{may_guess, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};

@@ -1,11 +1,11 @@
-//! The home: runs transactions that use the same units in [batches](super::batch), for all doors of the cluster.
+//! The sequencer: runs transactions that use the same units in [batches](super::batch), for all doors of the cluster.
 //!
 //! A transaction holds its units for several round trips. One after the other, a few hundred pass a hot key in a second. So doors
 //! forward the transactions that conflict to one store, as SLOG orders only conflicting work centrally. There they queue while a
 //! batch has their units, and then form the next one: group commit. Nobody waits for more members.
 //!
-//! Each process has a home. A door takes that of the store which the transaction [chooses](super::work::HomeChoice).
-//! That is a hint: batches are ordinary transactions, so two homes are safe, only slower.
+//! Each process has a sequencer. A door takes that of the store which the transaction [chooses](super::work::SequencerChoice).
+//! That is a hint: batches are ordinary transactions, so two sequencers are safe, only slower.
 //!
 //! Invariants:
 //! - Each request is answered once.
@@ -20,7 +20,7 @@ use super::{count, Failure, Run, Transactions};
 use crate::dispatch::IdHasher;
 use bytes::Bytes;
 use prost::Message;
-use rangekv_proto::internal::{home_reply, HomeReply, HomeRequest};
+use rangekv_proto::internal::{sequencer_reply, SequencerReply, SequencerRequest};
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -32,21 +32,21 @@ const MEMBERS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// After a batch that had to postpone members, the next one may have so many at least.
 const MEMBERS_MIN: usize = 8;
-/// The most members that a home has at a time, and the most bytes of their requests. It returns further ones.
+/// The most members that a sequencer has at a time, and the most bytes of their requests. It returns further ones.
 const QUEUE_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A member that has not started after so many milliseconds is returned.
 const QUEUED_MS_MAX: u64 = 2_500;
 /// A batch tries for so many milliseconds. Then each member's door tries by itself, and needs only its own ranges.
 const BATCH_MS: u64 = 2_000;
-/// So often the doors of all members hear that the home is at work, in milliseconds.
+/// So often the doors of all members hear that the sequencer is at work, in milliseconds.
 const AT_WORK_MS: u64 = 400;
 /// A unit is contended if members that have met here write it within so many milliseconds.
 const CONTENDED_MS: u64 = 100;
 /// A door hears of so many contended units of a member.
 const CONTENDED_MAX: usize = 8;
 
-/// Makes a member of what [`Work::for_home`](super::work::Work::for_home) has encoded; `None` if that is malformed. It gets the
+/// Makes a member of what [`Work::for_sequencer`](super::work::Work::for_sequencer) has encoded; `None` if that is malformed. It gets the
 /// microseconds since the Unix epoch as well.
 pub type Decoder = fn(&Bytes, u64) -> Option<Box<dyn Member>>;
 
@@ -54,7 +54,7 @@ type Hasher = BuildHasherDefault<IdHasher>;
 
 /// A member that is not answered yet.
 struct Waiter {
-    request: HomeRequest,
+    request: SequencerRequest,
     sink: Arc<dyn ReplySink>,
     token: u64,
     since_ms: u64,
@@ -68,7 +68,7 @@ struct Running {
 }
 
 /// See the module's documentation.
-pub struct Home {
+pub struct Sequencer {
     shared: Arc<Transactions>,
     decoders: Vec<(EvaluatorId, Decoder)>,
     unix_micros: Box<dyn Fn() -> u64 + Send>,
@@ -89,14 +89,14 @@ pub struct Home {
     last_us: u64,
 }
 
-impl Home {
-    /// A home for the members of these models. `unix_micros` tells the time, for their scripts.
+impl Sequencer {
+    /// A sequencer for the members of these models. `unix_micros` tells the time, for their scripts.
     pub fn new(
         shared: Arc<Transactions>,
         decoders: Vec<(EvaluatorId, Decoder)>,
         unix_micros: Box<dyn Fn() -> u64 + Send>,
     ) -> Self {
-        Home {
+        Sequencer {
             shared,
             decoders,
             unix_micros,
@@ -112,7 +112,7 @@ impl Home {
         }
     }
 
-    /// Takes in a [`PeerCall::Home`](rangekv_proto::PeerCall::Home). [`on_timer`](Self::on_timer) starts it.
+    /// Takes in a [`PeerCall::Sequencer`](rangekv_proto::PeerCall::Sequencer). [`on_timer`](Self::on_timer) starts it.
     pub fn on_request(
         &mut self,
         request: Bytes,
@@ -121,7 +121,7 @@ impl Home {
         now_ms: u64,
     ) {
         let has_room = self.load.0 < QUEUE_MAX && self.load.1 + request.len() <= QUEUE_BYTES_MAX;
-        let request = HomeRequest::decode(request).ok();
+        let request = SequencerRequest::decode(request).ok();
         let Some(request) = request.filter(|it| has_room && it.receipt.is_some()) else {
             return sink.complete(token, returned(0));
         };
@@ -256,7 +256,7 @@ impl Home {
 
     /// Answers the members of a batch that has ended, or lets them queue again.
     fn end(&mut self, Running { run, waiters }: Running, ended: Ended, now_ms: u64) {
-        let batch: &Batch = run.work().expect("a home runs batches");
+        let batch: &Batch = run.work().expect("a sequencer runs batches");
         let unknown = |why: String| Err(RequestError::OutcomeUnknown(why));
         let kept = (0..waiters.len())
             .filter(|at| batch.fate(*at).0 != Fate::Postponed)
@@ -276,8 +276,8 @@ impl Home {
                     let has_met = is_shared || waiter.has_met;
                     let mut contended = self.contended(batch.written(at), now_ms);
                     contended.truncate(if has_met { CONTENDED_MAX } else { 0 });
-                    let fate = Some(home_reply::Fate::Done(reply));
-                    Ok(HomeReply { fate, contended }.encode_to_vec().into())
+                    let fate = Some(sequencer_reply::Fate::Done(reply));
+                    Ok(SequencerReply { fate, contended }.encode_to_vec().into())
                 }
                 ((Fate::Included, None), Ok(_)) => unreachable!("a member has not settled"),
                 ((Fate::Included, _), Err(Failure::Door(error))) if error.may_have_effect() => {
@@ -333,8 +333,8 @@ impl Home {
 
 /// Says that a member has had no effect, and that its door's receipts need numbers above `number`.
 fn returned(number: u64) -> Response {
-    let reply = HomeReply {
-        fate: Some(home_reply::Fate::Returned(number)),
+    let reply = SequencerReply {
+        fate: Some(sequencer_reply::Fate::Returned(number)),
         contended: Vec::new(),
     };
     Ok(reply.encode_to_vec().into())

@@ -1,11 +1,11 @@
-//! The thread that drives the process's [`Home`]. It has one of its own, because batches run scripts.
+//! The thread that drives the process's [`Sequencer`]. It has one of its own, because batches run scripts.
 
 use super::stores::NodeStores;
 use bytes::Bytes;
 use crossbeam::channel::{unbounded, Receiver, Sender};
 use rangekv_proto::{EvaluatorId, ReplySink, RequestError, Response};
-use rangekv_router::txn::home::{Decoder, Home};
 use rangekv_router::txn::run::Io;
+use rangekv_router::txn::sequencer::{Decoder, Sequencer};
 use rangekv_router::txn::Transactions;
 use rangekv_router_dynamo::Items;
 use rangekv_router_redis::cross_range::member;
@@ -23,18 +23,18 @@ pub enum Mail {
     Response(u64, Response),
 }
 
-/// Takes in mail for the home. Never blocks.
+/// Takes in mail for the sequencer. Never blocks.
 #[derive(Clone)]
-pub struct HomeMailbox(Sender<Mail>);
+pub struct SequencerMailbox(Sender<Mail>);
 
-impl HomeMailbox {
+impl SequencerMailbox {
     /// A mailbox, and its other end for [`start`].
     pub fn new() -> (Self, Receiver<Mail>) {
         let (mailbox, mail) = unbounded();
-        (HomeMailbox(mailbox), mail)
+        (SequencerMailbox(mailbox), mail)
     }
 
-    /// Takes in a [`PeerCall::Home`](rangekv_proto::PeerCall::Home).
+    /// Takes in a [`PeerCall::Sequencer`](rangekv_proto::PeerCall::Sequencer).
     pub fn request(&self, request: Bytes, sink: Arc<dyn ReplySink>, token: u64) {
         let sent = self.0.send(Mail::Request(request, sink.clone(), token));
         if sent.is_err() {
@@ -46,7 +46,7 @@ impl HomeMailbox {
     }
 }
 
-impl ReplySink for HomeMailbox {
+impl ReplySink for SequencerMailbox {
     fn complete(&self, token: u64, response: Response) {
         // The receiver has gone: the process stops.
         let _ = self.0.send(Mail::Response(token, response));
@@ -70,26 +70,26 @@ pub fn start(
         (EvaluatorId::DYNAMO, Items::decode),
     ];
     let clock = stores.clone();
-    let home = Home::new(
+    let sequencer = Sequencer::new(
         transactions,
         decoders,
         Box::new(move || clock.unix_micros()),
     );
-    let thread = std::thread::Builder::new().name("home".into());
+    let thread = std::thread::Builder::new().name("sequencer".into());
     thread
-        .spawn(move || run(home, &stores, &mail, started))
+        .spawn(move || run(sequencer, &stores, &mail, started))
         .map(drop)
 }
 
-fn run(mut home: Home, stores: &NodeStores, mail: &Receiver<Mail>, started: Instant) {
-    let sink: Arc<dyn ReplySink> = Arc::new(stores.home.clone());
+fn run(mut sequencer: Sequencer, stores: &NodeStores, mail: &Receiver<Mail>, started: Instant) {
+    let sink: Arc<dyn ReplySink> = Arc::new(stores.sequencer.clone());
     let io = || Io {
         now_ms: started.elapsed().as_millis() as u64,
         stores,
         sink: &sink,
     };
     loop {
-        let first = match home.next_timer() {
+        let first = match sequencer.next_timer() {
             Some(due_ms) => mail
                 .recv_deadline(started + Duration::from_millis(due_ms))
                 .ok(),
@@ -98,11 +98,11 @@ fn run(mut home: Home, stores: &NodeStores, mail: &Receiver<Mail>, started: Inst
         for mail in first.into_iter().chain(mail.try_iter().take(MAIL_MAX)) {
             match mail {
                 Mail::Request(request, sink, token) => {
-                    home.on_request(request, sink, token, io().now_ms);
+                    sequencer.on_request(request, sink, token, io().now_ms);
                 }
-                Mail::Response(token, response) => home.on_response(token, &response, io()),
+                Mail::Response(token, response) => sequencer.on_response(token, &response, io()),
             }
         }
-        home.on_timer(io());
+        sequencer.on_timer(io());
     }
 }

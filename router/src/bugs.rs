@@ -20,7 +20,7 @@ pub enum Bug {
     SingleWriteRepeated,
     /// Pipelined commands that a split has refused are sent to their new ranges all at once.
     OrderLostInSplit,
-    /// A batch commits what its members have made of guessed replies.
+    /// A batch commits what its members have made of predicted replies.
     GuessTrusted,
     /// A member of a batch that one range has refused keeps its writes in the others.
     RefusedMemberWrites,

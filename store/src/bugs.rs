@@ -80,7 +80,7 @@ pub enum Bug {
     ProbeWithoutFence,
     /// Others create keys where a transaction has scanned, before it is over.
     GapsOpen,
-    /// A trial leaves the writes of the commands that it replaces.
+    /// A speculative run leaves the writes of the commands that it replaces.
     TrialKeepsWrites,
     /// A `WATCH` in a batch does not see the writes of earlier members.
     WatchMissesMembers,

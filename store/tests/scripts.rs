@@ -78,7 +78,7 @@ scripts!(
     transaction_outlives_a_split,
     transaction_outlives_a_merge,
     transaction_in_steps,
-    transaction_in_trials,
+    transaction_in_speculative_runs,
     transaction_in_parts,
     transaction_with_odd_messages,
     transaction_in_a_snapshot,

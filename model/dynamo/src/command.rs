@@ -120,8 +120,8 @@ pub enum Command {
     /// operations this is the token's participant in a cross-range transaction.
     Claim(Vec<Operation>, Token),
     /// Reads for a transaction that reads in several ranges.
-    Look(Vec<Operation>),
-    /// Whether items, given by their keys, are unchanged since these stamps of [`Reply::Looked`].
+    OptimisticRead(Vec<Operation>),
+    /// Whether items, given by their keys, are unchanged since these stamps of [`Reply::Stamped`].
     AreUnchanged(Vec<(Bytes, Bytes)>),
     /// Reads one page of items.
     Page(Page),
@@ -225,8 +225,8 @@ pub enum Reply {
     Repeated,
     /// To [`Command::Claim`]: the token was used before, for other operations. Nothing was written.
     OtherContent,
-    /// To [`Command::Look`]: the stamp, and the results.
-    Looked(Bytes, Vec<Ended>),
+    /// To [`Command::OptimisticRead`]: the stamp, and the results.
+    Stamped(Bytes, Vec<Ended>),
     /// To [`Command::AreUnchanged`].
     Unchanged(bool),
     /// To [`Command::Page`].
@@ -538,7 +538,7 @@ impl Command {
                 encode_operations(&mut out, all);
                 token.put(&mut out);
             }
-            Command::Look(all) => {
+            Command::OptimisticRead(all) => {
                 out.push(9);
                 encode_operations(&mut out, all);
             }
@@ -621,7 +621,7 @@ impl Command {
                 start: bytes(input)?,
                 max: small(input)?,
             },
-            9 => Command::Look(many(input, Operation::get)?),
+            9 => Command::OptimisticRead(many(input, Operation::get)?),
             10 => Command::AreUnchanged(many(input, |i| Some((bytes(i)?, bytes(i)?)))?),
             11 => Command::Claim(many(input, Operation::get)?, Token::get(input)?),
             // One within another is refused, so that no input makes this recurse without a bound.
@@ -731,7 +731,7 @@ impl Reply {
             }
             Reply::Repeated => out.push(7),
             Reply::OtherContent => out.push(8),
-            Reply::Looked(stamp, all) => {
+            Reply::Stamped(stamp, all) => {
                 out.push(9);
                 put_bytes(&mut out, stamp);
                 ended(&mut out, all);
@@ -787,7 +787,7 @@ impl Reply {
             6 => Reply::Failed(input.text()?),
             7 => Reply::Repeated,
             8 => Reply::OtherContent,
-            9 => Reply::Looked(bytes(input)?, many(input, Ended::get)?),
+            9 => Reply::Stamped(bytes(input)?, many(input, Ended::get)?),
             10 => Reply::Unchanged(truth(input)?),
             12 => Reply::NeedsOtherRanges,
             13 => Reply::WithEffects(many(input, Ended::get)?, many(input, Effect::get)?),

@@ -65,7 +65,7 @@ proptest! {
             Command::Drop { table: page.1, max: page.2 },
             Command::Sweep { start: Bytes::from_static(b"s"), max: page.2 },
             Command::Claim(more.clone(), Token::of("token", &more)),
-            Command::Look(more.clone()),
+            Command::OptimisticRead(more.clone()),
             Command::AreUnchanged(vec![(Bytes::from_static(b"k"), Bytes::new())]),
             Command::WithEffects(Box::new(Command::Each(more.clone()))),
             Command::One(one),
@@ -90,7 +90,7 @@ proptest! {
             Reply::OutsideRange,
             Reply::Repeated,
             Reply::OtherContent,
-            Reply::Looked(Bytes::from_static(b"now"), Vec::new()),
+            Reply::Stamped(Bytes::from_static(b"now"), Vec::new()),
             Reply::Unchanged(true),
             Reply::Failed("x".into()),
         ];

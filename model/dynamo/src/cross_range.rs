@@ -4,7 +4,7 @@
 //! the token's record belongs. If an operation fails in one of them, or if the token was claimed before, the transaction
 //! is [refused](Txn::refuse) everywhere.
 //!
-//! One that only reads asks each range for its items and a stamp (`Command::Look`), then whether the items are unchanged
+//! One that only reads asks each range for its items and a stamp (`Command::OptimisticRead`), then whether the items are unchanged
 //! since (`Command::AreUnchanged`).
 
 use super::command::{Operation, Reply};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rangekv_model::eval::{Context, Txn, View};
 
 /// Reads items, and watches them from now on.
-pub(super) fn look(
+pub(super) fn optimistic_read(
     context: &Context<'_>,
     operations: &[Operation],
     txn: &mut Txn<'_>,
@@ -27,7 +27,7 @@ pub(super) fn look(
         return Err(Stop::Failed("only a leader can watch items".into()));
     };
     match all_or_none(context, operations, &mut Effects::default(), txn)? {
-        Reply::Ended(ended) => Ok(Reply::Looked(stamp, ended)),
+        Reply::Ended(ended) => Ok(Reply::Stamped(stamp, ended)),
         other => Ok(other),
     }
 }

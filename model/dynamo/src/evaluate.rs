@@ -101,7 +101,7 @@ impl Evaluator for DynamoModel {
                 token = Some(keys::token(&claimed.text));
                 all
             }
-            Some(Command::Look(all)) => all,
+            Some(Command::OptimisticRead(all)) => all,
             Some(Command::AreUnchanged(items)) => {
                 return items.into_iter().map(|(key, _)| key).collect();
             }
@@ -206,7 +206,7 @@ fn carry_out(
         }
         Command::All(all) => all_or_none(context, &all, effects, txn),
         Command::Claim(all, token) => claim(context, &all, &token, effects, txn),
-        Command::Look(all) => cross_range::look(context, &all, txn),
+        Command::OptimisticRead(all) => cross_range::optimistic_read(context, &all, txn),
         Command::AreUnchanged(items) => cross_range::are_unchanged(context, &items, txn),
         Command::Page(page) => scan_page(context, &page, txn),
         Command::Drop { table, max } => drop_records(

@@ -56,7 +56,7 @@ fn bit_of(key: &[u8]) -> u32 {
 /// The databases on which a command runs.
 fn databases(command: &Command) -> u32 {
     match command.args.first().and_then(|name| Internal::parse(name)) {
-        Some(Internal::Exec | Internal::Look) => {
+        Some(Internal::Exec | Internal::OptimisticRead) => {
             let commands = exec::commands(&command.args).unwrap_or_default();
             commands.iter().fold(0, |all, one| all | databases(one))
         }

@@ -118,9 +118,9 @@ pub fn arguments(watched: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes>
 
 /// The arguments that carry one range's share of a transaction that only reads. `units` are record keys. Those with an empty
 /// stamp are watched from now on.
-pub fn look_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
+pub fn optimistic_read_arguments(units: &[(Bytes, Bytes)], commands: Vec<Bytes>) -> Vec<Bytes> {
     let mut args = arguments(units, commands);
-    args[0] = Internal::Look.arg();
+    args[0] = Internal::OptimisticRead.arg();
     args
 }
 
@@ -228,7 +228,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
 }
 
 /// `\0LOOK`: the stamp, and the reply of [`evaluate`].
-pub(crate) fn look(call: &mut Call<'_, '_>) -> Outcome {
+pub(crate) fn optimistic_read(call: &mut Call<'_, '_>) -> Outcome {
     let (units, _) = parts(call.args).ok_or(CommandError::Of("ERR malformed transaction"))?;
     let mut stamp = None;
     for pair in units.chunks_exact(2).filter(|pair| pair[1].is_empty()) {

@@ -101,7 +101,7 @@ impl Evaluator for RedisModel {
             return Vec::new();
         };
         let commands = match Internal::parse(&command.args[0]) {
-            Some(Internal::Exec | Internal::Look) => {
+            Some(Internal::Exec | Internal::OptimisticRead) => {
                 exec::commands(&command.args).unwrap_or_default()
             }
             _ => vec![command],
@@ -197,7 +197,7 @@ fn may_grow(args: &[Bytes]) -> bool {
 /// Whether a command, or one of those in a transaction, is a page of a keyspace scan.
 fn scans_keyspace(args: &[Bytes]) -> bool {
     match args.first().and_then(|name| Internal::parse(name)) {
-        Some(Internal::Exec | Internal::Look) => {
+        Some(Internal::Exec | Internal::OptimisticRead) => {
             let commands = exec::commands(args).unwrap_or_default();
             commands.iter().any(|command| scans_keyspace(&command.args))
         }

@@ -28,7 +28,7 @@ pub fn reserve_for_items(reply: &Reply, bytes: usize) -> bool {
     let values: usize = match reply {
         Reply::Ended(all)
         | Reply::Cancelled(all)
-        | Reply::Looked(_, all)
+        | Reply::Stamped(_, all)
         | Reply::WithEffects(all, _) => all.iter().map(of_ended).sum(),
         Reply::Page(page) => page.items.values(),
         Reply::Changes(all, _) => {

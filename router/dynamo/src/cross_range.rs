@@ -4,7 +4,7 @@
 //! effects in other ranges. The commit brings the effects there. A try without remote effects is only a commit, which
 //! leaders refuse if it has such effects. Each kind of try is followed by the other when it turns out to be the wrong one.
 //!
-//! As a member of a [batch](rangekv_router::txn::batch), a transaction always has the two rounds. Nothing is guessed.
+//! As a member of a [batch](rangekv_router::txn::batch), a transaction always has the two rounds. Nothing is predicted.
 
 use super::backend::Backend;
 use super::error::{DynamoError, Exception};
@@ -19,7 +19,7 @@ use rangekv_model_dynamo::token::Token;
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::cache::Routes;
 use rangekv_router::txn::work::{
-    Ask, Forwarded, Member, Next, SequencerChoice, Vote, Work, LOOKS_MAX,
+    Ask, Forwarded, Member, Next, SequencerChoice, Vote, Work, OPTIMISTIC_READS_MAX,
 };
 use rangekv_router::txn::Failure;
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ pub struct Items {
     independent: bool,
     // Of the current try:
     has_remote_effects: bool,
-    looks: bool,
+    is_optimistic: bool,
     /// It is a member of a batch, where it hears the votes of all ranges on its step.
     is_member: bool,
     /// The operations that each range has got, in the request's order.
@@ -94,7 +94,7 @@ impl Items {
             read_only,
             independent: false,
             has_remote_effects: false,
-            looks: false,
+            is_optimistic: false,
             is_member: false,
             groups: Vec::new(),
             ended: None,
@@ -165,8 +165,8 @@ impl Items {
         };
         let units = of.iter().map(|i| (self.keys[*i].clone(), writes(*i)));
         let units = units.collect();
-        let command = if self.looks {
-            Command::Look(operations)
+        let command = if self.is_optimistic {
+            Command::OptimisticRead(operations)
         } else if self.independent {
             Command::Each(operations)
         } else {
@@ -230,7 +230,7 @@ impl Items {
         let (mut all, mut asks) = (Vec::new(), Vec::new());
         for ((_, of), reply) in self.groups.iter().zip(replies) {
             let (stamp, ended) = match Reply::decode(reply) {
-                Some(Reply::Looked(stamp, ended)) => (stamp, ended),
+                Some(Reply::Stamped(stamp, ended)) => (stamp, ended),
                 Some(Reply::OutsideRange) => return Next::Again,
                 _ => return Next::Reply(reply.clone()),
             };
@@ -242,7 +242,7 @@ impl Items {
             all.push(Some(ended));
         }
         self.ended = Some(Reply::Ended(self.merged(all)));
-        Next::Look(asks)
+        Next::OptimisticRead(asks)
     }
 }
 
@@ -256,7 +256,7 @@ impl Work for Items {
     }
 
     fn begin(&mut self, repeats: u32) {
-        self.looks = self.read_only && repeats < LOOKS_MAX;
+        self.is_optimistic = self.read_only && repeats < OPTIMISTIC_READS_MAX;
         self.groups.clear();
         self.ended = None;
     }
@@ -264,8 +264,8 @@ impl Work for Items {
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {
         if self.groups.is_empty() {
             let asks = self.asks(routes);
-            return if self.looks {
-                Next::Look(asks)
+            return if self.is_optimistic {
+                Next::OptimisticRead(asks)
             } else if self.has_remote_effects {
                 Next::Step(asks)
             } else {
@@ -280,7 +280,7 @@ impl Work for Items {
                 Next::Again
             };
         }
-        if self.looks {
+        if self.is_optimistic {
             return self.confirm(&replies);
         }
         if self.has_remote_effects {
@@ -374,7 +374,7 @@ impl Work for Items {
 
 impl Member for Items {
     fn begin_in_batch(&mut self) {
-        self.begin(LOOKS_MAX);
+        self.begin(OPTIMISTIC_READS_MAX);
         (self.has_remote_effects, self.is_member) = (true, true);
     }
 }

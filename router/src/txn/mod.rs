@@ -4,7 +4,7 @@
 //! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
 //! Both doors of a process share one [`Transactions`].
 //!
-//! For speed, a [`batch`] runs several transactions as one, and guesses replies instead of waiting for each. Doors forward
+//! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Doors forward
 //! transactions that conflict to one [`sequencer`], which makes batches of them. [`receipts`] keep those from taking effect twice.
 //!
 //! Invariants:
@@ -32,7 +32,7 @@ pub use wire::AttemptId;
 use crate::cache::SharedCache;
 use crate::doubt::WriteNames;
 use crate::retry::Policy;
-use batch::Guesses;
+use batch::Predictions;
 use expiring_set::ExpiringSet;
 use finisher::Finisher;
 use rangekv_proto::{ReplySink, StoreId};
@@ -57,9 +57,9 @@ pub struct Transactions {
     /// don't try their luck.
     pub conflicts: ExpiringSet,
     /// The names of transactions whose batches have lately not settled. The next ones go step by step.
-    pub unguessable: ExpiringSet,
+    pub unpredictable: ExpiringSet,
     /// The replies that batches have seen.
-    pub guesses: Guesses,
+    pub predictions: Predictions,
     /// For the transactions that are forwarded to a sequencer.
     pub receipts: Receipts,
     /// Ends the transactions that have an outcome.
@@ -93,8 +93,8 @@ pub struct Metrics {
     pub batches: AtomicU64,
     /// The transactions in these batches.
     pub members: AtomicU64,
-    /// Rounds of trials, at this process's doors and sequencer.
-    pub trials: AtomicU64,
+    /// Rounds of speculative runs, at this process's doors and sequencer.
+    pub speculative_runs: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64) {
@@ -121,8 +121,8 @@ impl Transactions {
             cache,
             policy,
             conflicts: ExpiringSet::new(HINTS_MS),
-            unguessable: ExpiringSet::new(HINTS_MS),
-            guesses: Guesses::default(),
+            unpredictable: ExpiringSet::new(HINTS_MS),
+            predictions: Predictions::default(),
             receipts: Receipts::default(),
             metrics: Metrics::default(),
         }

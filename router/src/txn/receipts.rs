@@ -156,7 +156,7 @@ impl Work for Fence {
         if std::mem::replace(&mut self.is_sent, true) {
             return Next::Reply(Bytes::new());
         }
-        Next::CommitTrial(vec![self.receipt.clone()])
+        Next::CommitSpeculativeRun(vec![self.receipt.clone()])
     }
 
     fn refused(&mut self, votes: Vec<Vote>) -> Next {

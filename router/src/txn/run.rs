@@ -12,7 +12,7 @@
 //!   is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the other ranges answer.
 //!
 //! This file has the course of a try, [`participants`] what it sends to each range, [`setbacks`] what follows when it fails,
-//! [`voting`] how it is decided, [`trials`] what a batch sends, [`forwarding`] how it is left to a sequencer,
+//! [`voting`] how it is decided, [`speculative_runs`] what a batch sends, [`forwarding`] how it is left to a sequencer,
 //! [`offload`] what another thread computes for it, [`nodes`] what it asks other nodes, and [`reply_memory`] the memory that it needs.
 
 mod forwarding;
@@ -21,12 +21,12 @@ mod offload;
 mod participants;
 mod reply_memory;
 mod setbacks;
-mod trials;
+mod speculative_runs;
 mod voting;
 
 use self::offload::{Computed, Held};
 use self::reply_memory::ReplyMemory;
-use self::trials::TriedCommand;
+use self::speculative_runs::TriedCommand;
 use super::finisher::FINISHERS;
 use super::receipts::Slot;
 use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
@@ -100,7 +100,7 @@ pub struct Run {
     conflicts: u32,
     /// Tries that the work wanted to be repeated.
     repeats: u32,
-    /// The units that the work has named in any try, and whether it may write them. Of trials only the contended ones count.
+    /// The units that the work has named in any try, and whether it may write them. Of speculative runs only the contended ones count.
     units: BTreeMap<Bytes, bool>,
     keys_reservation: Option<Reservation>,
     why: Failure,
@@ -142,7 +142,7 @@ struct Participant {
     /// The first of its units. A receipt counts only if there is no other.
     anchor: Bytes,
     steps: u32,
-    /// Its commands after the last trial.
+    /// Its commands after the last speculative run.
     tried: Vec<TriedCommand>,
     state: ParticipantState,
 }
@@ -189,7 +189,7 @@ enum Stage {
         groups: Vec<Vec<Reserve>>,
         then: Box<Next>,
     },
-    Looking,
+    ReadingOptimistically,
     Stepping,
     Trying,
     Voting,
@@ -353,9 +353,10 @@ impl Run {
         }
         let flow = match &mut self.stage {
             Stage::Paused => return self.begin(io),
-            Stage::Seeking { .. } | Stage::Looking | Stage::Stepping | Stage::Trying => {
-                self.silent(io)
-            }
+            Stage::Seeking { .. }
+            | Stage::ReadingOptimistically
+            | Stage::Stepping
+            | Stage::Trying => self.silent(io),
             Stage::Forwarded(..) => self.fence(io),
             Stage::Fencing(_, fence) => {
                 let ended = fence.on_timer(io);
@@ -429,15 +430,15 @@ impl Run {
             }
             Next::Offload => return self.offload_work(Vec::new(), io),
             Next::Inquire(ask) => return self.inquire(ask.as_ref(), io),
-            Next::Look(_) => false,
+            Next::OptimisticRead(_) => false,
             Next::Step(asks) | Next::Commit(asks) => {
                 for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
                     *self.units.entry(unit.clone()).or_default() |= write;
                 }
                 true
             }
-            // Each range that is reserved first costs a round trip, and most of these units follow from guesses.
-            Next::Trial { asks, .. } if self.id.is_none() => {
+            // Each range that is reserved first costs a round trip, and most of these units follow from predictions.
+            Next::SpeculativeRun { asks, .. } if self.id.is_none() => {
                 for (unit, write) in asks.iter().flat_map(|ask| &ask.units) {
                     if self.is_contended(unit, io) && self.work.waits_for(unit) {
                         *self.units.entry(unit.clone()).or_default() |= write;
@@ -445,7 +446,7 @@ impl Run {
                 }
                 true
             }
-            Next::Trial { .. } | Next::CommitTrial(_) => true,
+            Next::SpeculativeRun { .. } | Next::CommitSpeculativeRun(_) => true,
         };
         let contended = |unit: &Bytes| self.is_contended(unit, io);
         let may_wait = holds && self.id.is_none() && !self.work.gives_way();
@@ -472,7 +473,7 @@ impl Run {
     /// Sends the commands of the next stage.
     fn ask(&mut self, next: Next, io: Io<'_>) -> Flow {
         let (asks, stage) = match next {
-            Next::Look(asks) => (asks, Stage::Looking),
+            Next::OptimisticRead(asks) => (asks, Stage::ReadingOptimistically),
             Next::Step(asks) => (asks, Stage::Stepping),
             Next::Commit(asks) => {
                 let fill = |run: &Run, of: &[usize], prepare: &mut Prepare| {
@@ -480,8 +481,10 @@ impl Run {
                 };
                 return self.vote(&asks, io, fill);
             }
-            Next::Trial { asks, dry } => return self.trial(&asks, &dry, io),
-            Next::CommitTrial(receipts) => return self.commit_trial(&receipts, io),
+            Next::SpeculativeRun { asks, dry } => return self.speculative_run(&asks, &dry, io),
+            Next::CommitSpeculativeRun(receipts) => {
+                return self.commit_speculative_run(&receipts, io)
+            }
             Next::Reply(_)
             | Next::GiveUp(_)
             | Next::GiveWay
@@ -489,13 +492,13 @@ impl Run {
             | Next::Offload
             | Next::Inquire(_) => return self.carry_out(next, io),
         };
-        let shares = match self.share(&asks, matches!(stage, Stage::Looking)) {
+        let shares = match self.share(&asks, matches!(stage, Stage::ReadingOptimistically)) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
         };
         self.replies = vec![Vote::Missing; asks.len()];
         let sends = match stage {
-            Stage::Looking => self.looks(&asks, shares),
+            Stage::ReadingOptimistically => self.optimistic_reads(&asks, shares),
             _ => self.steps(&asks, shares),
         };
         self.enter(stage, sends, self.deadline_ms, io)
@@ -605,7 +608,7 @@ impl Run {
             number: self.participants[participant].steps,
             reserve: group,
             wait: true,
-            trial: None,
+            speculative_run: None,
         };
         self.participants[participant].steps += 1;
         let id = self.id();
@@ -632,7 +635,7 @@ impl Run {
                     _ => Flow::Wait,
                 }
             }
-            Stage::Looking => match response {
+            Stage::ReadingOptimistically => match response {
                 Ok(reply) => {
                     let is_enough = self.work.is_enough(&reply);
                     self.replies[of[0]] = Vote::Yes(reply);
@@ -666,8 +669,8 @@ impl Run {
             },
             Stage::Trying => match wire::answer(response) {
                 Ok(Answer::Tried(answer)) if answer.replies.len() == of.len() => {
-                    self.note_trial(participant, &of, answer);
-                    self.go_on_after_trial(io)
+                    self.note_speculative_run(participant, &of, answer);
+                    self.go_on_after_speculative_run(io)
                 }
                 answer => self.not_taken(asked, answer, io),
             },
@@ -699,7 +702,7 @@ impl Run {
         }
     }
 
-    /// Goes on when all commands of a look or step are answered.
+    /// Goes on when all commands of an optimistic read or a step are answered.
     fn go_on(&mut self, io: Io<'_>) -> Flow {
         if self.open > 0 {
             return Flow::Wait;
@@ -743,10 +746,14 @@ impl Run {
         self.open = 0;
     }
 
-    /// Tells the leaders of unanswered looks that their answers are not needed.
+    /// Tells the leaders of unanswered optimistic reads that their answers are not needed.
     fn say_farewell(&self, io: Io<'_>) {
-        let looks = matches!(self.stage, Stage::Looking);
-        let farewell = if looks { self.work.farewell() } else { None };
+        let is_optimistic = matches!(self.stage, Stage::ReadingOptimistically);
+        let farewell = if is_optimistic {
+            self.work.farewell()
+        } else {
+            None
+        };
         for call in &self.calls {
             let Some(command) = farewell.clone().filter(|_| call.is_open) else {
                 continue;
@@ -823,7 +830,7 @@ fn asked(place: Place) -> SentTo {
     }
 }
 
-/// A store that may know the leader: the one that is guessed, then all replicas in turn.
+/// A store that may know the leader: the presumed one, then all replicas in turn.
 pub(super) fn candidate(route: &Route, tries: u32, local: StoreId) -> StoreId {
     let replicas = &route.range.replicas;
     match route.leader {

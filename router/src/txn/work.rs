@@ -7,7 +7,7 @@ use rangekv_proto::EvaluatorId;
 use std::any::Any;
 
 /// How often what is read may turn out not to be of one moment, before it is locked.
-pub const LOOKS_MAX: u32 = 2;
+pub const OPTIMISTIC_READS_MAX: u32 = 2;
 
 /// A command for the leader of one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,20 +22,20 @@ pub struct Ask {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Next {
     /// Read, without holding anything.
-    Look(Vec<Ask>),
+    OptimisticRead(Vec<Ask>),
     /// Evaluate these commands on top of the transaction's earlier ones. Nobody else sees what they write.
     Step(Vec<Ask>),
     /// Evaluate these commands as well, and make everything permanent if all ranges agree.
     Commit(Vec<Ask>),
-    /// These are all the transaction's commands now, in the place of those of its last trial. [`Work::tried`] gets the votes.
-    Trial {
+    /// These are all the transaction's commands now, in the place of those of its last speculative run. [`Work::tried`] gets the votes.
+    SpeculativeRun {
         /// The commands.
         asks: Vec<Ask>,
         /// For each command: it is evaluated only for its reply, and what it writes is dropped.
         dry: Vec<bool>,
     },
-    /// Make the last trial permanent, if there was one, together with these receipts. There is a vote for each receipt.
-    CommitTrial(Vec<Receipt>),
+    /// Make the last speculative run permanent, if there was one, together with these receipts. There is a vote for each receipt.
+    CommitSpeculativeRun(Vec<Receipt>),
     /// The transaction is over, and the client gets this. Only after a commit, or if there was no step.
     Reply(Bytes),
     /// The transaction must not take effect, whatever it has done so far. The client gets this.
@@ -78,7 +78,7 @@ pub struct Forwarded {
 /// Whose leader is the sequencer of a transaction. All transactions of a model must choose alike.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SequencerChoice {
-    /// That of its first contended unit. So the trials of a hot unit stay within one store.
+    /// That of its first contended unit. So the speculative runs of a hot unit stay within one store.
     ContendedUnit,
     /// That of the receipts, which is one for the cluster. This is for scripts, which find their units only as they run.
     Receipts,
@@ -86,17 +86,17 @@ pub enum SequencerChoice {
 
 /// Work that can be part of a [batch](super::batch).
 pub trait Member: Work {
-    /// As [`Work::begin`], for a run in a batch. Replies may be guesses then, so the run must have no effect but its answers, and
+    /// As [`Work::begin`], for a run in a batch. Replies may be predictions then, so the run must have no effect but its answers, and
     /// must be short. It [gives way](Next::GiveWay) if it needs more than steps and a commit.
     fn begin_in_batch(&mut self);
 
     /// Hashes that a command of the last step shares with commands whose replies are like its own: first a close likeness, then a
-    /// loose one. `None`: its reply is not guessed.
-    fn shapes(&self, _ask: &Ask) -> Option<[u64; 2]> {
+    /// loose one. `None`: its reply is not predicted.
+    fn fingerprints(&self, _ask: &Ask) -> Option<[u64; 2]> {
         None
     }
 
-    /// The reply that probably follows these two, to commands of one shape.
+    /// The reply that probably follows these two, to commands of one fingerprint.
     fn extrapolate(&self, _before: &Bytes, last: &Bytes) -> Bytes {
         last.clone()
     }
@@ -124,11 +124,11 @@ pub trait Work: Any + Send {
     /// commands of the commit or step.
     fn refused(&mut self, votes: Vec<Vote>) -> Next;
 
-    /// Takes in the votes on all commands of a [trial](Next::Trial). [`next`](Self::next) follows, without replies.
+    /// Takes in the votes on all commands of a [speculative run](Next::SpeculativeRun). [`next`](Self::next) follows, without replies.
     fn tried(&mut self, _votes: Vec<Vote>) {}
 
-    /// Whether the transaction should wait for a unit of its last trial that another one holds. It should not if only a guess has
-    /// led there. Then its next try does without that guess.
+    /// Whether the transaction should wait for a unit of its last speculative run that another one holds. It should not if only a prediction has
+    /// led there. Then its next try does without that prediction.
     fn waits_for(&mut self, _unit: &Bytes) -> bool {
         true
     }
@@ -175,12 +175,12 @@ pub trait Work: Any + Send {
         false
     }
 
-    /// Whether no other reply to a look is needed, now that there is this one. The missing ones are empty.
+    /// Whether no other reply to an optimistic read is needed, now that there is this one. The missing ones are empty.
     fn is_enough(&self, _: &Bytes) -> bool {
         false
     }
 
-    /// Tells a leader that the answer to a look is no longer needed; `None` if it need not know.
+    /// Tells a leader that the answer to an optimistic read is no longer needed; `None` if it need not know.
     fn farewell(&self) -> Option<Bytes> {
         None
     }

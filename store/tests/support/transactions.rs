@@ -5,7 +5,7 @@
 //! ahead T1 a term            addresses the participant to the next term; also version
 //! prepare T1 a: set a 1, get b
 //! step T1 a: get a           the next step of the participant
-//! trial T1 a 1: get a, ?incr b   a trial that keeps one earlier command; `?` = dry
+//! speculate T1 a 1: get a, ?incr b   a speculative run that keeps one earlier command; `?` = dry
 //! reserve T1 a: a! b         a step without commands; `!` = to write
 //! queue T1 a: a!             the same, and waits
 //! commit T1 a                also abort, probe, forget, release; to the present leader
@@ -165,14 +165,14 @@ impl Cluster {
         let units: Vec<Bytes> = rest.iter().map(|unit| unit.to_string().into()).collect();
         let anchor = address.anchor.clone();
         let number_of_step = *steps;
-        *steps += u32::from(matches!(verb, "step" | "trial" | "reserve" | "queue"));
+        *steps += u32::from(matches!(verb, "step" | "speculate" | "reserve" | "queue"));
         let step = |commands, reserve, wait| {
             Kind::Step(txn::Step {
                 commands,
                 number: number_of_step,
                 reserve,
                 wait,
-                trial: None,
+                speculative_run: None,
             })
         };
         let kind = match verb {
@@ -189,10 +189,10 @@ impl Cluster {
                 ..txn::Prepare::default()
             }),
             "step" => step(Some(commands), Vec::new(), false),
-            "trial" => Kind::Step(txn::Step {
+            "speculate" => Kind::Step(txn::Step {
                 commands: Some(commands),
                 number: number_of_step,
-                trial: Some(trial(words[3], &rest)),
+                speculative_run: Some(speculative_run(words[3], &rest)),
                 ..txn::Step::default()
             }),
             "reserve" => step(None, reserve(&rest), false),
@@ -252,11 +252,11 @@ fn reserve(lists: &[&str]) -> Vec<txn::Reserve> {
     units.map(reserve).collect()
 }
 
-fn trial(keep: &str, commands: &[&str]) -> txn::Trial {
+fn speculative_run(keep: &str, commands: &[&str]) -> txn::SpeculativeRun {
     let dry = (0..)
         .zip(commands)
         .filter(|(_, command)| command.starts_with('?'));
-    txn::Trial {
+    txn::SpeculativeRun {
         keep: keep.parse().expect("a number of commands"),
         dry: dry.map(|(index, _)| index).collect(),
     }
@@ -265,7 +265,15 @@ fn trial(keep: &str, commands: &[&str]) -> txn::Trial {
 /// Whether a line of a script is about a transaction.
 pub fn is_verb(word: &str) -> bool {
     let verbs = [
-        "prepare", "step", "trial", "reserve", "queue", "release", "commit", "abort", "probe",
+        "prepare",
+        "step",
+        "speculate",
+        "reserve",
+        "queue",
+        "release",
+        "commit",
+        "abort",
+        "probe",
         "forget",
     ];
     verbs.contains(&word)

@@ -1,9 +1,9 @@
-//! A batch equals its members run one by one, whatever replies were guessed (prepare-what-was-run, T20, and
+//! A batch equals its members run one by one, whatever replies were predicted (prepare-what-was-run, T20, and
 //! members-fail-alone, T22).
 //!
-//! The coordinator runs the members with guessed replies, and sends each range its commands as a *trial*: a `Step` that
+//! The coordinator runs the members with predicted replies, and sends each range its commands as a *speculative run*: a `Step` that
 //! says how many of the earlier commands to keep. It runs the members again with the real replies. If they make the same
-//! commands, it sends `Prepare`. Otherwise it sends another trial.
+//! commands, it sends `Prepare`. Otherwise it sends another speculative run.
 //!
 //! The model has two keys in two ranges and a batch of two members. Other clients write once and read twice, at any time.
 //! A leader may lose its reservations; then the batch begins again or fails. At every end of every run, the members must
@@ -17,17 +17,17 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Without {
     Nothing,
-    /// `Prepare` follows a trial although the real replies lead to other commands.
+    /// `Prepare` follows a speculative run although the real replies lead to other commands.
     LastComparison,
-    /// A leader keeps the writes of the commands that a trial replaces.
+    /// A leader keeps the writes of the commands that a speculative run replaces.
     DropWrites,
     /// The check of a `WATCH` does not see the writes of earlier members.
     WatchSeesMembers,
-    /// A range that no member needs any longer gets no trial, only its `Prepare`.
+    /// A range that no member needs any longer gets no speculative run, only its `Prepare`.
     TruncateUnneeded,
     /// A member that only reads is answered as soon as the commands are settled.
     AnswerAfterCommit,
-    /// A leader takes a trial although it has lost the commands that it is told to keep.
+    /// A leader takes a speculative run although it has lost the commands that it is told to keep.
     KeptCommandsExist,
 }
 
@@ -92,10 +92,10 @@ struct Participant {
 enum Stage {
     #[default]
     Unused,
-    TrialSent {
+    SpeculativeRunSent {
         keep: usize,
     },
-    TrialAnswered,
+    SpeculativeRunAnswered,
     PrepareSent,
     Prepared,
     Refused,
@@ -129,8 +129,8 @@ struct Run {
     /// The commands for each range.
     commands: [Vec<Command>; 2],
     replies: [u8; 2],
-    /// How many replies were guessed.
-    guessed: u32,
+    /// How many replies were predicted.
+    predicted: u32,
 }
 
 struct Batch {
@@ -206,7 +206,7 @@ impl State {
         [self.ranges[0].key, self.ranges[1].key]
     }
 
-    /// Whether every range that has had a trial is at `stage`.
+    /// Whether every range that has had a speculative run is at `stage`.
     fn all_are(&self, stage: Stage) -> bool {
         let mut participants = self.participants.iter();
         participants.all(|p| p.stage == stage || p.stage == Stage::Unused)
@@ -232,8 +232,8 @@ impl State {
 
 impl Batch {
     /// Runs the members. A reply is real if the range has answered the same commands up to this one. The other replies
-    /// are the digits of `guesses`.
-    fn run(&self, state: &State, guesses: u32) -> Run {
+    /// are the digits of `predictions`.
+    fn run(&self, state: &State, predictions: u32) -> Run {
         let mut run = Run::default();
         let base = u32::from(VALUES);
         run.replies = self.members.map(|member| {
@@ -246,21 +246,21 @@ impl Batch {
                 if matches!(command, Command::Set(_)) {
                     return 0;
                 }
-                let guess = guesses / base.pow(run.guessed) % base;
-                run.guessed += 1;
-                guess as u8
+                let prediction = predictions / base.pow(run.predicted) % base;
+                run.predicted += 1;
+                prediction as u8
             })
         });
         run
     }
 
-    /// All trials are answered. The coordinator runs the members, with every possible guess.
+    /// All speculative runs are answered. The coordinator runs the members, with every possible prediction.
     fn coordinate(&self, state: &State, next: &mut dyn FnMut(String, State)) {
-        let (mut guesses, mut guesses_end) = (0, 1);
-        while guesses < guesses_end {
-            let run = self.run(state, guesses);
-            guesses_end = guesses_end.max(u32::from(VALUES).pow(run.guessed));
-            guesses += 1;
+        let (mut predictions, mut predictions_end) = (0, 1);
+        while predictions < predictions_end {
+            let run = self.run(state, predictions);
+            predictions_end = predictions_end.max(u32::from(VALUES).pow(run.predicted));
+            predictions += 1;
             let is_settled = (0..2).all(|k| run.commands[k] == state.participants[k].commands);
             let was_tried = !state.all_are(Stage::Unused);
             let mut to = state.clone();
@@ -275,13 +275,13 @@ impl Batch {
                 next(format!("Prepare leaves, for {:?}", run.replies), to);
                 continue;
             }
-            let event = format!("a trial leaves: {:?}", run.commands);
+            let event = format!("a speculative run leaves: {:?}", run.commands);
             for (p, commands) in to.participants.iter_mut().zip(run.commands) {
                 let pairs = p.commands.iter().zip(&commands);
                 let keep = pairs.take_while(|(old, new)| old == new).count();
                 let is_skipped = commands.is_empty() && self.without == Without::TruncateUnneeded;
                 if commands != p.commands && !is_skipped {
-                    p.stage = Stage::TrialSent { keep };
+                    p.stage = Stage::SpeculativeRunSent { keep };
                 }
                 p.commands = commands;
                 p.replies.truncate(keep);
@@ -290,8 +290,8 @@ impl Batch {
         }
     }
 
-    /// A trial arrives at range `k`, and its answer at the coordinator.
-    fn trial(&self, state: &State, k: usize, keep: usize) -> State {
+    /// A speculative run arrives at range `k`, and its answer at the coordinator.
+    fn speculative_run(&self, state: &State, k: usize, keep: usize) -> State {
         let mut to = state.clone();
         let (range, p) = (&mut to.ranges[k], &mut to.participants[k]);
         let is_lost = keep > 0 && range.workspace.is_none();
@@ -312,7 +312,7 @@ impl Batch {
             p.replies.push(reply);
             writes.push(write);
         }
-        p.stage = Stage::TrialAnswered;
+        p.stage = Stage::SpeculativeRunAnswered;
         to
     }
 
@@ -320,9 +320,9 @@ impl Batch {
     fn leader(&self, state: &State, k: usize, next: &mut dyn FnMut(String, State)) {
         let range = &state.ranges[k];
         match (state.participants[k].stage, &range.workspace) {
-            (Stage::TrialSent { keep }, _) => {
-                let to = self.trial(state, k, keep);
-                next(format!("trial at {k}, keeping {keep}"), to);
+            (Stage::SpeculativeRunSent { keep }, _) => {
+                let to = self.speculative_run(state, k, keep);
+                next(format!("speculative run at {k}, keeping {keep}"), to);
             }
             (Stage::PrepareSent, Some(_)) => {
                 let mut to = state.clone();
@@ -441,7 +441,7 @@ impl Model for Batch {
             next("the batch begins".into(), to);
             return;
         }
-        if state.all_are(Stage::TrialAnswered) && !state.is_answered() {
+        if state.all_are(Stage::SpeculativeRunAnswered) && !state.is_answered() {
             self.coordinate(state, next);
         }
         for k in 0..2 {
@@ -479,7 +479,7 @@ fn a_batch_equals_its_members_one_by_one() {
         [Move(1), Move(0)],
         [Move(0), Swap],
         RIVALS,
-        // A wrongly guessed write of the first member must not fail the second.
+        // A wrongly predicted write of the first member must not fail the second.
         [Move(0), Exec { watched: 1, key: 0 }],
         // A `WATCH` in one range decides about a write in the other.
         [Exec { watched: 0, key: 1 }, Move(1)],

@@ -11,7 +11,7 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 enum Without {
     Nothing,
     /// held-before-yes: a reader asks whether the key is held after it has read it.
-    LookFirst,
+    OptimisticReadFirst,
     /// held-before-yes: the key is held only after the leader has said yes.
     HeldBeforeYes,
     /// A read of both keys is not confirmed.
@@ -220,18 +220,18 @@ impl Isolation {
         let (key, p) = (&state.keys[k], &state.ops[op]);
         let mut to = state.clone();
         let progress = &mut to.ops[op];
-        let looks_first = self.without != Without::LookFirst;
+        let reads_optimistically_first = self.without != Without::OptimisticReadFirst;
         match p.stage[0] {
-            0 | 1 if (p.stage[0] == 0) == looks_first => {
+            0 | 1 if (p.stage[0] == 0) == reads_optimistically_first => {
                 progress.free = !key.held;
                 progress.stage[0] += 1;
-                progress.ended = !looks_first && progress.free;
+                progress.ended = !reads_optimistically_first && progress.free;
                 next(format!("{op}: {k} is free: {}", progress.free), to);
             }
             0 | 1 => {
                 progress.seen[0] = key.value;
                 progress.stage[0] += 1;
-                progress.ended = looks_first && p.free;
+                progress.ended = reads_optimistically_first && p.free;
                 next(format!("{op}: reads {}", key.value), to);
             }
             _ if key.lock.is_none() => {
@@ -411,7 +411,12 @@ fn replies_have_an_order_in_real_time() {
 fn each_rule_is_needed() {
     use Op::*;
     for (without, ops, chained, elections) in [
-        (Without::LookFirst, vec![SetBoth, Get(0), Get(1)], true, 0),
+        (
+            Without::OptimisticReadFirst,
+            vec![SetBoth, Get(0), Get(1)],
+            true,
+            0,
+        ),
         (
             Without::HeldBeforeYes,
             vec![SetBoth, Get(0), Get(1)],

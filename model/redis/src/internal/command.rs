@@ -101,7 +101,7 @@ commands! {
     /// Carries a transaction, see [`exec`].
     Exec = b"\0EXEC", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::If(exec::may_grow), exec::evaluate;
     /// Carries one range's share of a read-only transaction, see [`exec`].
-    Look = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::No, exec::look;
+    OptimisticRead = b"\0LOOK", 2..=ANY, Keys::Found(|_, args| exec::record_keys(args)), MayGrow::No, exec::optimistic_read;
     /// Refuses a transaction if one of the keys exists, see [`exec`].
     Absent = b"\0ABSENT", 1..=ANY, Keys::Each, MayGrow::No, exec::absent;
 

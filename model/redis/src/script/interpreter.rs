@@ -260,7 +260,7 @@ pub struct Start<'a> {
     /// Since when `SCRIPT KILL` ends the script; `None` = it is short, and is left alone.
     pub slow: Option<Since>,
     pub seed: u64,
-    /// Its replies may be guesses. It is [given up](give_up) before it writes to the node's log.
+    /// Its replies may be predictions. It is [given up](give_up) before it writes to the node's log.
     pub is_speculative: bool,
 }
 

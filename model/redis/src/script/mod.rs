@@ -745,7 +745,7 @@ impl Rerun {
         }
     }
 
-    /// Says whether the replies may be guesses. Then they come at once, and the script's steps are bounded for its whole run. It
+    /// Says whether the replies may be predictions. Then they come at once, and the script's steps are bounded for its whole run. It
     /// [is slow](Progress::IsSlow) instead of writing to the node's log.
     pub fn speculative(self, is_speculative: bool) -> Self {
         Rerun {

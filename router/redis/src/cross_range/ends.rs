@@ -71,7 +71,7 @@ impl Work for Ends {
                 command: encode_command(Protocol::Resp2, 0, &args),
             }
         };
-        Next::Look(self.asked.iter().map(ask).collect())
+        Next::OptimisticRead(self.asked.iter().map(ask).collect())
     }
 
     fn refused(&mut self, _: Vec<Vote>) -> Next {

@@ -96,7 +96,7 @@ pub struct Execution {
     unreported: Vec<Bytes>,
     /// It is not part of an `EXEC`.
     is_alone: bool,
-    /// The replies to its pieces may be guesses.
+    /// The replies to its pieces may be predictions.
     is_speculative: bool,
     /// What follows the replies to the pieces.
     pub(super) then: Then,
@@ -167,7 +167,7 @@ impl Execution {
         self
     }
 
-    /// Says that the replies to its pieces may be guesses.
+    /// Says that the replies to its pieces may be predictions.
     pub(super) fn speculative(mut self) -> Self {
         self.is_speculative = true;
         self

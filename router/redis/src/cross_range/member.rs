@@ -35,7 +35,7 @@ const SAMPLE_BYTES: usize = 96;
 const SENT_AS: [SentAs; 3] = [
     SentAs::Alone,
     SentAs::Exec,
-    SentAs::Pipeline(Scripts::Guessed),
+    SentAs::Pipeline(Scripts::Predicted),
 ];
 
 /// The [name](rangekv_router::txn::work::Work::name) of a command that runs a script: a hash of the script, and of the first key that it declares.
@@ -188,7 +188,7 @@ impl Member for Commands {
 
     /// The close likeness is the same script, command and number of arguments, and a like key and field. The loose one is the same
     /// script and command.
-    fn shapes(&self, ask: &Ask) -> Option<[u64; 2]> {
+    fn fingerprints(&self, ask: &Ask) -> Option<[u64; 2]> {
         let command = ask.command.slice_ref(codec::split_author(&ask.command).1);
         let command = decode_command(&command).ok()?;
         let name = command.args.first()?;

@@ -37,7 +37,7 @@ use rangekv_model_redis::table::spec::{self, Spec};
 use rangekv_proto::{EvaluatorId, RangeId};
 use rangekv_router::bugs::{self, Bug};
 use rangekv_router::cache::Routes;
-use rangekv_router::txn::work::{Ask, Forwarded, Name, Next, Vote, Work, LOOKS_MAX};
+use rangekv_router::txn::work::{Ask, Forwarded, Name, Next, Vote, Work, OPTIMISTIC_READS_MAX};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub struct Commands {
     /// It holds nothing while it reads.
     reads: bool,
     // Of the current try:
-    looks: bool,
+    is_optimistic: bool,
     /// It runs as a [member] of a batch.
     is_member: bool,
     /// The first command that has not sent its last pieces.
@@ -109,8 +109,8 @@ pub enum Scripts {
     None,
     /// Whole, in the ranges of their declared keys. The transaction gives way as well.
     InRanges,
-    /// At the coordinator, on guessed replies. The commands must be the member of a batch.
-    Guessed,
+    /// At the coordinator, on predicted replies. The commands must be the member of a batch.
+    Predicted,
 }
 
 /// A command of a [pipeline](Commands::pipeline).
@@ -271,7 +271,7 @@ impl Commands {
             commands,
             sent_as,
             author,
-            looks: false,
+            is_optimistic: false,
             is_member: false,
             at: 0,
             asked: Vec::new(),
@@ -286,7 +286,7 @@ impl Commands {
     }
 
     /// Begins a try.
-    fn reset(&mut self, looks: bool, is_member: bool) {
+    fn reset(&mut self, is_optimistic: bool, is_member: bool) {
         for one in &mut self.commands {
             let execution = |spec| {
                 let args = one.args.clone();
@@ -313,7 +313,7 @@ impl Commands {
             one.pieces.clear();
             one.reply = None;
         }
-        (self.looks, self.is_member) = (looks, is_member);
+        (self.is_optimistic, self.is_member) = (is_optimistic, is_member);
         self.at = 0;
         self.asked.clear();
         self.round.clear();
@@ -350,7 +350,7 @@ impl Commands {
         let at = match self.sent_as {
             // The messages of scripts come with the group's reply. So they keep their order if each piece is a group.
             SentAs::Pipeline(Scripts::InRanges) => None,
-            // Each piece gets its own guess.
+            // Each piece gets its own prediction.
             _ if self.is_member => None,
             _ => self.round.iter().position(|group| group.range == range),
         };
@@ -419,14 +419,14 @@ impl Commands {
                     let inquiry = Inquiry::new(door, &args, protocol);
                     return Next::Inquire(self.inquiry.insert(inquiry).question());
                 }
-                Round::Last(pieces) if self.looks && pieces.iter().any(Piece::writes) => {
+                Round::Last(pieces) if self.is_optimistic && pieces.iter().any(Piece::writes) => {
                     self.reads = false;
                     return Next::Again;
                 }
                 Round::Last(pieces) => self.add(at, pieces, routes),
-                // What a scan finds can't be guessed.
+                // What a scan finds can't be predicted.
                 Round::More(_) if self.is_member && one.scans_keyspace() => return Next::GiveWay,
-                Round::More(_) if self.looks && one.scans_keyspace() => {
+                Round::More(_) if self.is_optimistic && one.scans_keyspace() => {
                     self.reads = false;
                     return Next::Again;
                 }
@@ -442,7 +442,11 @@ impl Commands {
 
     /// Sends the round. With `all`, nothing follows it.
     fn send(&mut self, all: bool, routes: &Routes) -> Next {
-        let checks = if self.looks { !self.has_begun } else { all };
+        let checks = if self.is_optimistic {
+            !self.has_begun
+        } else {
+            all
+        };
         if checks && !self.is_member {
             for (key, stamp) in self.watched.clone() {
                 let group = self.group(&key, routes);
@@ -453,7 +457,7 @@ impl Commands {
         if self.round.is_empty() && !self.has_begun {
             return Next::Reply(self.reply());
         }
-        if self.looks && self.round.is_empty() {
+        if self.is_optimistic && self.round.is_empty() {
             return self.confirm();
         }
         self.has_begun = true;
@@ -463,10 +467,10 @@ impl Commands {
             let encode = |args: Vec<Bytes>| encode_command(Protocol::Resp2, 0, &args);
             let command = if self.is_member {
                 commands.swap_remove(0)
-            } else if self.looks {
+            } else if self.is_optimistic {
                 let units = group.units.keys();
                 watched.extend(units.map(|unit| (unit.clone(), Bytes::new())));
-                encode(exec::look_arguments(&watched, commands))
+                encode(exec::optimistic_read_arguments(&watched, commands))
             } else {
                 encode(exec::arguments(&watched, commands))
             };
@@ -477,14 +481,14 @@ impl Commands {
                     .map(|(u, write)| (u.clone(), *write))
                     .collect(),
                 command: match self.author {
-                    author if author != 0 && !self.looks => with_author(author, &command),
+                    author if author != 0 && !self.is_optimistic => with_author(author, &command),
                     _ => command,
                 },
             }
         });
         let asks = asks.collect();
-        if self.looks {
-            return Next::Look(asks);
+        if self.is_optimistic {
+            return Next::OptimisticRead(asks);
         }
         if all {
             self.stage = Stage::Committing;
@@ -506,7 +510,7 @@ impl Commands {
                 .collect(),
             command: encode_command(Protocol::Resp2, 0, &exec::arguments(units, Vec::new())),
         });
-        Next::Look(asks.collect())
+        Next::OptimisticRead(asks.collect())
     }
 
     /// Hands the replies of the ranges to the commands. `Err` ends the try.
@@ -517,7 +521,7 @@ impl Commands {
                 answer => answer.into_reply(),
             };
             self.messages.append(&mut messages);
-            if self.looks {
+            if self.is_optimistic {
                 let both = parse::array(&replies);
                 let Some([stamp, inner]) = both.as_deref() else {
                     return Err(self.refusal(replies));
@@ -633,7 +637,7 @@ impl Work for Commands {
     }
 
     fn begin(&mut self, repeats: u32) {
-        self.reset(self.reads && repeats < LOOKS_MAX, false);
+        self.reset(self.reads && repeats < OPTIMISTIC_READS_MAX, false);
     }
 
     fn next(&mut self, replies: Vec<Bytes>, routes: &Routes) -> Next {

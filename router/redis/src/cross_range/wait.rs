@@ -78,7 +78,7 @@ impl Work for Wait {
             Ask { units, command }
         };
         let groups = gather::group_all(routes, &self.keys);
-        Next::Look(groups.into_iter().map(|(_, of)| ask(of)).collect())
+        Next::OptimisticRead(groups.into_iter().map(|(_, of)| ask(of)).collect())
     }
 
     fn refused(&mut self, _: Vec<Vote>) -> Next {

@@ -42,13 +42,13 @@ impl Work for Watch {
             self.groups = groups.map(|(_, of)| keys(of)).collect();
             let ask = |keys: &Vec<Bytes>| {
                 let units = keys.iter().map(|key| (key.clone(), Bytes::new()));
-                let args = exec::look_arguments(&units.collect::<Vec<_>>(), Vec::new());
+                let args = exec::optimistic_read_arguments(&units.collect::<Vec<_>>(), Vec::new());
                 Ask {
                     units: keys.iter().map(|key| (key.clone(), false)).collect(),
                     command: encode_command(Protocol::Resp2, 0, &args),
                 }
             };
-            return Next::Look(self.groups.iter().map(ask).collect());
+            return Next::OptimisticRead(self.groups.iter().map(ask).collect());
         }
         let mut pairs = Reply::new(Protocol::Resp2);
         pairs.array(2 * self.keys.len());

@@ -8,7 +8,7 @@ use rangekv_model::eval::{Evaluator, Txn, View, Visitor};
 use rangekv_model_redis::RedisModel;
 use rangekv_proto::internal::txn_reply::state::Kind as Known;
 use rangekv_proto::internal::txn_reply::{Kind as Answer, Replies, State, Tried, Units};
-use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Step, Trial};
+use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, SpeculativeRun, Step};
 use rangekv_proto::internal::{Attempt, ParticipantAddress, TxnReply, TxnRequest};
 use rangekv_proto::{Body, Fate, RangeId, Request, Response, WriteId};
 use std::cell::RefCell;
@@ -56,7 +56,7 @@ struct Steps {
     count: u32,
     reserved: BTreeMap<Bytes, bool>,
     writes: Writes,
-    /// What each command of its trials has written.
+    /// What each command of its speculative runs has written.
     tried: Vec<Writes>,
 }
 
@@ -270,11 +270,17 @@ impl Inner {
         Ok((steps, replies))
     }
 
-    /// Replaces commands of the attempt's trials.
-    fn trial(&mut self, id: Id, range: RangeId, trial: &Trial, commands: Commands) -> Answer {
+    /// Replaces commands of the attempt's speculative runs.
+    fn speculative_run(
+        &mut self,
+        id: Id,
+        range: RangeId,
+        speculative_run: &SpeculativeRun,
+        commands: Commands,
+    ) -> Answer {
         let mut answer = Tried::default();
         let mut steps = self.memory(range).steps[&id].clone();
-        steps.tried.truncate(trial.keep as usize);
+        steps.tried.truncate(speculative_run.keep as usize);
         for (index, command) in (0..).zip(commands.commands) {
             steps.writes = steps.tried.iter().flat_map(Writes::clone).collect();
             self.memory(range).steps.insert(id, steps.clone());
@@ -296,7 +302,7 @@ impl Inner {
                 Err(other) => return other,
             }
             writes.retain(|key, value| {
-                !trial.dry.contains(&index) && steps.writes.get(key) != Some(value)
+                !speculative_run.dry.contains(&index) && steps.writes.get(key) != Some(value)
             });
             steps.tried.push(writes);
         }
@@ -371,8 +377,13 @@ impl Inner {
         steps.count += 1;
         steps.since_ms = self.now;
         self.memory(range).steps.insert(id, steps);
-        if let Some(trial) = &step.trial {
-            return Some(self.trial(id, range, trial, step.commands.clone().unwrap()));
+        if let Some(speculative_run) = &step.speculative_run {
+            return Some(self.speculative_run(
+                id,
+                range,
+                speculative_run,
+                step.commands.clone().unwrap(),
+            ));
         }
         Some(match self.run(id, range, step.commands.clone()) {
             Ok((steps, replies)) => {

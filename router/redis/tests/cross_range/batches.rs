@@ -1,4 +1,4 @@
-//! Scripts on guessed replies, and batches at a sequencer: how many round trips and log entries they take, and that members fail alone.
+//! Scripts on predicted replies, and batches at a sequencer: how many round trips and log entries they take, and that members fail alone.
 
 use super::common::{Fake, Faults, World};
 use super::{ask, rest, world};
@@ -37,11 +37,16 @@ fn text(reply: &Bytes) -> String {
 fn cost(world: &mut World, args: &[&str]) -> (String, u64, usize) {
     let counts = |world: &World| {
         (
-            world.door.transactions.metrics.trials.load(Relaxed),
+            world
+                .door
+                .transactions
+                .metrics
+                .speculative_runs
+                .load(Relaxed),
             world.fake.prepared(),
         )
     };
-    let (trials, entries) = counts(world);
+    let (speculative_runs, entries) = counts(world);
     world.send_args(args);
     world.settle();
     rest(world);
@@ -49,7 +54,7 @@ fn cost(world: &mut World, args: &[&str]) -> (String, u64, usize) {
     let entries = after.1 - entries;
     (
         text(&world.replies()[0]),
-        after.0 - trials + entries as u64,
+        after.0 - speculative_runs + entries as u64,
         entries,
     )
 }
@@ -72,7 +77,7 @@ fn a_script_takes_two_round_trips_from_its_second_run_on() {
 }
 
 #[test]
-fn a_wrong_guess_costs_a_round_trip_and_leaves_nothing() {
+fn a_wrong_prediction_costs_a_round_trip_and_leaves_nothing() {
     let mut world = world(2, Faults::default());
     let add = ["EVAL", ADD, "2", "a", "b", "x"];
     cost(&mut world, &add);
@@ -96,7 +101,7 @@ fn a_wrong_guess_costs_a_round_trip_and_leaves_nothing() {
 }
 
 #[test]
-fn what_a_script_does_on_wrong_guesses_has_no_effect() {
+fn what_a_script_does_on_wrong_predictions_has_no_effect() {
     for misdeed in [
         "while true do end",
         "error('guessed')",
@@ -278,7 +283,12 @@ fn scripts_that_conflict_take_one_log_entry_together() {
     let mut world = world(6, Faults::default());
     let add = ["EVAL", ADD, "2", "a", "b", "x"];
     (0..2).for_each(|_| drop(cost(&mut world, &add)));
-    let trials = world.door.transactions.metrics.trials.load(Relaxed);
+    let speculative_runs = world
+        .door
+        .transactions
+        .metrics
+        .speculative_runs
+        .load(Relaxed);
     let works = (0..100).map(|_| script(&world, &add)).collect();
     let replies = run_at_sequencer(&mut world, works);
     assert_eq!(
@@ -286,8 +296,13 @@ fn scripts_that_conflict_take_one_log_entry_together() {
         (3..103).map(|id| format!(":{id}")).collect::<Vec<_>>()
     );
     let metrics = &world.door.transactions.metrics;
-    let counts = [&metrics.batches, &metrics.members, &metrics.trials].map(|it| it.load(Relaxed));
-    assert_eq!(counts, [1, 100, trials + 1]);
+    let counts = [
+        &metrics.batches,
+        &metrics.members,
+        &metrics.speculative_runs,
+    ]
+    .map(|it| it.load(Relaxed));
+    assert_eq!(counts, [1, 100, speculative_runs + 1]);
     ask(&mut world, &[("LLEN b", ":102"), ("XLEN events", ":102")]);
 }
 
@@ -359,7 +374,7 @@ fn hold(world: &mut World, key: &str) -> Run {
 }
 
 #[test]
-fn a_script_does_not_wait_for_a_key_that_it_has_only_guessed() {
+fn a_script_does_not_wait_for_a_key_that_it_has_only_predicted() {
     let mut world = world(10, Faults::default());
     let script = "redis.call('incr', KEYS[2]) return redis.call('incr', 'job:' .. redis.call('get', KEYS[1]))";
     let args = ["EVAL", script, "2", "a", "b"];

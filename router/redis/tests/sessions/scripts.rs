@@ -61,7 +61,7 @@ fn a_script_runs_once_whatever_error_it_returns() {
     assert_eq!(world.ask("MGET a b"), "*2\r\n$1\r\n2\r\n$1\r\n1\r\n");
 }
 
-/// Each command needs the reply to the one before it, so no guess helps.
+/// Each command needs the reply to the one before it, so no prediction helps.
 const STEP_BY_STEP: &str = "local n = 1 for i = 1, 400 do n = redis.call('incrby', 'k' .. i, n * 3 % 401) end return n + 1";
 
 /// The deadline is for ranges that don't answer. A script whose commands are answered may take longer.

@@ -2,8 +2,8 @@
 //!
 //! This is speculative execution with a check, like the reconnaissance queries of Calvin. A member's commands rarely depend on the
 //! exact replies, so the batch does not wait for each one:
-//! 1. It runs all members to their ends, on [guessed](guesses) replies. A member stops at a command without a guess.
-//! 2. It sends all commands as a [trial](Next::Trial). All ranges evaluate theirs at once, and keep the units.
+//! 1. It runs all members to their ends, on [predicted](predictions) replies. A member stops at a command without a prediction.
+//! 2. It sends all commands as a [speculative run](Next::SpeculativeRun). All ranges evaluate theirs at once, and keep the units.
 //! 3. It runs the members again, with the real replies. If they make the same commands, they have *settled*, and the batch commits.
 //!    Otherwise it goes back to 2.
 //!
@@ -15,34 +15,34 @@
 //! - A member that is refused, does not settle, or needs more than a batch can give, changes no other member's reply
 //!   (members-fail-alone).
 
-mod guesses;
+mod predictions;
 mod speculation;
 
-pub use guesses::Guesses;
+pub use predictions::Predictions;
 
 use super::receipts::{is_receipt_of, REPLY_BYTES_MAX};
 use super::work::{Forwarded, Member, Name, Next, Vote, Work};
 use super::Transactions;
 use crate::cache::Routes;
 use bytes::Bytes;
-use guesses::Guesser;
+use predictions::Predictor;
 use prost::Message;
 use rangekv_proto::internal::Receipt;
 use rangekv_proto::EvaluatorId;
 use speculation::{Rerun, Speculation};
 use std::sync::Arc;
 
-/// After so many trials, the members that have settled don't wait for the others.
-const SHARED_TRIALS_MAX: u32 = 6;
-/// A member is given up after so many trials with wrong guesses,
+/// After so many speculative runs, the members that have settled don't wait for the others.
+const SHARED_SPECULATIVE_RUNS_MAX: u32 = 6;
+/// A member is given up after so many speculative runs with wrong predictions,
 const MISSES_MAX: u32 = 12;
 /// and after so many in all. A script that runs for the first time needs one for each kind of command.
-const TRIALS_MAX: u32 = 64;
+const SPECULATIVE_RUNS_MAX: u32 = 64;
 /// Members wait for a later batch if those before them have more commands, or more bytes of them.
 const CALLS_MAX: usize = 8192;
 const BYTES_MAX: usize = 4 << 20;
-/// Later tries go without guesses. One may have led to a range that does not answer.
-const GUESSING_TRIES_MAX: u32 = 6;
+/// Later tries go without predictions. One may have led to a range that does not answer.
+const PREDICTING_TRIES_MAX: u32 = 6;
 /// Members that don't name a held unit wait for it for so many milliseconds.
 const WAIT_BUDGET_MS: u64 = 200;
 
@@ -71,10 +71,10 @@ pub struct Batch {
     shared: Arc<Transactions>,
     evaluator: EvaluatorId,
     entries: Vec<Entry>,
-    guesser: Guesser,
+    predictor: Predictor,
     tries: u32,
     // Of the current try:
-    trials: u32,
+    speculative_runs: u32,
     misses: u32,
     is_settled: bool,
 }
@@ -99,9 +99,9 @@ impl Batch {
             shared,
             evaluator: members[0].0.evaluator(),
             entries: members.into_iter().map(entry).collect(),
-            guesser: Guesser::default(),
+            predictor: Predictor::default(),
             tries: 0,
-            trials: 0,
+            speculative_runs: 0,
             misses: 0,
             is_settled: false,
         }
@@ -143,10 +143,11 @@ impl Batch {
         Some(&entry.run)
     }
 
-    /// Runs the members. Returns whether their commands are those of the last trial.
+    /// Runs the members. Returns whether their commands are those of the last speculative run.
     fn run_members(&mut self, routes: &Routes) -> bool {
-        let is_late = self.trials >= SHARED_TRIALS_MAX;
-        let is_hopeless = self.trials >= TRIALS_MAX || self.misses >= MISSES_MAX;
+        let is_late = self.speculative_runs >= SHARED_SPECULATIVE_RUNS_MAX;
+        let is_hopeless =
+            self.speculative_runs >= SPECULATIVE_RUNS_MAX || self.misses >= MISSES_MAX;
         let mut bytes = 0;
         let (mut calls, mut kept, mut is_full, mut worst) = (0, 0, false, Rerun::Same);
         for entry in self
@@ -160,7 +161,7 @@ impl Batch {
             }
             let run = entry
                 .run
-                .run(&mut self.guesser, &self.shared.guesses, routes);
+                .run(&mut self.predictor, &self.shared.predictions, routes);
             worst = worst.max(run);
             entry.fate = match run {
                 Rerun::Same => Fate::Included,
@@ -184,11 +185,11 @@ impl Batch {
         worst == Rerun::Same
     }
 
-    fn trial(&mut self) -> Next {
-        self.trials += 1;
+    fn speculative_run(&mut self) -> Next {
+        self.speculative_runs += 1;
         let calls = self.included().flat_map(|entry| &entry.run.calls);
         let (asks, dry) = calls.map(|call| (call.ask.clone(), call.is_dry)).unzip();
-        Next::Trial { asks, dry }
+        Next::SpeculativeRun { asks, dry }
     }
 
     fn commit(&mut self) -> Next {
@@ -201,15 +202,15 @@ impl Batch {
                 ..entry.receipt.clone()?
             })
         };
-        Next::CommitTrial(self.included().filter_map(receipt).collect())
+        Next::CommitSpeculativeRun(self.included().filter_map(receipt).collect())
     }
 
     fn learn(&self) {
         let calls = self.included().flat_map(|entry| &entry.run.calls);
         self.shared
-            .guesses
+            .predictions
             .learn(calls.filter_map(|call| match &call.real {
-                Vote::Yes(reply) => Some((call.shapes?, reply)),
+                Vote::Yes(reply) => Some((call.fingerprints?, reply)),
                 Vote::No(_) | Vote::Missing => None,
             }));
     }
@@ -229,8 +230,8 @@ impl Work for Batch {
 
     fn begin(&mut self, _: u32) {
         self.tries += 1;
-        self.guesser.is_off = self.tries > GUESSING_TRIES_MAX;
-        (self.trials, self.misses, self.is_settled) = (0, 0, false);
+        self.predictor.is_off = self.tries > PREDICTING_TRIES_MAX;
+        (self.speculative_runs, self.misses, self.is_settled) = (0, 0, false);
         self.included_mut()
             .for_each(|entry| entry.run.is_tried = false);
     }
@@ -247,7 +248,7 @@ impl Work for Batch {
         } else if is_settled {
             self.commit()
         } else {
-            self.trial()
+            self.speculative_run()
         }
     }
 
@@ -260,8 +261,8 @@ impl Work for Batch {
         {
             entry.run.is_tried = true;
             for (call, vote) in entry.run.calls.iter_mut().zip(&mut votes) {
-                if let (Some(shapes), Vote::Yes(reply)) = (call.shapes, &vote) {
-                    self.guesser.see(shapes, reply);
+                if let (Some(fingerprints), Vote::Yes(reply)) = (call.fingerprints, &vote) {
+                    self.predictor.see(fingerprints, reply);
                 }
                 call.real = vote;
             }
@@ -287,11 +288,11 @@ impl Work for Batch {
 
     fn waits_for(&mut self, unit: &Bytes) -> bool {
         let calls = || self.included().flat_map(|entry| entry.run.calls_on(unit));
-        let is_guessed = calls().next().is_some() && !calls().any(|call| call.is_certain);
-        if is_guessed {
-            self.guesser.avoided.insert(unit.clone());
+        let is_predicted = calls().next().is_some() && !calls().any(|call| call.is_certain);
+        if is_predicted {
+            self.predictor.avoided.insert(unit.clone());
         }
-        !is_guessed
+        !is_predicted
     }
 
     fn wait_budget_ms(&self, unit: &Bytes) -> Option<u64> {

@@ -1,6 +1,6 @@
-//! Runs one member of a batch to its end, on the replies of the last trial as far as they fit, and on guesses from there.
+//! Runs one member of a batch to its end, on the replies of the last speculative run as far as they fit, and on predictions from there.
 
-use super::guesses::{Guesser, Guesses};
+use super::predictions::{Predictions, Predictor};
 use crate::bugs::{self, Bug};
 use crate::cache::Routes;
 use crate::txn::work::{Ask, Member, Next, Vote};
@@ -9,9 +9,9 @@ use bytes::Bytes;
 /// The most commands of a member, and the most bytes of these and their replies.
 const CALLS_MAX: usize = 4096;
 const BYTES_MAX: usize = 4 << 20;
-/// A run stops after so many guesses. A wrong one may have made a loop endless.
-const GUESSES_MAX: usize = 1024;
-/// So many calls of the last run are searched for one of the same shape.
+/// A run stops after so many predictions. A wrong one may have made a loop endless.
+const PREDICTIONS_MAX: usize = 1024;
+/// So many calls of the last run are searched for one of the same fingerprint.
 const LOOKAHEAD: usize = 16;
 
 /// A command of a member.
@@ -19,12 +19,12 @@ pub(super) struct Call {
     pub ask: Ask,
     /// The member is refused by another command, so this one must not write.
     pub is_dry: bool,
-    /// No guess has led to it.
+    /// No prediction has led to it.
     pub is_certain: bool,
-    pub shapes: Option<[u64; 2]>,
+    pub fingerprints: Option<[u64; 2]>,
     /// What the member was told.
     assumed: Vote,
-    /// What the last trial has answered.
+    /// What the last speculative run has answered.
     pub real: Vote,
 }
 
@@ -35,7 +35,7 @@ pub(super) enum Rerun {
     Same,
     /// They begin with them.
     Longer,
-    /// A guess was wrong.
+    /// A prediction was wrong.
     Different,
     /// The member can't be part of a batch.
     Stuck,
@@ -59,9 +59,9 @@ struct Source<'a> {
     next_old: usize,
     /// All commands so far are those that were tried, so their replies are real.
     is_real: bool,
-    guessed: usize,
-    guesser: &'a mut Guesser,
-    known: &'a Guesses,
+    predicted: usize,
+    predictor: &'a mut Predictor,
+    known: &'a Predictions,
 }
 
 impl Source<'_> {
@@ -70,17 +70,18 @@ impl Source<'_> {
         let same = self.old.get(self.next_old);
         let same = same.filter(|old| self.is_real && old.ask == ask);
         self.is_real = same.is_some();
-        let (shapes, assumed, real) = match same {
+        let (fingerprints, assumed, real) = match same {
             Some(old) => {
                 self.next_old += 1;
-                (old.shapes, old.real.clone(), old.real.clone())
+                (old.fingerprints, old.real.clone(), old.real.clone())
             }
             None => {
-                let shapes = (!is_last).then(|| member.shapes(&ask)).flatten();
-                let guess = shapes.and_then(|shapes| self.guess(shapes, member));
+                let fingerprints = (!is_last).then(|| member.fingerprints(&ask)).flatten();
+                let prediction =
+                    fingerprints.and_then(|fingerprints| self.predict(fingerprints, member));
                 (
-                    shapes,
-                    guess.map_or(Vote::Missing, Vote::Yes),
+                    fingerprints,
+                    prediction.map_or(Vote::Missing, Vote::Yes),
                     Vote::Missing,
                 )
             }
@@ -89,15 +90,15 @@ impl Source<'_> {
             ask,
             is_dry: false,
             is_certain: false,
-            shapes,
+            fingerprints,
             assumed,
             real,
         }
     }
 
-    fn guess(&mut self, shapes: [u64; 2], member: &dyn Member) -> Option<Bytes> {
-        self.guessed += 1;
-        if self.guessed > GUESSES_MAX || self.guesser.is_off {
+    fn predict(&mut self, fingerprints: [u64; 2], member: &dyn Member) -> Option<Bytes> {
+        self.predicted += 1;
+        if self.predicted > PREDICTIONS_MAX || self.predictor.is_off {
             return None;
         }
         let mut ahead = self
@@ -107,11 +108,11 @@ impl Source<'_> {
             .skip(self.next_old)
             .take(LOOKAHEAD);
         let own = ahead.find_map(|(at, old)| match &old.real {
-            Vote::Yes(reply) if old.shapes == Some(shapes) => Some((at, reply.clone())),
+            Vote::Yes(reply) if old.fingerprints == Some(fingerprints) => Some((at, reply.clone())),
             _ => None,
         });
         let Some((at, reply)) = own else {
-            return self.guesser.guess(shapes, member, self.known);
+            return self.predictor.predict(fingerprints, member, self.known);
         };
         self.next_old = at + 1;
         Some(reply)
@@ -136,7 +137,12 @@ impl Speculation {
     }
 
     /// Runs the member again, unless it has assumed the real replies.
-    pub fn run(&mut self, guesser: &mut Guesser, known: &Guesses, routes: &Routes) -> Rerun {
+    pub fn run(
+        &mut self,
+        predictor: &mut Predictor,
+        known: &Predictions,
+        routes: &Routes,
+    ) -> Rerun {
         let is_right = |call: &Call| call.assumed == call.real || bugs::active(Bug::GuessTrusted);
         if self.is_tried && self.reply.is_some() && self.calls.iter().all(is_right) {
             return Rerun::Same;
@@ -145,8 +151,8 @@ impl Speculation {
             old: std::mem::take(&mut self.calls),
             next_old: 0,
             is_real: self.is_tried,
-            guessed: 0,
-            guesser,
+            predicted: 0,
+            predictor,
             known,
         };
         self.member.begin_in_batch();
@@ -184,7 +190,7 @@ impl Speculation {
             }
             let is_certain = source.is_real || first == 0;
             let mut units = asks.iter().flat_map(|ask| &ask.units);
-            if !is_certain && units.any(|(unit, _)| source.guesser.avoided.contains(unit)) {
+            if !is_certain && units.any(|(unit, _)| source.predictor.avoided.contains(unit)) {
                 return None;
             }
             let calls = asks

@@ -33,7 +33,7 @@ impl Run {
             && self
                 .work
                 .name()
-                .is_none_or(|it| !self.shared.unguessable.has(&it, io.now_ms));
+                .is_none_or(|it| !self.shared.unpredictable.has(&it, io.now_ms));
         let forwarded = may_forward.then(|| self.work.for_sequencer())??;
         let slot = Slot::take(&self.shared)?;
         let is_calm = |unit: &Bytes| !self.shared.conflicts.has(unit, io.now_ms);

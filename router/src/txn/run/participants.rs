@@ -12,16 +12,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Run {
-    /// The commands of each participant. Commands that only look are evaluated one by one. `Err`: ranges whose leaders are not
+    /// The commands of each participant. Commands of an optimistic read are evaluated one by one. `Err`: ranges whose leaders are not
     /// known.
-    pub(super) fn share(&mut self, asks: &[Ask], looks: bool) -> Result<Vec<Share>, Vec<Unknown>> {
+    pub(super) fn share(
+        &mut self,
+        asks: &[Ask],
+        is_optimistic: bool,
+    ) -> Result<Vec<Share>, Vec<Unknown>> {
         let mut shares: Vec<Share> = Vec::with_capacity(asks.len());
         let mut unknown = Vec::new();
         for (index, ask) in asks.iter().enumerate() {
             match self.participant(&ask.units) {
                 Ok(participant) => match shares.iter_mut().find(|(other, _)| *other == participant)
                 {
-                    Some((_, of)) if !looks => of.push(index),
+                    Some((_, of)) if !is_optimistic => of.push(index),
                     _ => shares.push((participant, vec![index])),
                 },
                 Err(route) => unknown.push((ask.units[0].0.clone(), route)),
@@ -42,8 +46,8 @@ impl Run {
         })
     }
 
-    pub(super) fn looks(&self, asks: &[Ask], shares: Vec<Share>) -> Vec<Letter> {
-        let look = |(participant, of): Share| {
+    pub(super) fn optimistic_reads(&self, asks: &[Ask], shares: Vec<Share>) -> Vec<Letter> {
+        let optimistic_read = |(participant, of): Share| {
             let body = Body::Command {
                 evaluator: self.work.evaluator(),
                 read_only: true,
@@ -51,7 +55,7 @@ impl Run {
             };
             (participant, of, body)
         };
-        shares.into_iter().map(look).collect()
+        shares.into_iter().map(optimistic_read).collect()
     }
 
     pub(super) fn steps(&mut self, asks: &[Ask], shares: Vec<Share>) -> Vec<Letter> {

@@ -136,7 +136,7 @@ impl Run {
             return false;
         };
         if let Some(name) = name {
-            self.shared.unguessable.note(&name, io.now_ms);
+            self.shared.unpredictable.note(&name, io.now_ms);
         }
         self.work = Held(Some(slower));
         (self.why, self.may_forward) = (failure.clone(), false);

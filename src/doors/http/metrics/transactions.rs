@@ -64,7 +64,7 @@ fn of_batches(metrics: &Metrics) -> [Family; 6] {
         (
             "rangekv_door_trials_total",
             "Round trips in which this node tried the commands of a batch or a script. One for each means that all guesses were right.",
-            &metrics.trials,
+            &metrics.speculative_runs,
         ),
         (
             "rangekv_home_batches_total",

@@ -1,7 +1,7 @@
 //! Transactions across ranges, at the leader of a range that is a participant in them: its side of a two-phase commit.
 //! `docs/design/transactions.md` has the protocol and its invariants.
 //!
-//! Files: [`vote`] (`Step` and `Prepare`), [`trial`] and [`receipts`] (what batches add to these), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
+//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`receipts`] (what batches add to these), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
 //! that nobody ends).
 //!
 //! A participant of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
@@ -12,7 +12,7 @@
 pub(super) mod orphans;
 mod receipts;
 mod resolve;
-mod trial;
+mod speculative_run;
 pub(super) mod vote;
 
 use super::lock_table::{Hold, Holder, NEW};

@@ -20,7 +20,7 @@ use super::super::lock_table::{Access, Hold, Holder, Touched, Who, NEW};
 use super::super::slow::Work;
 use super::super::touching::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
-use super::trial::Effect;
+use super::speculative_run::Effect;
 use super::{
     done, encode, hold_readers, receipts, Anchor, Answer, Locked, Participant, ParticipantId,
 };
@@ -37,7 +37,7 @@ use rangekv_model::eval::{
 use rangekv_model::memory::briefly;
 use rangekv_proto::internal::lock_record;
 use rangekv_proto::internal::txn_reply::{Replies, Tried};
-use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, Step, Trial};
+use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, SpeculativeRun, Step};
 use rangekv_proto::{EvaluatorId, RequestError, RECEIPTS};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering as AtomicOrdering;
@@ -62,7 +62,7 @@ pub(in crate::replica) struct Steps {
     /// The spans that it has scanned.
     closed: Vec<(Bytes, Bytes)>,
     pub(super) writes: Arc<Writes>,
-    /// The same writes by command, if its steps are trials.
+    /// The same writes by command, if its steps are speculative runs.
     pub(super) effects: Arc<[Arc<Effect>]>,
     /// [`Context::now_ms`] of its first command.
     pub(super) now_ms: Option<u64>,
@@ -108,8 +108,8 @@ pub(in crate::replica) struct Task {
     pub(super) before: Steps,
     /// `None`: a step.
     prepare: Option<Prepare>,
-    /// The step is a trial.
-    trial: Option<Trial>,
+    /// The step is a speculative run.
+    speculative_run: Option<SpeculativeRun>,
     /// Whether the disk has space, see [`Txn::with_disk_space`].
     pub(super) has_disk_space: bool,
     /// See [`Txn::with_subscriptions`].
@@ -146,11 +146,11 @@ pub(super) enum Change {
         /// Size of this step's own writes.
         bytes: usize,
     },
-    Trial {
+    SpeculativeRun {
         /// Of all commands that the attempt has here now.
         effects: Vec<Arc<Effect>>,
         writes: Writes,
-        /// Indexes of this trial's commands that the model has refused.
+        /// Indexes of this speculative run's commands that the model has refused.
         refused: Vec<u32>,
     },
     Prepare(Box<Locks>),
@@ -197,11 +197,19 @@ impl Task {
         steps_max: u64,
         limits: Limits,
     ) -> Outcome {
-        if (self.prepare.is_some() || self.trial.is_some()) && self.before.exceed(steps_max) {
+        if (self.prepare.is_some() || self.speculative_run.is_some())
+            && self.before.exceed(steps_max)
+        {
             give_up();
         }
-        if let Some(trial) = &self.trial {
-            return self.run_trial(trial, context, (view, watches), model, steps_max);
+        if let Some(speculative_run) = &self.speculative_run {
+            return self.run_speculatively(
+                speculative_run,
+                context,
+                (view, watches),
+                model,
+                steps_max,
+            );
         }
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
         let touching = Touching::over(view, model);
@@ -421,7 +429,7 @@ impl Replica {
         }
         let commands = step.commands.unwrap_or_default();
         let evaluator = EvaluatorId(commands.evaluator as u8);
-        if prepare.is_none() && step.trial.is_none() && commands.commands.is_empty() {
+        if prepare.is_none() && step.speculative_run.is_none() && commands.commands.is_empty() {
             let workspace = lead.txns.workspace(attempt, ctx.now.mono_ns);
             workspace.steps.count += 1;
             return self.answer_now(ctx, waiter, Answer::Yes(Replies::default()));
@@ -458,7 +466,7 @@ impl Replica {
             commands: commands.commands,
             before: workspace.map_or_else(Steps::default, |workspace| workspace.steps.clone()),
             prepare,
-            trial: step.trial,
+            speculative_run: step.speculative_run,
             has_disk_space: !self.is_short_of_disk_space(ctx.full_stores),
             subscriptions: ctx.subscriptions(),
             earlier: 0,
@@ -588,7 +596,7 @@ impl Replica {
                 // stands, they do.
                 self.answer_now(ctx, waiter, Answer::Yes(replies));
             }
-            Change::Trial {
+            Change::SpeculativeRun {
                 effects,
                 writes,
                 refused,

@@ -22,7 +22,7 @@ const TAKE: &str = "local id = redis.call('lpop', ARGV[1] .. 'wait') if not id t
                     redis.call('rpush', ARGV[1] .. 'done', job) return tonumber(job)";
 /// One of these goes before some scripts. None changes what the script does to the queue.
 const POISONS: [&str; 4] = [
-    // The two keys are always equal, but the guesses for them are not.
+    // The two keys are always equal, but the predictions for them are not.
     "if redis.call('get', ARGV[1] .. 'version') ~= redis.call('get', ARGV[1] .. 'copy') then \
      redis.call('del', ARGV[1] .. 'wait', ARGV[1] .. 'id') end ",
     "while redis.call('get', ARGV[1] .. 'version') ~= redis.call('get', ARGV[1] .. 'copy') do end ",

@@ -9,10 +9,10 @@
 //!   it. The member that has the key goes alone, and waits at its leader.
 //! - After any other failure without effect, the members go one by one.
 //!
-//! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on guessed
+//! Scripts whose keys lie in several ranges would take several round trips each. So a pipeline that begins with one runs [on predicted
 //! replies](rangekv_router::txn::batch), and may be forwarded to a sequencer. It waits for keys as each of its scripts would.
 
-use super::cross_range::{may_guess, origin, reaches_out};
+use super::cross_range::{may_predict, origin, reaches_out};
 use super::{Job, JobContext, JobInput, Step};
 use crate::cross_range::{member, Commands, Pipelined, Scripts};
 use crate::session::pipeline::{Holds, KeysUsed, Pending, Stage};
@@ -30,9 +30,9 @@ use rangekv_router::txn::run::Ended;
 use rangekv_router::txn::work::Work;
 use rangekv_router::txn::{self, Failure, Run};
 
-/// The most members of a batch, and of one whose scripts run on guesses.
+/// The most members of a batch, and of one whose scripts run on predictions.
 const MEMBERS_MAX: usize = 256;
-const GUESSED_MEMBERS_MAX: usize = 64;
+const PREDICTED_MEMBERS_MAX: usize = 64;
 /// Commands that change their range less often are cheaper one range after the other.
 const RANGE_CHANGES_MIN: usize = 2;
 
@@ -42,7 +42,7 @@ pub(crate) struct PipelineBatch {
     members: usize,
     /// The record keys that the members name, if a later batch can do without one of them.
     keys: Vec<Bytes>,
-    /// The first member's script, if it runs on guesses.
+    /// The first member's script, if it runs on predictions.
     script: Option<txn::work::Name>,
 }
 
@@ -58,8 +58,8 @@ impl PipelineBatch {
             return None;
         }
         session.calls.refresh();
-        let (members, keys, scripts) = with_guesses(session, first, now_ms)
-            .map(|members| (members, Vec::new(), Scripts::Guessed))
+        let (members, keys, scripts) = with_predictions(session, first, now_ms)
+            .map(|members| (members, Vec::new(), Scripts::Predicted))
             .or_else(|| in_their_ranges(session, first, now_ms))?;
         let commands = || session.pipeline.waiting_from(first).take(members);
         let pipelined = |command: &Pending| Pipelined {
@@ -81,7 +81,7 @@ impl PipelineBatch {
             scripts,
             origin,
         );
-        let script = work.name().filter(|_| scripts == Scripts::Guessed);
+        let script = work.name().filter(|_| scripts == Scripts::Predicted);
         let work: Box<dyn Work> = match script {
             Some(_) => Box::new(txn::batch::Batch::of_one(
                 door.transactions.clone(),
@@ -115,7 +115,7 @@ impl PipelineBatch {
             Err(Failure::Conflict(unit)) if self.keys.contains(&unit) => Step::StartAgain,
             Err(Failure::Conflict(_) | Failure::Door(_)) => {
                 if let Some(script) = &self.script {
-                    cx.door.transactions.unguessable.note(script, cx.now_ms);
+                    cx.door.transactions.unpredictable.note(script, cx.now_ms);
                 }
                 Step::OneByOne(self.members)
             }
@@ -148,7 +148,7 @@ fn record_keys(command: &Pending) -> Vec<Bytes> {
 }
 
 /// The number of members, if the first is a script that uses several ranges.
-fn with_guesses(session: &Session, first: u64, now_ms: u64) -> Option<usize> {
+fn with_predictions(session: &Session, first: u64, now_ms: u64) -> Option<usize> {
     let script = session.pipeline.command(first)?;
     let is_spread = || {
         let keys = record_keys(script);
@@ -163,10 +163,10 @@ fn with_guesses(session: &Session, first: u64, now_ms: u64) -> Option<usize> {
     }
     let fits = |command: &&Pending| {
         let name = member::name(command.spec, &command.args);
-        name.is_none_or(|name| may_guess(session, &name, now_ms))
+        name.is_none_or(|name| may_predict(session, &name, now_ms))
     };
     let members = candidates(session, first)
-        .take(GUESSED_MEMBERS_MAX)
+        .take(PREDICTED_MEMBERS_MAX)
         .take_while(fits);
     Some(members.count()).filter(|count| *count > 1)
 }

@@ -130,11 +130,11 @@ fn work(
     } else {
         Commands::one(door, protocol, db, spec, args.clone(), origin)
     };
-    let guesses = commands
+    let predicts = commands
         .name()
-        .is_some_and(|name| may_guess(session, &name, now_ms));
+        .is_some_and(|name| may_predict(session, &name, now_ms));
     Some(
-        if guesses && !commands.is_read_only() && commands.fit_batch() {
+        if predicts && !commands.is_read_only() && commands.fit_batch() {
             let transactions = session.door.transactions.clone();
             Box::new(Batch::of_one(transactions, Box::new(commands)))
         } else {
@@ -143,10 +143,10 @@ fn work(
     )
 }
 
-/// Whether a script of this name runs on guessed replies, and not step by step.
-pub(super) fn may_guess(session: &Session, name: &Name, now_ms: u64) -> bool {
+/// Whether a script of this name runs on predicted replies, and not step by step.
+pub(super) fn may_predict(session: &Session, name: &Name, now_ms: u64) -> bool {
     session.door.node.cluster_version() >= ClusterVersion::BATCHES
-        && !session.door.transactions.unguessable.has(name, now_ms)
+        && !session.door.transactions.unpredictable.has(name, now_ms)
 }
 
 /// Whether a command is a script that needs a coordinator, although its declared keys may lie in one range: its range has said so,

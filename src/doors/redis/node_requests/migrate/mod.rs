@@ -209,7 +209,7 @@ impl Moving<'_> {
         let record_key = keys::record_key(self.job.from_db, key);
         let units = [migrate::mark(&record_key), record_key].map(|unit| (unit, Bytes::new()));
         let commands = ["DUMP", "PTTL"].map(|name| self.encode(&command(name, key)));
-        let look = exec::look_arguments(&units, commands.to_vec());
+        let look = exec::optimistic_read_arguments(&units, commands.to_vec());
         let seen = self.evaluate(key, true, &look).await?;
         let unreadable = || {
             let text = "ERR a range answered with a reply that can't be read";

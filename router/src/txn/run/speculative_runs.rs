@@ -1,6 +1,6 @@
-//! Sends the [trials](crate::txn::work::Next::Trial) of a batch. Each range gets only its commands from the first one that has changed.
+//! Sends the [speculative runs](crate::txn::work::Next::SpeculativeRun) of a batch. Each range gets only its commands from the first one that has changed.
 //!
-//! Invariant: when a trial is answered, each participant holds exactly its share of that trial, also if that is nothing
+//! Invariant: when a speculative run is answered, each participant holds exactly its share of that speculative run, also if that is nothing
 //! (prepare-what-was-run).
 
 use super::participants::reserve;
@@ -10,7 +10,7 @@ use crate::txn::wire;
 use crate::txn::work::{Ask, Vote};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::Tried;
-use rangekv_proto::internal::txn_request::{Kind, Step, Trial};
+use rangekv_proto::internal::txn_request::{Kind, SpeculativeRun, Step};
 use rangekv_proto::internal::Receipt;
 
 /// A command that a participant holds.
@@ -22,7 +22,7 @@ pub(super) struct TriedCommand {
 
 impl Run {
     /// Sends each range what has changed of its commands.
-    pub(super) fn trial(&mut self, asks: &[Ask], dry: &[bool], io: Io<'_>) -> Flow {
+    pub(super) fn speculative_run(&mut self, asks: &[Ask], dry: &[bool], io: Io<'_>) -> Flow {
         let shares = match self.share(asks, false) {
             Ok(shares) => shares,
             Err(unknown) => return self.seek(unknown, io),
@@ -35,13 +35,13 @@ impl Run {
         let lists = lists.into_iter().enumerate();
         let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, asks, dry));
         let sends: Vec<Letter> = sends.collect();
-        count(&self.shared.metrics.trials);
+        count(&self.shared.metrics.speculative_runs);
         self.stage = Stage::Trying;
         self.timer_ms = self
             .deadline_ms
             .min(io.now_ms + self.shared.policy.read_try_ms);
         self.send(sends, io);
-        self.go_on_after_trial(io)
+        self.go_on_after_speculative_run(io)
     }
 
     /// The step that gives a participant the commands `of`; `None` if it has them.
@@ -78,7 +78,7 @@ impl Run {
             number: self.participants[participant].steps,
             reserve: reserve(units.map(|(unit, write)| (unit, *write))),
             wait: false,
-            trial: Some(Trial {
+            speculative_run: Some(SpeculativeRun {
                 keep: keep as u32,
                 dry: dry.map(|(index, _)| index).collect(),
             }),
@@ -88,7 +88,7 @@ impl Run {
     }
 
     /// Takes in a participant's answer, which has a reply for each of the commands `of`.
-    pub(super) fn note_trial(&mut self, participant: usize, of: &[usize], answer: Tried) {
+    pub(super) fn note_speculative_run(&mut self, participant: usize, of: &[usize], answer: Tried) {
         let tried = &mut self.participants[participant].tried;
         let first = tried.len() - of.len();
         for (index, reply) in answer.replies.into_iter().enumerate() {
@@ -102,7 +102,7 @@ impl Run {
     }
 
     /// Goes on when all participants have answered.
-    pub(super) fn go_on_after_trial(&mut self, io: Io<'_>) -> Flow {
+    pub(super) fn go_on_after_speculative_run(&mut self, io: Io<'_>) -> Flow {
         if self.open > 0 {
             return Flow::Wait;
         }
@@ -112,15 +112,15 @@ impl Run {
         self.compute(Vec::new(), io)
     }
 
-    /// Prepares the last trial, with these receipts.
-    pub(super) fn commit_trial(&mut self, receipts: &[Receipt], io: Io<'_>) -> Flow {
+    /// Prepares the last speculative run, with these receipts.
+    pub(super) fn commit_speculative_run(&mut self, receipts: &[Receipt], io: Io<'_>) -> Flow {
         let route = |receipt: &Receipt| self.routes.cache.lookup(&receipt.key);
         let with_receipts: Vec<_> = receipts
             .iter()
             .filter_map(route)
             .map(|it| it.range.id)
             .collect();
-        // Only wrong guesses have led there. Nothing depends on what was read.
+        // Only wrong predictions have led there. Nothing depends on what was read.
         let idle = self.participants.extract_if(.., |participant| {
             participant.tried.is_empty() && !with_receipts.contains(&participant.place.range)
         });

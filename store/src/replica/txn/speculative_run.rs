@@ -1,9 +1,9 @@
-//! Trials: steps whose commands a later step may replace. A batch sends them, because its commands follow from guessed replies.
+//! Speculative runs: steps whose commands a later step may replace. A batch sends them, because its commands follow from predicted replies.
 //!
 //! The leader keeps the effects of each command apart. So it can drop the last ones, like a rollback to a savepoint.
 //!
 //! Invariants:
-//! - After a trial, the attempt has written what its commands write if they are evaluated once, in their order
+//! - After a speculative run, the attempt has written what its commands write if they are evaluated once, in their order
 //!   (prepare-what-was-run).
 //! - A command that the model refuses writes nothing, and changes no other reply (members-fail-alone).
 //! - A unit that the attempt has written counts as changed for the `WATCH` of a later command.
@@ -16,11 +16,11 @@ use crate::overlay::Layer;
 use crate::payload::Writes;
 use bytes::Bytes;
 use rangekv_model::eval::{Context, Evaluator, Txn, View, Watches, SEED_STEP};
-use rangekv_proto::internal::txn_request::Trial;
+use rangekv_proto::internal::txn_request::SpeculativeRun;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The most bytes of the replies to one trial. Its coordinator goes step by step after that error.
+/// The most bytes of the replies to one speculative run. Its coordinator goes step by step after that error.
 const REPLIES_BYTES_MAX: usize = 16 << 20;
 
 /// What one command has done.
@@ -47,17 +47,17 @@ impl Watches for WithOwnWrites<'_> {
 }
 
 impl Task {
-    /// As [`run`](Self::run), for a trial.
-    pub(super) fn run_trial(
+    /// As [`run`](Self::run), for a speculative run.
+    pub(super) fn run_speculatively(
         &self,
-        trial: &Trial,
+        speculative_run: &SpeculativeRun,
         context: &Context<'_>,
         (view, watches): (&dyn View, &dyn Watches),
         model: &dyn Evaluator,
         steps_max: u64,
     ) -> Outcome {
         let now_ms = self.before.now_ms.unwrap_or(context.now_ms);
-        let Some(kept) = self.before.effects.get(..trial.keep as usize) else {
+        let Some(kept) = self.before.effects.get(..speculative_run.keep as usize) else {
             let why = "a trial keeps commands that were never sent";
             return Outcome::of(Change::Impossible(why.into()), now_ms);
         };
@@ -99,7 +99,7 @@ impl Task {
             outcome.author = outcome.author.max(txn.author());
             counted.count(txn.lookups());
             refused.extend(txn.is_refused().then_some(index));
-            let effect = if txn.is_refused() || trial.dry.binary_search(&index).is_ok() {
+            let effect = if txn.is_refused() || speculative_run.dry.binary_search(&index).is_ok() {
                 Effect::default()
             } else {
                 let notes = txn.take_notes();
@@ -114,7 +114,7 @@ impl Task {
         outcome.touched = touching.into_touched(&written);
         outcome.change = match Change::outside(outcome.touched.units.keys(), context) {
             Some(impossible) => impossible,
-            None => Change::Trial {
+            None => Change::SpeculativeRun {
                 effects,
                 writes: all,
                 refused,

@@ -1,0 +1,94 @@
+//! Predicts the reply to a command from the last replies to commands of the same [fingerprint](Member::fingerprints): value prediction.
+//!
+//! A prediction decides nothing. A wrong one costs a round trip.
+
+use crate::dispatch::IdHasher;
+use crate::txn::work::Member;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::BuildHasherDefault;
+
+/// Longer replies are not remembered.
+const REPLY_BYTES_MAX: usize = 2 << 10;
+
+/// Fingerprints in one generation. With two generations and two replies for each fingerprint, a process keeps 32 MiB at most.
+const FINGERPRINTS_MAX: usize = 4096;
+
+/// The last two replies, by fingerprint.
+type Table = HashMap<u64, (Bytes, Bytes), BuildHasherDefault<IdHasher>>;
+
+/// The replies that the batches of a process have seen. Fingerprints that are no longer used leave with the older generation.
+#[derive(Default)]
+pub struct Predictions(Mutex<(Table, Table)>);
+
+impl Predictions {
+    fn get(&self, fingerprint: u64) -> Option<(Bytes, Bytes)> {
+        let (young, old) = &*self.0.lock();
+        young
+            .get(&fingerprint)
+            .or_else(|| old.get(&fingerprint))
+            .cloned()
+    }
+
+    /// Takes in real replies with the fingerprints of their commands, in the order in which they were given.
+    pub(super) fn learn<'a>(&self, replies: impl Iterator<Item = ([u64; 2], &'a Bytes)>) {
+        let (young, old) = &mut *self.0.lock();
+        for (fingerprints, reply) in replies.filter(|(_, reply)| reply.len() <= REPLY_BYTES_MAX) {
+            if young.len() >= FINGERPRINTS_MAX {
+                *old = std::mem::take(young);
+            }
+            // The reply is a part of a larger frame.
+            let reply = Bytes::copy_from_slice(reply);
+            fingerprints
+                .iter()
+                .for_each(|fingerprint| push(young, *fingerprint, &reply));
+        }
+    }
+}
+
+fn push(table: &mut Table, fingerprint: u64, reply: &Bytes) {
+    let (before, last) = table.entry(fingerprint).or_default();
+    *before = std::mem::replace(last, reply.clone());
+}
+
+/// The predictions of one batch. Each prediction counts as a reply for the next one, so a counter goes on from member to member.
+#[derive(Default)]
+pub(super) struct Predictor {
+    seen: Table,
+    /// Others hold these units. A member stops before a prediction leads it there.
+    pub avoided: BTreeSet<Bytes>,
+    /// Nothing is predicted any more.
+    pub is_off: bool,
+}
+
+impl Predictor {
+    /// The probable reply to a command of these fingerprints, if there was any like it.
+    pub fn predict(
+        &mut self,
+        fingerprints: [u64; 2],
+        of: &dyn Member,
+        known: &Predictions,
+    ) -> Option<Bytes> {
+        let find = |fingerprint: &u64| {
+            self.seen
+                .get(fingerprint)
+                .cloned()
+                .or_else(|| known.get(*fingerprint))
+        };
+        let (before, last) = fingerprints.iter().find_map(find)?;
+        let prediction = of.extrapolate(&before, &last);
+        self.seen
+            .insert(fingerprints[0], (last, prediction.clone()));
+        Some(prediction)
+    }
+
+    /// Takes in the reply to a speculative run.
+    pub fn see(&mut self, fingerprints: [u64; 2], reply: &Bytes) {
+        if reply.len() <= REPLY_BYTES_MAX {
+            fingerprints
+                .iter()
+                .for_each(|fingerprint| push(&mut self.seen, *fingerprint, reply));
+        }
+    }
+}

@@ -27,19 +27,23 @@ impl RecoveryQueue {
 
 /// Runs until the process ends.
 pub(crate) async fn resolve(node: Arc<Node>) {
-    let (finisher, world, stores) = (&node.transactions.finisher, &*node.world, &*node.stores);
+    let (lock_resolver, world, stores) = (
+        &node.transactions.lock_resolver,
+        &*node.world,
+        &*node.stores,
+    );
     loop {
-        let due = finisher.next_timer().map(Duration::from_millis);
+        let due = lock_resolver.next_timer().map(Duration::from_millis);
         let wait = due.map_or(IDLE, |due| due.saturating_sub(world.uptime()));
         let heard = node.recovery.responses.next(world, wait).await;
         let now_ms = world.uptime().as_millis() as u64;
         if let Some((token, response)) = heard {
-            finisher.on_response(token, response, now_ms, stores);
+            lock_resolver.on_response(token, response, now_ms, stores);
         }
         let orphans = std::mem::take(&mut *node.recovery.orphans.lock());
         for orphan in orphans {
-            finisher.recover(orphan, now_ms, stores);
+            lock_resolver.recover(orphan, now_ms, stores);
         }
-        finisher.on_timer(now_ms, stores);
+        lock_resolver.on_timer(now_ms, stores);
     }
 }

@@ -30,7 +30,7 @@ impl ClusterVersion {
     pub const SUBEXPIRY: ClusterVersion = ClusterVersion(9);
     /// Leaders keep the order of requests with a [`LaneTag`](crate::LaneTag).
     pub const LANES: ClusterVersion = ClusterVersion(9);
-    /// Leaders know speculative runs and receipts, and each node is a sequencer for transactions.
+    /// Leaders know speculative runs and idempotency records, and each node is a sequencer for transactions.
     pub const BATCHES: ClusterVersion = ClusterVersion(9);
     /// Stores serve backups, heed what a restore has closed, and keep the fields of tables that these need.
     pub const BACKUPS: ClusterVersion = ClusterVersion(9);

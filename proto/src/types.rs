@@ -392,9 +392,9 @@ pub trait ReplySink: Send + Sync {
     fn nudge(&self) {}
 }
 
-/// The keys of all [receipts](crate::internal::Receipt) begin with this. They lie behind all Redis keys, and each is a unit in
+/// The keys of all [idempotency records](crate::internal::IdempotencyRecord) begin with this. They lie behind all Redis keys, and each is a unit in
 /// every model.
-pub const RECEIPTS: &[u8] = b"\x20\xFFreceipt:";
+pub const IDEMPOTENCY_RECORDS: &[u8] = b"\x20\xFFreceipt:";
 
 /// The cause of a [`RequestError::Busy`].
 #[derive(Clone, Debug, PartialEq, Eq)]

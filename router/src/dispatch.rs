@@ -17,13 +17,13 @@
 //! - A call is not sent again if a later call of its lane was accepted, as when the store was busy
 //!   for the first call only. The caller gets an error instead.
 //! - A write is sent again only after an error that proves that nothing was proposed, or when the range's replicas have
-//!   said that it is [absent](crate::doubt). Until then nothing is sent behind it.
+//!   said that it is [absent](crate::ambiguous_result). Until then nothing is sent behind it.
 //! - Each started call ends in exactly one [`Outcome`], at its deadline at the latest.
 //!
 //! Sans-IO: time is an argument in milliseconds, effects go through `&dyn Stores`.
 
+mod ambiguous_results;
 mod call;
-mod doubts;
 mod lane;
 mod single;
 
@@ -32,8 +32,8 @@ pub use lane::IdHasher;
 pub(crate) use lane::PROBE_TERM;
 pub use single::{Destination, RangeCommand, SingleCall};
 
+use crate::ambiguous_result::Names;
 use crate::cache::{Routes, SentTo, SharedCache, Snapshot};
-use crate::doubt::Names;
 use crate::retry::{Action, Ask, Attempt, DoorError, Policy};
 use crate::stores::Stores;
 use crate::trace::{self, Open};
@@ -260,7 +260,7 @@ impl Dispatcher {
                     store,
                     term,
                     in_flight: 0,
-                    doubts: 0,
+                    ambiguous_results: 0,
                     accepted: 0,
                     refused: Vec::new(),
                     retry_at_ms: now_ms,
@@ -367,7 +367,7 @@ impl Dispatcher {
             return None;
         }
         let call = self.take(token)?;
-        if call.attempts.doubt.is_some() {
+        if call.attempts.ambiguous_result.is_some() {
             return self.on_answer(call, &response, now_ms);
         }
         match response {
@@ -402,7 +402,7 @@ impl Dispatcher {
                     continue;
                 }
                 if let Some(call) = self.in_flight[i].take() {
-                    if call.attempts.doubt.is_some() {
+                    if call.attempts.ambiguous_result.is_some() {
                         outcomes.extend(self.ask_again(call, now_ms));
                         continue;
                     }
@@ -534,7 +534,7 @@ impl Dispatcher {
         }
         let news = self.shared.on_error(&asked, &error);
         self.shared.refresh(&mut self.routes);
-        let (mut call, error) = self.begin_doubt(call, error, now_ms)?;
+        let (mut call, error) = self.begin_ambiguous_result(call, error, now_ms)?;
         // Another connection may have learned the new bounds first.
         let moved_on = match (&error, call.route(&self.routes.cache)) {
             (RequestError::EpochNotMatch { .. }, Some(route)) => {

@@ -120,11 +120,11 @@ fn a_call_under_which_two_stores_are_lost_goes_to_no_third() {
 
 #[test]
 fn a_release_is_repeated_until_a_broken_link_is_back() {
-    use crate::txn::{finisher::FINISHERS, wire::Place, Transactions};
+    use crate::txn::{lock_resolver::LOCK_RESOLVER_TOKENS, wire::Place, Transactions};
 
     let cache = Arc::new(SharedCache::new());
     let all = Transactions::new(StoreId(1), 1, cache, Policy::default(), Arc::new(Silent));
-    let (store, finisher) = (StoreId(2), &all.finisher);
+    let (store, lock_resolver) = (StoreId(2), &all.lock_resolver);
     let id = rangekv_proto::AttemptId {
         store,
         boot: 1,
@@ -136,14 +136,14 @@ fn a_release_is_repeated_until_a_broken_link_is_back() {
         store,
         term: 6,
     };
-    finisher.release(id, vec![place], 0, &Silent);
+    lock_resolver.release(id, vec![place], 0, &Silent);
     let mut sent_ms = 0;
-    while !finisher.is_empty() {
+    while !lock_resolver.is_empty() {
         let broken = Err(RequestError::Unavailable("no connection".into()));
-        finisher.on_response(FINISHERS | 1, broken, sent_ms, &Silent);
-        let due_ms = finisher.next_timer().unwrap();
+        lock_resolver.on_response(LOCK_RESOLVER_TOKENS | 1, broken, sent_ms, &Silent);
+        let due_ms = lock_resolver.next_timer().unwrap();
         assert!(due_ms - sent_ms <= 250, "{sent_ms} → {due_ms}");
-        finisher.on_timer(due_ms, &Silent);
+        lock_resolver.on_timer(due_ms, &Silent);
         sent_ms = due_ms;
     }
     // The leader drops the reservations by itself then.

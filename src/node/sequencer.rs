@@ -64,7 +64,7 @@ pub fn start(
     mail: Receiver<Mail>,
     started: Instant,
 ) -> std::io::Result<()> {
-    transactions.receipts.skip(stores.unix_micros());
+    transactions.idempotency_records.skip(stores.unix_micros());
     let decoders: Vec<(EvaluatorId, Decoder)> = vec![
         (EvaluatorId::REDIS, member::decode),
         (EvaluatorId::DYNAMO, Items::decode),

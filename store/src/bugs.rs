@@ -84,7 +84,7 @@ pub enum Bug {
     TrialKeepsWrites,
     /// A `WATCH` in a batch does not see the writes of earlier members.
     WatchMissesMembers,
-    /// A sequencer's receipt is written over a fence.
+    /// A sequencer's idempotency record is written over a fence.
     ReceiptNotCompared,
     /// Later commands of a connection pass one that waits at the leader.
     LaneOvertaken,

@@ -15,7 +15,7 @@ use rangekv_router::retry::Policy;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{is_finishers, Run, Transactions};
+use rangekv_router::txn::{is_for_lock_resolver, Run, Transactions};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -71,12 +71,12 @@ pub fn transact(cluster: &Cluster, work: Box<dyn Work>) -> Ended {
         sink: &sink,
     };
     let mut ended = run.begin(io(now_ms));
-    while ended.is_none() || !shared.finisher.is_empty() {
+    while ended.is_none() || !shared.lock_resolver.is_empty() {
         let next = leaders.responses.lock().pop_front();
         match next {
-            Some((token, response)) if is_finishers(token) => {
+            Some((token, response)) if is_for_lock_resolver(token) => {
                 shared
-                    .finisher
+                    .lock_resolver
                     .on_response(token, response, now_ms, &leaders);
             }
             Some((token, response)) => {
@@ -87,7 +87,7 @@ pub fn transact(cluster: &Cluster, work: Box<dyn Work>) -> Ended {
                 if ended.is_none() {
                     ended = run.on_timer(io(now_ms));
                 }
-                shared.finisher.on_timer(now_ms, &leaders);
+                shared.lock_resolver.on_timer(now_ms, &leaders);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! A call, its history, and how it ended.
 
+use crate::ambiguous_result::AmbiguousResult;
 use crate::cache::{Routes, SentTo};
-use crate::doubt::Doubt;
 use crate::retry::DoorError;
 use bytes::Bytes;
 use rangekv_proto::{EvaluatorId, RangeDescriptor, RequestError, Route, WriteId};
@@ -58,7 +58,7 @@ pub(super) struct Attempts {
     /// The name of the write in its last send, and when that was.
     pub named: Option<(WriteId, u64)>,
     /// Set while the outcome of the write is being found out.
-    pub doubt: Option<Box<Doubt>>,
+    pub ambiguous_result: Option<Box<AmbiguousResult>>,
 }
 
 impl Call {

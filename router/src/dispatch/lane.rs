@@ -19,7 +19,7 @@ pub(super) struct Lane {
     pub term: u64,
     pub in_flight: usize,
     /// How many of them are writes whose outcome is being found out.
-    pub doubts: usize,
+    pub ambiguous_results: usize,
     /// The greatest token of a call that the store accepted or may have accepted.
     pub accepted: u64,
     pub refused: Vec<Call>,
@@ -51,7 +51,7 @@ impl Lane {
 
     /// Whether nothing may be sent, because calls that were sent before may have to start over.
     pub fn is_recovering(&self) -> bool {
-        self.doubts > 0 || !self.refused.is_empty()
+        self.ambiguous_results > 0 || !self.refused.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -4,9 +4,9 @@
 //! invariants hold: a write takes effect at most once, and the call ends at its deadline at the latest.
 
 use super::{Call, CallId, Dispatcher, Outcome};
+use crate::ambiguous_result::WriteNames;
 use crate::bugs::{self, Bug};
 use crate::cache::SharedCache;
-use crate::doubt::WriteNames;
 use crate::retry::{DoorError, Policy};
 use crate::stores::Stores;
 use crate::trace::{Asked, Open};

@@ -1,11 +1,11 @@
 //! Transactions across ranges: the coordinator of a two-phase commit, as `docs/design/transactions.md` describes it.
 //!
-//! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`finisher`] makes its
+//! In reading order: [`work`] is what a transaction does, [`run`] tries it until it has an answer, [`lock_resolver`] makes its
 //! outcome known to all ranges afterwards, also when the connection is gone. Each door brings its own work.
 //! Both doors of a process share one [`Transactions`].
 //!
 //! For speed, a [`batch`] runs several transactions as one, and predicts replies instead of waiting for each. Doors forward
-//! transactions that conflict to one [`sequencer`], which makes batches of them. [`receipts`] keep those from taking effect twice.
+//! transactions that conflict to one [`sequencer`], which makes batches of them. [`idempotency_records`] keep those from taking effect twice.
 //!
 //! Invariants:
 //! - No attempt's id is used twice: it names the process, and counts.
@@ -18,25 +18,25 @@
 
 pub mod batch;
 pub mod expiring_set;
-pub mod finisher;
-pub mod receipts;
+pub mod idempotency_records;
+pub mod lock_resolver;
 pub mod run;
 pub mod sequencer;
 pub mod wire;
 pub mod work;
 
-pub use finisher::is_finishers;
+pub use lock_resolver::is_for_lock_resolver;
 pub use run::{Failure, Run};
 pub use wire::AttemptId;
 
+use crate::ambiguous_result::WriteNames;
 use crate::cache::SharedCache;
-use crate::doubt::WriteNames;
 use crate::retry::Policy;
 use batch::Predictions;
 use expiring_set::ExpiringSet;
-use finisher::Finisher;
+use idempotency_records::IdempotencyRecords;
+use lock_resolver::LockResolver;
 use rangekv_proto::{ReplySink, StoreId};
-use receipts::Receipts;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -61,9 +61,9 @@ pub struct Transactions {
     /// The replies that batches have seen.
     pub predictions: Predictions,
     /// For the transactions that are forwarded to a sequencer.
-    pub receipts: Receipts,
+    pub idempotency_records: IdempotencyRecords,
     /// Ends the transactions that have an outcome.
-    pub finisher: Finisher,
+    pub lock_resolver: LockResolver,
     /// Counters.
     pub metrics: Metrics,
 }
@@ -87,7 +87,7 @@ pub struct Metrics {
     pub forwarded: AtomicU64,
     /// Of these, those that the sequencer gave back without an effect.
     pub returned: AtomicU64,
-    /// Of these, those whose sequencer did not answer, so that their receipts were read.
+    /// Of these, those whose sequencer did not answer, so that their idempotency records were read.
     pub fenced: AtomicU64,
     /// Batches that this process has begun as a sequencer.
     pub batches: AtomicU64,
@@ -103,8 +103,8 @@ pub(crate) fn count(counter: &AtomicU64) {
 
 impl Transactions {
     /// The transactions of a process that begins. `boot` is a random number, which no other process of the cluster has
-    /// had. Answers to the [`finisher`](Self::finisher) go to `sink`, which hands them to
-    /// [`Finisher::on_response`].
+    /// had. Answers to the [`lock_resolver`](Self::lock_resolver) go to `sink`, which hands them to
+    /// [`LockResolver::on_response`].
     pub fn new(
         store: StoreId,
         boot: u64,
@@ -117,13 +117,13 @@ impl Transactions {
             names: Arc::new(WriteNames::new(boot)),
             started: AtomicU64::new(0),
             tokens: AtomicU64::new(0),
-            finisher: Finisher::new(cache.clone(), policy, sink),
+            lock_resolver: LockResolver::new(cache.clone(), policy, sink),
             cache,
             policy,
             conflicts: ExpiringSet::new(HINTS_MS),
             unpredictable: ExpiringSet::new(HINTS_MS),
             predictions: Predictions::default(),
-            receipts: Receipts::default(),
+            idempotency_records: IdempotencyRecords::default(),
             metrics: Metrics::default(),
         }
     }

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A try begins after the one before it has ended: a range has refused it for good, or it has not been prepared
 //!   anywhere. So it takes effect at most once.
-//! - Each run ends in exactly one answer. If it is dropped before, the [`finisher`](super::finisher) takes over what it has begun.
+//! - Each run ends in exactly one answer. If it is dropped before, the [`lock_resolver`](super::lock_resolver) takes over what it has begun.
 //! - Progress gives a try more time. A try that fails passes this time on only if it got further than all tries before it, or if it
 //!   is among the first to end in a conflict. So a range without a leader ends the run at its deadline, however often the other ranges answer.
 //!
@@ -27,8 +27,8 @@ mod voting;
 use self::offload::{Computed, Held};
 use self::reply_memory::ReplyMemory;
 use self::speculative_runs::TriedCommand;
-use super::finisher::FINISHERS;
-use super::receipts::Slot;
+use super::idempotency_records::Slot;
+use super::lock_resolver::LOCK_RESOLVER_TOKENS;
 use super::wire::{self, Answer, AttemptId, ParticipantAddress, Place};
 use super::work::{Next, Vote, Work};
 use super::{count, Transactions};
@@ -139,7 +139,7 @@ enum Role {
 /// What the transaction does in one range.
 struct Participant {
     place: Place,
-    /// The first of its units. A receipt counts only if there is no other.
+    /// The first of its units. An idempotency record counts only if there is no other.
     anchor: Bytes,
     steps: u32,
     /// Its commands after the last speculative run.
@@ -195,9 +195,9 @@ enum Stage {
     Voting,
     /// This sequencer has the transaction.
     Forwarded(Slot, SentTo),
-    /// The sequencer is lost, and this run asks the receipt.
+    /// The sequencer is lost, and this run reads the idempotency record.
     Fencing(Slot, Box<Run>),
-    /// The finisher asks what has become of the participants.
+    /// The lock resolver asks what has become of the participants.
     Settling,
     /// Another thread has the work.
     Computing(Computed),
@@ -209,7 +209,7 @@ enum Stage {
 /// A participant, and the indexes of its commands.
 type Share = (usize, Vec<usize>);
 /// The same, with its message.
-type Letter = (usize, Vec<usize>, Body);
+type PendingRequest = (usize, Vec<usize>, Body);
 /// A unit in a range whose leader is not known, and the range's route if that is known.
 type Unknown = (Bytes, Option<Arc<Route>>);
 
@@ -482,8 +482,8 @@ impl Run {
                 return self.vote(&asks, io, fill);
             }
             Next::SpeculativeRun { asks, dry } => return self.speculative_run(&asks, &dry, io),
-            Next::CommitSpeculativeRun(receipts) => {
-                return self.commit_speculative_run(&receipts, io)
+            Next::CommitSpeculativeRun(idempotency_records) => {
+                return self.commit_speculative_run(&idempotency_records, io)
             }
             Next::Reply(_)
             | Next::GiveUp(_)
@@ -505,7 +505,13 @@ impl Run {
     }
 
     /// Sends the messages of a stage, which may last until this time.
-    fn enter(&mut self, stage: Stage, sends: Vec<Letter>, until_ms: u64, io: Io<'_>) -> Flow {
+    fn enter(
+        &mut self,
+        stage: Stage,
+        sends: Vec<PendingRequest>,
+        until_ms: u64,
+        io: Io<'_>,
+    ) -> Flow {
         self.stage = stage;
         self.timer_ms = until_ms.min(io.now_ms + self.shared.policy.read_try_ms);
         if sends.is_empty() {
@@ -529,7 +535,7 @@ impl Run {
             .collect()
     }
 
-    fn send(&mut self, sends: Vec<Letter>, io: Io<'_>) {
+    fn send(&mut self, sends: Vec<PendingRequest>, io: Io<'_>) {
         self.expect(sends.len());
         for (participant, of, body) in sends {
             self.call(
@@ -791,14 +797,14 @@ impl Run {
         };
         let prepared = self.addresses(is_prepared);
         if !prepared.is_empty() {
-            let finisher = &self.shared.finisher;
-            finisher.abort(id, prepared, io.now_ms, io.stores);
+            let lock_resolver = &self.shared.lock_resolver;
+            lock_resolver.abort(id, prepared, io.now_ms, io.stores);
         }
         let places = self.stepped();
         self.participants.clear();
         if !places.is_empty() {
-            let finisher = &self.shared.finisher;
-            finisher.release(id, places, io.now_ms, io.stores);
+            let lock_resolver = &self.shared.lock_resolver;
+            lock_resolver.release(id, places, io.now_ms, io.stores);
         }
     }
 }
@@ -813,10 +819,10 @@ impl Drop for Run {
                     .iter()
                     .any(|participant| participant.state.has_failed());
                 let participants = self.addresses(|state| !state.has_failed());
-                self.shared.finisher.adopt(id, participants, refused);
+                self.shared.lock_resolver.adopt(id, participants, refused);
             }
-            Stage::Settling => self.shared.finisher.lose_interest(id),
-            _ => self.shared.finisher.release_soon(id, self.stepped()),
+            Stage::Settling => self.shared.lock_resolver.lose_interest(id),
+            _ => self.shared.lock_resolver.release_soon(id, self.stepped()),
         }
     }
 }
@@ -843,4 +849,4 @@ pub(super) fn candidate(route: &Route, tries: u32, local: StoreId) -> StoreId {
     }
 }
 
-const _: () = assert!(TOKENS & FINISHERS == TOKENS && TOKENS != FINISHERS);
+const _: () = assert!(TOKENS & LOCK_RESOLVER_TOKENS == TOKENS && TOKENS != LOCK_RESOLVER_TOKENS);

@@ -122,7 +122,7 @@ impl Sequencer {
     ) {
         let has_room = self.load.0 < QUEUE_MAX && self.load.1 + request.len() <= QUEUE_BYTES_MAX;
         let request = SequencerRequest::decode(request).ok();
-        let Some(request) = request.filter(|it| has_room && it.receipt.is_some()) else {
+        let Some(request) = request.filter(|it| has_room && it.idempotency_record.is_some()) else {
             return sink.complete(token, returned(0));
         };
         if self.load.0 == 0 {
@@ -224,7 +224,7 @@ impl Sequencer {
             let decoder = self.decoders.iter().find(is_its);
             match decoder.and_then(|(_, decode)| decode(&request.member, self.last_us)) {
                 Some(member) => {
-                    members.push((member, request.receipt.clone()));
+                    members.push((member, request.idempotency_record.clone()));
                     waiters.push(waiter);
                 }
                 None => self.answer(waiter, returned(0)),
@@ -331,7 +331,7 @@ impl Sequencer {
     }
 }
 
-/// Says that a member has had no effect, and that its door's receipts need numbers above `number`.
+/// Says that a member has had no effect, and that its door's idempotency records need numbers above `number`.
 fn returned(number: u64) -> Response {
     let reply = SequencerReply {
         fate: Some(sequencer_reply::Fate::Returned(number)),

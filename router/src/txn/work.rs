@@ -2,7 +2,7 @@
 
 use crate::cache::Routes;
 use bytes::Bytes;
-use rangekv_proto::internal::Receipt;
+use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::EvaluatorId;
 use std::any::Any;
 
@@ -34,8 +34,8 @@ pub enum Next {
         /// For each command: it is evaluated only for its reply, and what it writes is dropped.
         dry: Vec<bool>,
     },
-    /// Make the last speculative run permanent, if there was one, together with these receipts. There is a vote for each receipt.
-    CommitSpeculativeRun(Vec<Receipt>),
+    /// Make the last speculative run permanent, if there was one, together with these idempotency records. There is a vote for each idempotency record.
+    CommitSpeculativeRun(Vec<IdempotencyRecord>),
     /// The transaction is over, and the client gets this. Only after a commit, or if there was no step.
     Reply(Bytes),
     /// The transaction must not take effect, whatever it has done so far. The client gets this.
@@ -80,8 +80,8 @@ pub struct Forwarded {
 pub enum SequencerChoice {
     /// That of its first contended unit. So the speculative runs of a hot unit stay within one store.
     ContendedUnit,
-    /// That of the receipts, which is one for the cluster. This is for scripts, which find their units only as they run.
-    Receipts,
+    /// That of the idempotency records, which is one for the cluster. This is for scripts, which find their units only as they run.
+    IdempotencyRecords,
 }
 
 /// Work that can be part of a [batch](super::batch).

@@ -77,7 +77,8 @@ impl TransactionCounters {
         self.parts.requests.fetch_add(1, Relaxed);
         if anchors.len() > 1 {
             self.cross_range.fetch_add(1, Relaxed);
-            let of_clients = anchors.filter(|anchor| !anchor.starts_with(rangekv_proto::RECEIPTS));
+            let of_clients =
+                anchors.filter(|anchor| !anchor.starts_with(rangekv_proto::IDEMPOTENCY_RECORDS));
             let keyspaces = of_clients.filter_map(|anchor| Keyspace::of(anchor));
             self.keyspaces.lock().extend(keyspaces);
         }

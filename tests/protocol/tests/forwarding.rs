@@ -1,8 +1,8 @@
 //! A forwarded transaction takes effect at most once, and its client is told the truth (forwarded-once, T21).
 //!
 //! A door forwards a transaction, a *member*, to a *sequencer*, which runs it in an ordinary attempt. One participant of the
-//! attempt *claims* the member's number: it writes the *receipt* of the door's slot. A door that has lost the sequencer runs a
-//! *fence* on the receipt, which either finds the member's reply or makes sure that no sequencer will ever run the member.
+//! attempt *claims* the member's number: it writes the *idempotency record* of the door's slot. A door that has lost the sequencer runs a
+//! *fence* on the idempotency record, which either finds the member's reply or makes sure that no sequencer will ever run the member.
 //!
 //! The model has one slot, two sequencers, and some members that use the slot one after the other. The door may restart
 //! between them, and its numbers may go back then. Every message arrives late, repeatedly or never. So a sequencer may begin an
@@ -17,7 +17,7 @@ use rangekv_protocol::{assert_broken, assert_safe, Model};
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Without {
     Nothing,
-    /// A claim writes the receipt whatever number is stored.
+    /// A claim writes the idempotency record whatever number is stored.
     ClaimCheck,
     /// The claim is a transaction of its own, before or after the member's writes.
     SameAttempt {
@@ -27,9 +27,9 @@ enum Without {
     FenceWrite,
     /// A fence does not wait for the lock of a claim.
     FenceWaits,
-    /// A claim accepts any receipt of another boot.
+    /// A claim accepts any idempotency record of another boot.
     NumbersAcrossBoots,
-    /// A fence takes any receipt with the member's number as the member's.
+    /// A fence takes any idempotency record with the member's number as the member's.
     FenceComparesBoot,
     /// The door runs a member itself when a sequencer says that the claim was refused.
     FenceAfterRefusal,
@@ -42,7 +42,7 @@ const SEQUENCERS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct State {
-    receipt: Receipt,
+    idempotency_record: IdempotencyRecord,
     /// The attempt that each sequencer is running.
     attempts: [Option<Attempt>; SEQUENCERS],
     members: [Member; MEMBERS_MAX],
@@ -58,7 +58,7 @@ struct Name {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-struct Receipt {
+struct IdempotencyRecord {
     name: Name,
     /// `None` if a fence has written it. The reply of member n is n.
     reply: Option<u8>,
@@ -67,7 +67,7 @@ struct Receipt {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Attempt {
     member: u8,
-    /// The claim is prepared, and holds the lock of the receipt.
+    /// The claim is prepared, and holds the lock of the idempotency record.
     claimed: bool,
     /// The member's writes are prepared.
     written: bool,
@@ -108,7 +108,7 @@ struct Forwarding {
 }
 
 impl State {
-    fn is_receipt_locked(&self) -> bool {
+    fn is_idempotency_record_locked(&self) -> bool {
         let mut attempts = self.attempts.iter().flatten();
         attempts.any(|attempt| attempt.claimed)
     }
@@ -180,9 +180,9 @@ impl Forwarding {
         let n = attempt.member;
         if attempt.claimed && attempt.written {
             let mut to = with(None);
-            to.receipt = self.receipt_of(n);
+            to.idempotency_record = self.idempotency_record_of(n);
             next(
-                format!("{n}: sequencer {sequencer} commits the receipt"),
+                format!("{n}: sequencer {sequencer} commits the idempotency record"),
                 to,
             );
             return;
@@ -193,7 +193,7 @@ impl Forwarding {
             Without::SameAttempt { claim_first: false } => (attempt.written, true),
             _ => (true, true),
         };
-        if may_claim && !attempt.claimed && !state.is_receipt_locked() {
+        if may_claim && !attempt.claimed && !state.is_idempotency_record_locked() {
             self.claim(state, sequencer, attempt, next);
         }
         if may_write && !attempt.written {
@@ -211,7 +211,7 @@ impl Forwarding {
         }
     }
 
-    /// The `Prepare` with the claim arrives at the receipt, which is not locked.
+    /// The `Prepare` with the claim arrives at the idempotency record, which is not locked.
     fn claim(
         &self,
         state: &State,
@@ -220,7 +220,7 @@ impl Forwarding {
         next: &mut dyn FnMut(String, State),
     ) {
         let n = attempt.member;
-        let (stored, name) = (state.receipt.name, self.names[usize::from(n)]);
+        let (stored, name) = (state.idempotency_record.name, self.names[usize::from(n)]);
         let is_accepted = match self.without {
             Without::ClaimCheck => true,
             Without::NumbersAcrossBoots if stored.boot != name.boot => true,
@@ -228,7 +228,7 @@ impl Forwarding {
         };
         let mut to = state.clone();
         if !is_accepted {
-            // The member's own receipt refuses a claim, too. So a refusal tells the door nothing but to send a fence.
+            // The member's own idempotency record refuses a claim, too. So a refusal tells the door nothing but to send a fence.
             to.attempts[sequencer] = None;
             if self.without == Without::FenceAfterRefusal {
                 to.answer(n, FROM_SEQUENCER, Outcome::Absent);
@@ -244,40 +244,43 @@ impl Forwarding {
             ..attempt
         });
         if matches!(self.without, Without::SameAttempt { .. }) {
-            to.receipt = self.receipt_of(n);
+            to.idempotency_record = self.idempotency_record_of(n);
         } else if attempt.written {
             to.commit_writes(n);
         }
         next(format!("{n}: sequencer {sequencer} prepares the claim"), to);
     }
 
-    fn receipt_of(&self, member: u8) -> Receipt {
-        Receipt {
+    fn idempotency_record_of(&self, member: u8) -> IdempotencyRecord {
+        IdempotencyRecord {
             name: self.names[usize::from(member)],
             reply: Some(member),
         }
     }
 
-    /// A fence arrives at the receipt.
+    /// A fence arrives at the idempotency record.
     fn fence(&self, state: &State, n: u8, next: &mut dyn FnMut(String, State)) {
-        if state.is_receipt_locked() && self.without != Without::FenceWaits {
+        if state.is_idempotency_record_locked() && self.without != Without::FenceWaits {
             return;
         }
-        let (stored, name) = (state.receipt.name, self.names[usize::from(n)]);
+        let (stored, name) = (state.idempotency_record.name, self.names[usize::from(n)]);
         let mut to = state.clone();
         let outcome = if stored.number < name.number {
             if self.without != Without::FenceWrite {
-                to.receipt = Receipt { name, reply: None };
+                to.idempotency_record = IdempotencyRecord { name, reply: None };
             }
             Outcome::Absent
         } else if stored.number > name.number {
-            // A late claim of an earlier boot may have replaced the member's receipt.
+            // A late claim of an earlier boot may have replaced the member's idempotency record.
             match self.without {
                 Without::UnknownIfHigher => Outcome::Absent,
                 _ => Outcome::Unknown,
             }
         } else if stored.boot == name.boot || self.without == Without::FenceComparesBoot {
-            state.receipt.reply.map_or(Outcome::Absent, Outcome::Done)
+            state
+                .idempotency_record
+                .reply
+                .map_or(Outcome::Absent, Outcome::Done)
         } else {
             // Each number is written once, and another boot has written this one. So no claim of the member succeeds.
             Outcome::Absent

@@ -21,9 +21,9 @@ use rangekv_proto::{
     Body, EvaluatorId, LaneTag, Mark, Request, RequestError, Response, Route, StoreId, WriteId,
     INITIAL_TERM,
 };
+use rangekv_router::ambiguous_result::{AmbiguousResult, Finding, WriteNames};
 use rangekv_router::cache::{Routes, SentTo};
 use rangekv_router::dispatch::{Destination, RangeCommand};
-use rangekv_router::doubt::{Doubt, Finding, WriteNames};
 use rangekv_router::retry::{Action, Ask, Attempt, DoorError, Policy};
 use std::sync::Arc;
 
@@ -54,12 +54,12 @@ pub struct InFlight {
     /// The outcome of a write attempt is unknown.
     open: bool,
     /// The outcome of an earlier attempt is unknown. No later refusal changes that.
-    doubtful: bool,
+    ambiguous: bool,
     another: bool,
     /// The name of the write in the current attempt, and when it was sent.
     named: Option<(WriteId, Time)>,
     /// Set while the client finds out what became of the write.
-    doubt: Option<Doubt>,
+    ambiguous_result: Option<AmbiguousResult>,
 }
 
 impl InFlight {
@@ -202,10 +202,10 @@ impl Client {
             attempt: None,
             asked_before: None,
             open: false,
-            doubtful: false,
+            ambiguous: false,
             another: false,
             named: None,
-            doubt: None,
+            ambiguous_result: None,
         });
     }
 
@@ -215,10 +215,10 @@ impl Client {
         if now >= op.deadline {
             return self.give_up();
         }
-        if let Some(doubt) = &mut op.doubt {
-            let (store, request, until_ms) = doubt.ask(&self.routes, now / MS);
+        if let Some(ambiguous_result) = &mut op.ambiguous_result {
+            let (store, request, until_ms) = ambiguous_result.ask(&self.routes, now / MS);
             let timer = op.deadline.min(until_ms * MS);
-            let asked = doubt.asked().expect("it has just asked");
+            let asked = ambiguous_result.asked().expect("it has just asked");
             op.attempt = Some((token, asked, timer));
             return Step::Send {
                 store,
@@ -318,7 +318,7 @@ impl Client {
         if awaited != token {
             return None;
         }
-        if op.doubt.is_some() {
+        if op.ambiguous_result.is_some() {
             return Some(self.on_answer(now, asked, &response));
         }
         let error = match response {
@@ -328,7 +328,7 @@ impl Client {
             Err(error) => error,
         };
         if !matches!(error, RequestError::OutcomeUnknown(_)) {
-            op.open = op.doubtful;
+            op.open = op.ambiguous;
         }
         Some(self.retry(now, asked, &error))
     }
@@ -353,16 +353,19 @@ impl Client {
         let news = answer
             .as_ref()
             .is_err_and(|error| self.routes.on_error(&asked, error));
-        let op = self.busy.as_mut().expect("an operation is in doubt");
-        let doubt = op.doubt.as_mut().expect("the client has asked");
-        match doubt.hear(answer, news, &self.policy, now / MS) {
+        let op = self
+            .busy
+            .as_mut()
+            .expect("an operation has an ambiguous result");
+        let ambiguous_result = op.ambiguous_result.as_mut().expect("the client has asked");
+        match ambiguous_result.hear(answer, news, &self.policy, now / MS) {
             Finding::Done(reply) => {
-                op.doubt = None;
+                op.ambiguous_result = None;
                 self.on_reply(&reply)
             }
             Finding::Absent => {
-                op.doubt = None;
-                op.open = op.doubtful;
+                op.ambiguous_result = None;
+                op.open = op.ambiguous;
                 let lost = RequestError::Unavailable("the write was lost".into());
                 self.retry(now, asked, &lost)
             }
@@ -381,7 +384,14 @@ impl Client {
         if let (RequestError::OutcomeUnknown(why), Some((id, sent_at))) = (error, op.named) {
             if let Some(route) = self.routes.lookup(&op.record) {
                 let sent_ms = sent_at / MS;
-                op.doubt = Some(Doubt::new(&self.names, id, asked, sent_ms, route, why));
+                op.ambiguous_result = Some(AmbiguousResult::new(
+                    &self.names,
+                    id,
+                    asked,
+                    sent_ms,
+                    route,
+                    why,
+                ));
                 return Step::Wait(now);
             }
         }
@@ -390,7 +400,7 @@ impl Client {
         let unavailable = RequestError::Unavailable("nobody knows; asked again".into());
         let error = match error {
             RequestError::OutcomeUnknown(_) if op.repeatable => {
-                op.doubtful = !op.read_only;
+                op.ambiguous = !op.read_only;
                 &unavailable
             }
             error => error,
@@ -420,7 +430,7 @@ impl Client {
         if now < until {
             return None;
         }
-        if op.doubt.is_some() {
+        if op.ambiguous_result.is_some() {
             op.attempt = None;
             return Some(Step::Wait(now));
         }

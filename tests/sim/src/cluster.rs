@@ -194,7 +194,7 @@ pub struct Counts {
     pub absorbed: u64,
     /// Transactions that doors have sent to sequencers.
     pub forwarded: u64,
-    /// Of these, those whose receipts were asked.
+    /// Of these, those whose idempotency records were read.
     pub fenced: u64,
     /// How often a door has heard that a leader or a sequencer is still working on its request.
     pub at_work: u64,

@@ -16,8 +16,8 @@ use rangekv_node::responses::Responses;
 use rangekv_node::sentinel;
 use rangekv_node::tables::Ranges;
 use rangekv_proto::{ClusterVersion, EvaluatorId, ReplySink, RequestError, Response, StoreId};
+use rangekv_router::ambiguous_result::WriteNames;
 use rangekv_router::dispatch::RangeCommand;
-use rangekv_router::doubt::WriteNames;
 use rangekv_router::retry::DoorError;
 use rangekv_router::stores::Stores;
 use rangekv_router::txn::run::{Ended, Io};
@@ -171,7 +171,7 @@ impl Front {
     }
 }
 
-/// Stands for the sequencer's thread. Its receipts begin at number 0, as if its clock had been set back.
+/// Stands for the sequencer's thread. Its idempotency records begin at number 0, as if its clock had been set back.
 async fn run_sequencer(
     node: Arc<rangekv_node::Node>,
     mail: Arc<SequencerMail>,
@@ -263,7 +263,7 @@ impl Cluster {
         self.count_found(&names);
     }
 
-    /// Adds up what became of writes in doubt.
+    /// Adds up what became of writes with ambiguous results.
     pub(crate) fn count_found(&mut self, names: &WriteNames) {
         let (found, counts) = (&names.metrics, &mut self.counts);
         counts.found_done += found.done.load(Ordering::Relaxed);

@@ -255,7 +255,8 @@ impl Cluster {
             let Some(process) = &node.process else {
                 continue;
             };
-            let open = process.node.transactions.finisher.len() + process.front.open_requests();
+            let open =
+                process.node.transactions.lock_resolver.len() + process.front.open_requests();
             if open > 0 {
                 return Some(format!("node {n} still ends {open} transactions"));
             }

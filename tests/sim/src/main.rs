@@ -311,7 +311,7 @@ fn many(args: &Args) -> ExitCode {
         operations.2
     );
     let (done, absent, unknown) = found.into_inner().expect("no thread panics with it");
-    println!("writes in doubt: {done} done, {absent} absent, {unknown} unknown");
+    println!("writes with ambiguous results: {done} done, {absent} absent, {unknown} unknown");
     if failed == 0 {
         ExitCode::SUCCESS
     } else {

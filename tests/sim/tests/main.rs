@@ -227,7 +227,11 @@ fn fixed_seeds_of_cross_range_keys() {
             180,
         ),
         ("stores that were at work", sum(|r| r.counts.at_work), 60),
-        ("receipts that were asked", sum(|r| r.counts.fenced), 18),
+        (
+            "idempotency records that were read",
+            sum(|r| r.counts.fenced),
+            18,
+        ),
         ("crashes", sum(|r| r.counts.crashes), 60),
         ("splits", sum(|r| r.counts.splits), 18),
         ("merges", sum(|r| r.counts.merges), 18),

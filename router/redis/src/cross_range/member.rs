@@ -130,7 +130,7 @@ impl Commands {
                 .flatten()
                 .chain(watched)
                 .collect(),
-            sequencer_choice: SequencerChoice::Receipts,
+            sequencer_choice: SequencerChoice::IdempotencyRecords,
         })
     }
 }

@@ -322,8 +322,8 @@ impl Inner {
             Ok(done) => done,
             Err(refusal) => return refusal,
         };
-        // No sequencer is lost here, so nobody reads receipts.
-        replies.extend(prepare.receipts.iter().map(|_| Bytes::new()));
+        // No sequencer is lost here, so nobody reads idempotency records.
+        replies.extend(prepare.idempotency_records.iter().map(|_| Bytes::new()));
         let mut units = steps.reserved;
         units.entry(prepare.anchor.clone()).or_default();
         for (unit, write) in &units {

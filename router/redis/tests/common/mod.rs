@@ -18,7 +18,7 @@ use rangekv_model_redis::RedisModel;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
-use rangekv_router::txn::{is_finishers, Transactions};
+use rangekv_router::txn::{is_for_lock_resolver, Transactions};
 use rangekv_router_redis::session::{Config, Door, HangUp, Lookups, Node, NodeRequest, Session};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -764,7 +764,7 @@ pub fn transactions(cache: &Arc<SharedCache>, boot: u64) -> Arc<Transactions> {
     transactions_with(cache, boot, Arc::new(Nowhere))
 }
 
-/// The same, whose finisher gets its responses through `sink`.
+/// The same, whose lock resolver gets its responses through `sink`.
 pub fn transactions_with(
     cache: &Arc<SharedCache>,
     boot: u64,
@@ -873,10 +873,10 @@ impl World {
     pub fn step(&mut self) {
         self.session.pump(self.now, &*self.fake);
         self.now += 1;
-        let finisher = &self.door.transactions.finisher;
+        let lock_resolver = &self.door.transactions.lock_resolver;
         for (token, response) in self.fake.step() {
-            if is_finishers(token) {
-                finisher.on_response(token, response, self.now, &*self.fake);
+            if is_for_lock_resolver(token) {
+                lock_resolver.on_response(token, response, self.now, &*self.fake);
             } else {
                 self.session
                     .on_response(token, response, self.now, &*self.fake);
@@ -887,8 +887,8 @@ impl World {
             self.session
                 .on_response(token, response, self.now, &*self.fake);
         }
-        if finisher.next_timer().is_some_and(|at| at <= self.now) {
-            finisher.on_timer(self.now, &*self.fake);
+        if lock_resolver.next_timer().is_some_and(|at| at <= self.now) {
+            lock_resolver.on_timer(self.now, &*self.fake);
         }
         if self.session.next_timer().is_some_and(|at| at <= self.now) {
             self.session.on_timer(self.now, &*self.fake);

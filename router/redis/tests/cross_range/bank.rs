@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rangekv_model_redis::layout::keys;
 use rangekv_proto::{ReplySink, Response};
 use rangekv_router::cache::SharedCache;
-use rangekv_router::txn::is_finishers;
+use rangekv_router::txn::is_for_lock_resolver;
 use rangekv_router_redis::reply as parse;
 use rangekv_router_redis::session::{Config, Door, HangUp, Session};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ struct Client {
 struct Bank {
     fake: Arc<Fake>,
     door: Arc<Door>,
-    finisher: Arc<Inbox>,
+    lock_resolver: Arc<Inbox>,
     clients: Vec<Client>,
     rng: Rng,
     now: u64,
@@ -61,8 +61,8 @@ impl Bank {
         for n in 1..ACCOUNTS as u16 {
             fake.split_at(&keys::slot_start(n * (keys::SLOTS / ACCOUNTS as u16)));
         }
-        let finisher = Arc::new(Inbox::default());
-        let transactions = common::transactions_with(&cache, seed, finisher.clone());
+        let lock_resolver = Arc::new(Inbox::default());
+        let transactions = common::transactions_with(&cache, seed, lock_resolver.clone());
         let door = Door::new(
             Config::default(),
             cache.clone(),
@@ -72,7 +72,7 @@ impl Bank {
         let mut bank = Bank {
             fake,
             door: Arc::new(door),
-            finisher,
+            lock_resolver,
             clients: Vec::new(),
             rng: Rng::new(seed ^ 0xba9c),
             now: 0,
@@ -163,14 +163,14 @@ impl Bank {
         self.now += 1;
         self.fake.deliver();
         let transactions = self.door.transactions.as_ref();
-        let finisher = &transactions.finisher;
-        let mail = std::mem::take(&mut *self.finisher.0.lock());
+        let lock_resolver = &transactions.lock_resolver;
+        let mail = std::mem::take(&mut *self.lock_resolver.0.lock());
         for (token, response) in mail {
-            assert!(is_finishers(token));
-            finisher.on_response(token, response, self.now, &*self.fake);
+            assert!(is_for_lock_resolver(token));
+            lock_resolver.on_response(token, response, self.now, &*self.fake);
         }
-        if finisher.next_timer().is_some_and(|at| at <= self.now) {
-            finisher.on_timer(self.now, &*self.fake);
+        if lock_resolver.next_timer().is_some_and(|at| at <= self.now) {
+            lock_resolver.on_timer(self.now, &*self.fake);
         }
         for client in &mut self.clients {
             let mail = std::mem::take(&mut *client.inbox.0.lock());
@@ -213,7 +213,7 @@ impl Bank {
         for _ in 0..60_000 {
             self.step();
             let idle = self.clients.iter().all(|client| client.session.is_idle());
-            if idle && transactions.finisher.is_empty() {
+            if idle && transactions.lock_resolver.is_empty() {
                 // Reservations whose release was lost go by themselves.
                 (0..7_000).for_each(|_| self.step());
                 return self.fake.assert_no_locks();

@@ -16,7 +16,7 @@ use rangekv_router::txn::batch::Batch;
 use rangekv_router::txn::run::{Ended, Io};
 use rangekv_router::txn::sequencer::Sequencer;
 use rangekv_router::txn::work::Work;
-use rangekv_router::txn::{is_finishers, Run};
+use rangekv_router::txn::{is_for_lock_resolver, Run};
 use rangekv_router_redis::cross_range::{member, Commands, Origin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
@@ -255,9 +255,9 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
         let mut heard = std::mem::take(&mut *responses.0.lock());
         heard.extend(world.fake.step());
         for (token, response) in &heard {
-            if is_finishers(*token) {
+            if is_for_lock_resolver(*token) {
                 shared
-                    .finisher
+                    .lock_resolver
                     .on_response(*token, response.clone(), io.now_ms, &stores);
             }
             sequencer.on_response(*token, response, io);
@@ -273,7 +273,7 @@ fn end_at_sequencer(world: &mut World, works: Vec<Box<dyn Work>>) -> Vec<(u64, E
             sequencer.on_request(request, sink.clone(), token, io.now_ms);
         }
         sequencer.on_timer(io);
-        shared.finisher.on_timer(io.now_ms, &stores);
+        shared.lock_resolver.on_timer(io.now_ms, &stores);
     }
     runs.into_iter().filter_map(|(_, ended)| ended).collect()
 }

@@ -32,11 +32,11 @@ fn ask(world: &mut World, commands: &[(&str, &str)]) {
     rest(world);
 }
 
-/// Runs until the finisher has nothing to do. Then nothing may be left of any transaction.
+/// Runs until the lock resolver has nothing to do. Then nothing may be left of any transaction.
 fn rest(world: &mut World) {
     let transactions = world.door.transactions.clone();
     for _ in 0..20_000 {
-        if transactions.finisher.is_empty() {
+        if transactions.lock_resolver.is_empty() {
             return world.fake.assert_no_locks();
         }
         world.step();

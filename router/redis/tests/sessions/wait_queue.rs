@@ -3,7 +3,7 @@
 use super::common::{session, Faults, World};
 use bytes::Bytes;
 use rangekv_model_redis::layout::keys::slot_start;
-use rangekv_router::txn::is_finishers;
+use rangekv_router::txn::is_for_lock_resolver;
 use rangekv_router_redis::session::Session;
 
 /// A world, and further sessions on its door.
@@ -47,18 +47,18 @@ impl Clients {
         } = &mut self.world;
         let step = |_| {
             *now += 1;
-            let finisher = &door.transactions.finisher;
+            let lock_resolver = &door.transactions.lock_resolver;
             // Transactions have tokens of their own, so each session knows which responses are for it.
             for (token, response) in fake.step() {
-                if is_finishers(token) {
-                    finisher.on_response(token, response, *now, &**fake);
+                if is_for_lock_resolver(token) {
+                    lock_resolver.on_response(token, response, *now, &**fake);
                     continue;
                 }
                 for session in &mut self.sessions {
                     session.on_response(token, response.clone(), *now, &**fake);
                 }
             }
-            finisher.on_timer(*now, &**fake);
+            lock_resolver.on_timer(*now, &**fake);
             self.sessions
                 .iter_mut()
                 .for_each(|session| session.pump(*now, &**fake));

@@ -20,14 +20,14 @@ mod speculation;
 
 pub use predictions::Predictions;
 
-use super::receipts::{is_receipt_of, REPLY_BYTES_MAX};
+use super::idempotency_records::{is_idempotency_record_of, REPLY_BYTES_MAX};
 use super::work::{Forwarded, Member, Name, Next, Vote, Work};
 use super::Transactions;
 use crate::cache::Routes;
 use bytes::Bytes;
 use predictions::Predictor;
 use prost::Message;
-use rangekv_proto::internal::Receipt;
+use rangekv_proto::internal::IdempotencyRecord;
 use rangekv_proto::EvaluatorId;
 use speculation::{Rerun, Speculation};
 use std::sync::Arc;
@@ -53,16 +53,16 @@ pub(super) enum Fate {
     Included,
     /// It has had no effect, and may join a later batch.
     Postponed,
-    /// It has had no effect, and must run by itself. Its door's receipts need numbers above this one.
+    /// It has had no effect, and must run by itself. Its door's idempotency records need numbers above this one.
     Returned(u64),
-    /// Its receipt was there before this batch.
+    /// Its idempotency record was there before this batch.
     Duplicate,
 }
 
 struct Entry {
     run: Speculation,
     /// Of a member that a door has forwarded.
-    receipt: Option<Receipt>,
+    idempotency_record: Option<IdempotencyRecord>,
     fate: Fate,
 }
 
@@ -85,14 +85,14 @@ impl Batch {
         Batch::new(shared, vec![(member, None)])
     }
 
-    /// At least one member, all of one model, each with the receipt that its door has sent.
+    /// At least one member, all of one model, each with the idempotency record that its door has sent.
     pub(super) fn new(
         shared: Arc<Transactions>,
-        members: Vec<(Box<dyn Member>, Option<Receipt>)>,
+        members: Vec<(Box<dyn Member>, Option<IdempotencyRecord>)>,
     ) -> Self {
-        let entry = |(member, receipt)| Entry {
+        let entry = |(member, idempotency_record)| Entry {
             run: Speculation::new(member),
-            receipt,
+            idempotency_record,
             fate: Fate::Included,
         };
         Batch {
@@ -139,7 +139,10 @@ impl Batch {
 
     /// The member of a batch at its own door.
     fn own(&self) -> Option<&Speculation> {
-        let entry = self.entries.first().filter(|it| it.receipt.is_none())?;
+        let entry = self
+            .entries
+            .first()
+            .filter(|it| it.idempotency_record.is_none())?;
         Some(&entry.run)
     }
 
@@ -195,14 +198,14 @@ impl Batch {
     fn commit(&mut self) -> Next {
         self.is_settled = true;
         self.learn();
-        let receipt = |entry: &Entry| {
+        let idempotency_record = |entry: &Entry| {
             let reply = entry.run.reply.clone();
-            Some(Receipt {
+            Some(IdempotencyRecord {
                 reply: reply.filter(|reply| reply.len() <= REPLY_BYTES_MAX),
-                ..entry.receipt.clone()?
+                ..entry.idempotency_record.clone()?
             })
         };
-        Next::CommitSpeculativeRun(self.included().filter_map(receipt).collect())
+        Next::CommitSpeculativeRun(self.included().filter_map(idempotency_record).collect())
     }
 
     fn learn(&self) {
@@ -269,15 +272,15 @@ impl Work for Batch {
         }
     }
 
-    /// Only receipts are refused. The other members try again.
+    /// Only idempotency records are refused. The other members try again.
     fn refused(&mut self, votes: Vec<Vote>) -> Next {
         for (entry, vote) in self.included_mut().zip(votes) {
             let stored = match vote {
-                Vote::No(stored) if !stored.is_empty() => Receipt::decode(stored),
+                Vote::No(stored) if !stored.is_empty() => IdempotencyRecord::decode(stored),
                 _ => continue,
             };
-            entry.fate = match (&entry.receipt, stored) {
-                (Some(sent), Ok(stored)) if !is_receipt_of(sent, &stored) => {
+            entry.fate = match (&entry.idempotency_record, stored) {
+                (Some(sent), Ok(stored)) if !is_idempotency_record_of(sent, &stored) => {
                     Fate::Returned(stored.number)
                 }
                 _ => Fate::Duplicate,

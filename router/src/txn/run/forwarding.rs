@@ -1,6 +1,6 @@
 //! Forwards a transaction to the [sequencer](crate::txn::sequencer) when others want its units as well.
 //!
-//! A run forwards once at most. If the sequencer gives the transaction back, or a [fence](crate::txn::receipts) shows that it has not run
+//! A run forwards once at most. If the sequencer gives the transaction back, or a [fence](crate::txn::idempotency_records) shows that it has not run
 //! it, the run goes on by itself.
 
 use super::voting::VOTES_MS;
@@ -10,7 +10,7 @@ use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::count;
 use crate::txn::expiring_set::hash;
-use crate::txn::receipts::{Found, Slot};
+use crate::txn::idempotency_records::{Found, Slot};
 use crate::txn::work::SequencerChoice;
 use bytes::Bytes;
 use prost::Message;
@@ -41,7 +41,7 @@ impl Run {
             SequencerChoice::ContendedUnit => {
                 forwarded.units.iter().min_by_key(|it| (is_calm(it), *it))?
             }
-            SequencerChoice::Receipts => &slot.receipt.key,
+            SequencerChoice::IdempotencyRecords => &slot.idempotency_record.key,
         };
         let route = self.routes.cache.lookup(at);
         let Some((route, leader)) = route.and_then(|it| Some((it, it.leader?))) else {
@@ -62,7 +62,7 @@ impl Run {
         let request = SequencerRequest {
             evaluator: self.work.evaluator().0.into(),
             member: forwarded.encoded.clone(),
-            receipt: Some(slot.receipt.clone()),
+            idempotency_record: Some(slot.idempotency_record.clone()),
             keys: keys.take(KEYS_MAX).collect(),
         };
         count(&self.shared.metrics.forwarded);
@@ -100,14 +100,14 @@ impl Run {
         match reply.fate {
             Some(Fate::Done(reply)) => self.done_at_sequencer(reply),
             Some(Fate::Returned(number)) => {
-                self.shared.receipts.met(number);
+                self.shared.idempotency_records.met(number);
                 self.returned()
             }
             None => self.fence(io),
         }
     }
 
-    /// The sequencer is lost, or does not know the outcome: asks the receipt.
+    /// The sequencer is lost, or does not know the outcome: reads the idempotency record.
     pub(super) fn fence(&mut self, io: Io<'_>) -> Flow {
         self.suspect_sequencer();
         let Stage::Forwarded(slot, _) = std::mem::replace(&mut self.stage, Stage::Paused) else {

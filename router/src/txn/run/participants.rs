@@ -1,13 +1,14 @@
 //! The requests that one try of a transaction sends to each range.
 
 use super::{
-    Call, Io, Letter, Participant, ParticipantState, Role, Run, Share, Stage, Unknown, TOKENS,
+    Call, Io, Participant, ParticipantState, PendingRequest, Role, Run, Share, Stage, Unknown,
+    TOKENS,
 };
 use crate::txn::wire::{self, Place};
 use crate::txn::work::Ask;
 use bytes::Bytes;
 use rangekv_proto::internal::txn_request::{Commands, Kind, Prepare, Reserve, Step};
-use rangekv_proto::{Body, Route, RECEIPTS};
+use rangekv_proto::{Body, Route, IDEMPOTENCY_RECORDS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ impl Run {
         })
     }
 
-    pub(super) fn optimistic_reads(&self, asks: &[Ask], shares: Vec<Share>) -> Vec<Letter> {
+    pub(super) fn optimistic_reads(&self, asks: &[Ask], shares: Vec<Share>) -> Vec<PendingRequest> {
         let optimistic_read = |(participant, of): Share| {
             let body = Body::Command {
                 evaluator: self.work.evaluator(),
@@ -58,7 +59,7 @@ impl Run {
         shares.into_iter().map(optimistic_read).collect()
     }
 
-    pub(super) fn steps(&mut self, asks: &[Ask], shares: Vec<Share>) -> Vec<Letter> {
+    pub(super) fn steps(&mut self, asks: &[Ask], shares: Vec<Share>) -> Vec<PendingRequest> {
         let id = self.id();
         let mut sends = Vec::with_capacity(shares.len());
         for (participant, of) in shares {
@@ -109,7 +110,7 @@ impl Run {
         &mut self,
         mut shares: Vec<Share>,
         fill: impl Fn(&Run, &[usize], &mut Prepare),
-    ) -> Vec<Letter> {
+    ) -> Vec<PendingRequest> {
         let id = self.id();
         // The head is the participant whose anchor is the first of all.
         let mut addresses = self.addresses(|_| true);
@@ -133,7 +134,7 @@ impl Run {
                     Vec::new()
                 },
                 steps: participant_of.steps,
-                receipts: Vec::new(),
+                idempotency_records: Vec::new(),
                 queued_ms: match self.role {
                     Role::ForOthers { queued_ms } if is_head => queued_ms,
                     _ => 0,
@@ -184,10 +185,10 @@ impl Run {
     }
 }
 
-/// The order in which units become anchors: that of their keys, with receipts last. Anchors tell the placement driver which keyspaces
-/// transact together, and the head's range reports them. So a receipt must not stand for a client's keys.
+/// The order in which units become anchors: that of their keys, with idempotency records last. Anchors tell the placement driver which keyspaces
+/// transact together, and the head's range reports them. So an idempotency record must not stand for a client's keys.
 fn rank(unit: &[u8]) -> (bool, &[u8]) {
-    (unit.starts_with(RECEIPTS), unit)
+    (unit.starts_with(IDEMPOTENCY_RECORDS), unit)
 }
 
 /// What a step reserves, in key order and each unit once.
@@ -209,10 +210,10 @@ mod tests {
 
     /// Otherwise no table whose transactions conflict would ever be gathered.
     #[test]
-    fn an_item_ranks_before_a_receipt_although_its_key_is_greater() {
+    fn an_item_ranks_before_an_idempotency_record_although_its_key_is_greater() {
         let [redis, item]: [&[u8]; 2] = [b"\x20\x00a", b"\x40a"];
-        let mut units = [item, RECEIPTS, redis];
+        let mut units = [item, IDEMPOTENCY_RECORDS, redis];
         units.sort_by_key(|unit| rank(unit));
-        assert_eq!(units, [redis, item, RECEIPTS]);
+        assert_eq!(units, [redis, item, IDEMPOTENCY_RECORDS]);
     }
 }

@@ -4,14 +4,14 @@
 //! (prepare-what-was-run).
 
 use super::participants::reserve;
-use super::{Flow, Io, Letter, Run, Stage};
+use super::{Flow, Io, PendingRequest, Run, Stage};
 use crate::txn::count;
 use crate::txn::wire;
 use crate::txn::work::{Ask, Vote};
 use bytes::Bytes;
 use rangekv_proto::internal::txn_reply::Tried;
 use rangekv_proto::internal::txn_request::{Kind, SpeculativeRun, Step};
-use rangekv_proto::internal::Receipt;
+use rangekv_proto::internal::IdempotencyRecord;
 
 /// A command that a participant holds.
 pub(super) struct TriedCommand {
@@ -34,7 +34,7 @@ impl Run {
         self.replies = vec![Vote::Missing; asks.len()];
         let lists = lists.into_iter().enumerate();
         let sends = lists.filter_map(|(participant, of)| self.redo(participant, of, asks, dry));
-        let sends: Vec<Letter> = sends.collect();
+        let sends: Vec<PendingRequest> = sends.collect();
         count(&self.shared.metrics.speculative_runs);
         self.stage = Stage::Trying;
         self.timer_ms = self
@@ -51,7 +51,7 @@ impl Run {
         mut of: Vec<usize>,
         asks: &[Ask],
         dry: &[bool],
-    ) -> Option<Letter> {
+    ) -> Option<PendingRequest> {
         let tried = &mut self.participants[participant].tried;
         let mut keep = 0;
         for (at, old) in of.iter().zip(&*tried) {
@@ -112,31 +112,41 @@ impl Run {
         self.compute(Vec::new(), io)
     }
 
-    /// Prepares the last speculative run, with these receipts.
-    pub(super) fn commit_speculative_run(&mut self, receipts: &[Receipt], io: Io<'_>) -> Flow {
-        let route = |receipt: &Receipt| self.routes.cache.lookup(&receipt.key);
-        let with_receipts: Vec<_> = receipts
+    /// Prepares the last speculative run, with these idempotency records.
+    pub(super) fn commit_speculative_run(
+        &mut self,
+        idempotency_records: &[IdempotencyRecord],
+        io: Io<'_>,
+    ) -> Flow {
+        let route = |idempotency_record: &IdempotencyRecord| {
+            self.routes.cache.lookup(&idempotency_record.key)
+        };
+        let with_idempotency_records: Vec<_> = idempotency_records
             .iter()
             .filter_map(route)
             .map(|it| it.range.id)
             .collect();
         // Only wrong predictions have led there. Nothing depends on what was read.
         let idle = self.participants.extract_if(.., |participant| {
-            participant.tried.is_empty() && !with_receipts.contains(&participant.place.range)
+            participant.tried.is_empty()
+                && !with_idempotency_records.contains(&participant.place.range)
         });
         let places: Vec<_> = idle.filter(|it| it.steps > 0).map(|it| it.place).collect();
         if let (Some(id), false) = (self.id, places.is_empty()) {
             self.shared
-                .finisher
+                .lock_resolver
                 .release(id, places, io.now_ms, io.stores);
         }
-        let ask = |receipt: &Receipt| Ask {
-            units: vec![(receipt.key.clone(), true)],
+        let ask = |idempotency_record: &IdempotencyRecord| Ask {
+            units: vec![(idempotency_record.key.clone(), true)],
             command: Bytes::new(),
         };
-        let asks: Vec<Ask> = receipts.iter().map(ask).collect();
+        let asks: Vec<Ask> = idempotency_records.iter().map(ask).collect();
         self.vote(&asks, io, |_, of, prepare| {
-            prepare.receipts = of.iter().map(|at| receipts[*at].clone()).collect();
+            prepare.idempotency_records = of
+                .iter()
+                .map(|at| idempotency_records[*at].clone())
+                .collect();
         })
     }
 }

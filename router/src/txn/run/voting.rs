@@ -1,13 +1,13 @@
 //! The last stage of a try: it asks all participants to prepare, and finds out whether they have.
 //!
 //! Invariant: the client hears of a commit only if all participants are prepared (committed-means-all). If a vote is missing, the
-//! [finisher](crate::txn::finisher) asks for it.
+//! [lock resolver](crate::txn::lock_resolver) asks for it.
 
 use super::{reply_memory, Failure, Flow, Io, ParticipantState, Run, Stage};
 use crate::cache::SentTo;
 use crate::retry::DoorError;
 use crate::txn::count;
-use crate::txn::finisher::AttemptOutcome;
+use crate::txn::lock_resolver::AttemptOutcome;
 use crate::txn::wire::{self, Answer};
 use crate::txn::work::{Ask, Next, Vote};
 use rangekv_proto::internal::txn_request::Prepare;
@@ -19,7 +19,7 @@ pub(super) const VOTES_MS: u64 = 1_000;
 /// So long after its `Prepare`s, in milliseconds, an attempt that nobody knows was refused. Later, it may have been
 /// committed and forgotten.
 const MARKS_KEPT_MS: u64 = 20_000;
-/// How often the finisher is asked for an outcome, in milliseconds.
+/// How often the lock resolver is asked for an outcome, in milliseconds.
 const POLL_MS: u64 = 5;
 
 impl Run {
@@ -110,7 +110,7 @@ impl Run {
             count(&self.shared.metrics.disturbed);
             let participants = self.addresses(|_| true);
             self.shared
-                .finisher
+                .lock_resolver
                 .settle(id, participants, io.now_ms, io.stores);
             self.stage = Stage::Settling;
             self.votes_until_ms = self.votes_until_ms.max(io.now_ms + VOTES_MS);
@@ -119,7 +119,7 @@ impl Run {
         }
         let participants = self.addresses(|_| true);
         self.shared
-            .finisher
+            .lock_resolver
             .commit(id, participants, io.now_ms, io.stores);
         self.committed(io)
     }
@@ -154,10 +154,10 @@ impl Run {
         self.carry_out(next, io)
     }
 
-    /// Looks whether the finisher knows the outcome.
+    /// Looks whether the lock resolver knows the outcome.
     pub(super) fn settled(&mut self, io: Io<'_>) -> Flow {
         let id = self.id();
-        match self.shared.finisher.take_outcome(id) {
+        match self.shared.lock_resolver.take_outcome(id) {
             Some(AttemptOutcome::Committed(replies)) => {
                 for (anchor, replies) in replies {
                     let participant = self
@@ -185,10 +185,10 @@ impl Run {
                 self.disturbed += 1;
                 Flow::Again(self.pause(true))
             }
-            // The ranges that have voted keep their locks until the finisher knows the outcome (unknown-is-over).
+            // The ranges that have voted keep their locks until the lock resolver knows the outcome (unknown-is-over).
             None if io.now_ms >= self.votes_until_ms => {
                 self.count_unknown();
-                self.shared.finisher.lose_interest(id);
+                self.shared.lock_resolver.lose_interest(id);
                 self.participants.clear();
                 let why = "a range that has a part in the transaction does not answer";
                 self.without_answer(DoorError::OutcomeUnknown, why)

@@ -51,7 +51,9 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(pubsub::of(&node.hub.figures()));
             families.push(search::of(&node.search));
             families.extend(transactions::of(&node.transactions.metrics));
-            families.extend(transactions::of_doubts(&node.transactions.names.metrics));
+            families.extend(transactions::of_ambiguous_results(
+                &node.transactions.names.metrics,
+            ));
         }
         families
     });

@@ -37,7 +37,7 @@ fn all() -> Vec<Family> {
     }]));
     families.extend(pubsub::of(&Default::default()));
     families.extend(transactions::of(&Default::default()));
-    families.extend(transactions::of_doubts(&Default::default()));
+    families.extend(transactions::of_ambiguous_results(&Default::default()));
     families.extend(placement::of(&placement::Facts {
         running: vec![("manual", 0)],
         proposed: vec![("balance-leaders", 0)],

@@ -1,7 +1,7 @@
 //! Metrics of the transactions across ranges that this node's doors run, and of writes whose outcome they had to ask for.
 
 use super::{Family, Kind, Unit, Value};
-use rangekv_router::doubt;
+use rangekv_router::ambiguous_result;
 use rangekv_router::txn::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -83,7 +83,7 @@ fn of_batches(metrics: &Metrics) -> [Family; 6] {
 }
 
 /// The metrics made from the counters of writes whose outcome was unknown.
-pub(super) fn of_doubts(metrics: &doubt::Metrics) -> Vec<Family> {
+pub(super) fn of_ambiguous_results(metrics: &ambiguous_result::Metrics) -> Vec<Family> {
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let asked = Family::number(
         Kind::Counter,

@@ -1,7 +1,7 @@
 //! Transactions across ranges, at the leader of a range that is a participant in them: its side of a two-phase commit.
 //! `docs/design/transactions.md` has the protocol and its invariants.
 //!
-//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`receipts`] (what batches add to these), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
+//! Files: [`vote`] (`Step` and `Prepare`), [`speculative_run`] and [`idempotency_records`] (what batches add to these), [`resolve`] (`Commit`, `Abort`, `Probe`, `Forget`), [`orphans`] (transactions
 //! that nobody ends).
 //!
 //! A participant of a transaction consists of records in the span of locks ([`crate::locks`]). A leader reads them before it
@@ -9,8 +9,8 @@
 //! date (table-equals-span). Steps, reservations and fences exist only in its memory, for one term and one version of
 //! the bounds. No outcome depends on them (reservations-decide-nothing).
 
+mod idempotency_records;
 pub(super) mod orphans;
-mod receipts;
 mod resolve;
 mod speculative_run;
 pub(super) mod vote;

@@ -22,7 +22,8 @@ use super::super::touching::{self, Touching};
 use super::super::{Ctx, Lead, Replica, Waiter};
 use super::speculative_run::Effect;
 use super::{
-    done, encode, hold_readers, receipts, Anchor, Answer, Locked, Participant, ParticipantId,
+    done, encode, hold_readers, idempotency_records, Anchor, Answer, Locked, Participant,
+    ParticipantId,
 };
 use crate::bugs::{self, Bug};
 use crate::locks::{self, Attempt};
@@ -38,7 +39,7 @@ use rangekv_model::memory::briefly;
 use rangekv_proto::internal::lock_record;
 use rangekv_proto::internal::txn_reply::{Replies, Tried};
 use rangekv_proto::internal::txn_request::{Kind, Prepare, Reserve, SpeculativeRun, Step};
-use rangekv_proto::{EvaluatorId, RequestError, RECEIPTS};
+use rangekv_proto::{EvaluatorId, RequestError, IDEMPOTENCY_RECORDS};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering as AtomicOrdering;
 use std::sync::Arc;
@@ -237,8 +238,12 @@ impl Task {
                 break;
             }
         }
-        for receipt in self.prepare.iter().flat_map(|prepare| &prepare.receipts) {
-            replies.push(receipts::write(receipt, &mut all));
+        for idempotency_record in self
+            .prepare
+            .iter()
+            .flat_map(|prepare| &prepare.idempotency_records)
+        {
+            replies.push(idempotency_records::write(idempotency_record, &mut all));
         }
         let (is_refused, lookups) = (all.is_refused(), all.lookups());
         let (notes, steps) = (all.take_notes(), steps_max - all.steps_left());
@@ -386,9 +391,13 @@ impl Replica {
     pub(super) fn vote(&mut self, ctx: &mut Ctx<'_>, waiter: Waiter, attempt: Attempt, kind: Kind) {
         let (step, prepare) = as_step(kind);
         let (number, reserve, waits) = (step.number, step.reserve, step.wait);
-        let mut receipts = prepare.iter().flat_map(|prepare| &prepare.receipts);
+        let mut idempotency_records = prepare
+            .iter()
+            .flat_map(|prepare| &prepare.idempotency_records);
         // Without a term, several leaders could accept it.
-        if waiter.request.term == 0 || receipts.any(|it| !it.key.starts_with(RECEIPTS)) {
+        if waiter.request.term == 0
+            || idempotency_records.any(|it| !it.key.starts_with(IDEMPOTENCY_RECORDS))
+        {
             return self.refuse_malformed(waiter);
         }
         let lead = self.lead.as_mut().expect("only a leader votes");

@@ -613,7 +613,7 @@ impl Everywhere {
                 .return_values(ReturnValue::UpdatedNew);
             let once = once.clone();
             async move {
-                let (mut sums, mut doubtful) = (Vec::new(), 0);
+                let (mut sums, mut ambiguous) = (Vec::new(), 0);
                 while sums.len() < EACH {
                     let add = add.clone().customize().config_override(once.clone());
                     match add.send().await {
@@ -621,13 +621,13 @@ impl Everywhere {
                         Err(error) => {
                             let code = error.code().unwrap_or_default();
                             assert!(TRANSIENT.contains(&code), "{error:?}");
-                            doubtful += 1;
-                            assert!(doubtful < 1_000, "{error:?}");
+                            ambiguous += 1;
+                            assert!(ambiguous < 1_000, "{error:?}");
                             tokio::time::sleep(Duration::from_millis(50)).await;
                         }
                     }
                 }
-                (sums, doubtful)
+                (sums, ambiguous)
             }
         };
         let clients = self.clients.iter().chain(&self.clients);
@@ -635,9 +635,9 @@ impl Everywhere {
         let (mut all, mut perhaps) = (BTreeSet::new(), 0);
         let sure = tasks.len() * EACH;
         for task in tasks {
-            let (sums, doubtful) = task.await.unwrap();
+            let (sums, ambiguous) = task.await.unwrap();
             all.extend(sums);
-            perhaps += doubtful;
+            perhaps += ambiguous;
         }
         assert_eq!(all.len(), sure, "each sum once: {all:?}");
         let last = *all.last().expect("some") as usize;

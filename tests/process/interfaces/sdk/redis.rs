@@ -199,7 +199,7 @@ fn databases(node: &Node, protocol: ProtocolVersion) -> RedisResult<()> {
 fn transactions(cluster: &Cluster, protocol: ProtocolVersion) {
     const EACH: i64 = 10;
     let key = format!("counted {protocol:?}");
-    let doubtful = AtomicI64::new(0);
+    let ambiguous = AtomicI64::new(0);
     let increment = |con: &mut Connection| {
         ::redis::transaction(con, &[&key], |con, pipe| {
             let old: Option<i64> = con.get(&key)?;
@@ -215,7 +215,7 @@ fn transactions(cluster: &Cluster, protocol: ProtocolVersion) {
             let (old, new) = until("an increment", || {
                 // Continue on a new connection, which watches no keys.
                 transient(increment(&mut con)).inspect_err(|_| {
-                    doubtful.fetch_add(1, Ordering::Relaxed);
+                    ambiguous.fetch_add(1, Ordering::Relaxed);
                     con = connect(node, protocol);
                 })
             });
@@ -231,10 +231,10 @@ fn transactions(cluster: &Cluster, protocol: ProtocolVersion) {
     let mut con = connect(&cluster.nodes[0], protocol);
     let counted: i64 = con.get(&key).unwrap();
     let sure = threads.len() as i64 * EACH;
-    let doubtful = doubtful.into_inner();
+    let ambiguous = ambiguous.into_inner();
     assert!(
-        (sure..=sure + doubtful).contains(&counted),
-        "{counted} of {sure} and perhaps {doubtful}"
+        (sure..=sure + ambiguous).contains(&counted),
+        "{counted} of {sure} and perhaps {ambiguous}"
     );
 
     // A transaction over keys of all ranges takes effect as a whole.

@@ -1,6 +1,6 @@
 //! Checks that a store does not prepare a participant which it has told a `Probe` to be refused (refusal-is-final).
 //!
-//! Clients notice such a fault only if two finishers come to different outcomes. That is too rare to rely on.
+//! Clients notice such a fault only if two lock resolvers come to different outcomes. That is too rare to rely on.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,7 +1,7 @@
 //! Makes the outcome of transactions known to all their ranges, and finds out outcomes that nobody knows.
 //!
 //! An attempt comes here when its outcome is decided, or when its [`Run`](super::Run) ends before that. Each process has
-//! one finisher, which does not depend on connections. It sends from the thread that calls it.
+//! one lock resolver, which does not depend on connections. It sends from the thread that calls it.
 //!
 //! ```text
 //! settle, adopt, recover → asking ──┬→ committing → forgetting → over
@@ -33,8 +33,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
-/// The highest bits of the tokens of the finisher's requests.
-pub const FINISHERS: u64 = 0b111 << 61;
+/// The highest bits of the tokens of the lock resolver's requests.
+pub const LOCK_RESOLVER_TOKENS: u64 = 0b111 << 61;
 
 /// How long marks may wait for other messages to go with, in milliseconds.
 const FORGET_MS: u64 = 100;
@@ -42,9 +42,9 @@ const FORGET_MS: u64 = 100;
 /// A `Release` is repeated for so many milliseconds. Afterwards the leader has dropped the reservations by itself.
 const RELEASE_MS: u64 = 6_000;
 
-/// Whether a response with this token is for [`Finisher::on_response`].
-pub fn is_finishers(token: u64) -> bool {
-    token & FINISHERS == FINISHERS
+/// Whether a response with this token is for [`LockResolver::on_response`].
+pub fn is_for_lock_resolver(token: u64) -> bool {
+    token & LOCK_RESOLVER_TOKENS == LOCK_RESOLVER_TOKENS
 }
 
 /// What has become of an attempt.
@@ -57,7 +57,7 @@ pub enum AttemptOutcome {
 }
 
 /// See the module's documentation.
-pub struct Finisher {
+pub struct LockResolver {
     cache: Arc<SharedCache>,
     policy: Policy,
     sink: Arc<dyn ReplySink>,
@@ -69,8 +69,8 @@ pub struct Finisher {
 struct Inner {
     routes: Snapshot,
     endings: BTreeMap<AttemptId, Ending>,
-    letters: HashMap<u64, Letter, BuildHasherDefault<IdHasher>>,
-    /// When letters are to be sent, or count as lost.
+    requests: HashMap<u64, PendingRequest, BuildHasherDefault<IdHasher>>,
+    /// When requests are to be sent, or count as lost.
     due: BTreeSet<(u64, u64)>,
     last_token: u64,
     rounds: u64,
@@ -98,7 +98,7 @@ struct Ending {
     /// A run waits for the outcome.
     is_awaited: bool,
     outcome: Option<AttemptOutcome>,
-    /// Letters of an earlier round no longer count. No two rounds have the same number, as an attempt may come here
+    /// Requests of an earlier round no longer count. No two rounds have the same number, as an attempt may come here
     /// more than once.
     round: u64,
     open: usize,
@@ -124,7 +124,7 @@ impl EndingParticipant {
 }
 
 /// A message until it is answered.
-struct Letter {
+struct PendingRequest {
     id: AttemptId,
     round: u64,
     participant: usize,
@@ -143,10 +143,10 @@ struct Letter {
 /// What is to be sent once the lock is free.
 type Out = Vec<(Place, Body, u64)>;
 
-impl Finisher {
+impl LockResolver {
     /// Without attempts. Answers come through `sink`.
     pub(super) fn new(cache: Arc<SharedCache>, policy: Policy, sink: Arc<dyn ReplySink>) -> Self {
-        Finisher {
+        LockResolver {
             cache,
             policy,
             sink,
@@ -281,10 +281,14 @@ impl Finisher {
                 {
                     ending.participants.push(participant);
                     ending.open += 1;
-                    let letter =
-                        Letter::new(id, ending.round, ending.participants.len() - 1, Vec::new());
+                    let pending = PendingRequest::new(
+                        id,
+                        ending.round,
+                        ending.participants.len() - 1,
+                        Vec::new(),
+                    );
                     let first = to.inner.last_token + 1;
-                    to.inner.post(letter);
+                    to.inner.post(pending);
                     to.send_from(first);
                 }
                 return;
@@ -299,7 +303,7 @@ impl Finisher {
         });
     }
 
-    /// Takes in the response to a message whose token [`is_finishers`].
+    /// Takes in the response to a message whose token [`is_for_lock_resolver`].
     pub fn on_response(&self, token: u64, response: Response, now_ms: u64, stores: &dyn Stores) {
         self.with(now_ms, stores, |to| to.heard(token, response));
     }
@@ -334,7 +338,7 @@ impl Finisher {
     /// Whether there is nothing left to do.
     pub fn is_empty(&self) -> bool {
         let inner = self.inner.lock();
-        inner.endings.is_empty() && inner.letters.is_empty()
+        inner.endings.is_empty() && inner.requests.is_empty()
     }
 
     /// Changes what is to be done. Tells the sink if there is something to do earlier than before.
@@ -354,7 +358,7 @@ impl Finisher {
         self.change(|inner| {
             self.cache.refresh(&mut inner.routes);
             change(&mut Turn {
-                finisher: self,
+                lock_resolver: self,
                 inner,
                 now_ms,
                 local: stores.local(),
@@ -411,9 +415,9 @@ impl Ending {
     }
 }
 
-impl Letter {
+impl PendingRequest {
     fn new(id: AttemptId, round: u64, participant: usize, units: Vec<Bytes>) -> Self {
-        Letter {
+        PendingRequest {
             id,
             round,
             participant,
@@ -435,24 +439,24 @@ impl Inner {
         due.into_iter().chain(forget).min()
     }
 
-    /// A letter that is due.
-    fn post(&mut self, letter: Letter) {
+    /// A request that is due.
+    fn post(&mut self, pending: PendingRequest) {
         self.last_token += 1;
-        let token = FINISHERS | self.last_token;
-        self.due.insert((letter.due_ms, token));
-        self.letters.insert(token, letter);
+        let token = LOCK_RESOLVER_TOKENS | self.last_token;
+        self.due.insert((pending.due_ms, token));
+        self.requests.insert(token, pending);
     }
 
     fn release(&mut self, id: AttemptId, places: Vec<Place>) {
         for place in places {
-            self.post(Letter {
+            self.post(PendingRequest {
                 release: Some(place),
-                ..Letter::new(id, 0, 0, Vec::new())
+                ..PendingRequest::new(id, 0, 0, Vec::new())
             });
         }
     }
 
-    /// Begins a stage with a letter to each participant, which are due at once.
+    /// Begins a stage with a request to each participant, which are due at once.
     fn enter(&mut self, id: AttemptId, stage: Stage) {
         let Some(ending) = self.endings.get_mut(&id) else {
             return;
@@ -475,14 +479,14 @@ impl Inner {
         ending.open = participants.len();
         let round = ending.round;
         for participant in participants {
-            self.post(Letter::new(id, round, participant, Vec::new()));
+            self.post(PendingRequest::new(id, round, participant, Vec::new()));
         }
     }
 }
 
-/// One call of the finisher, with the lock held.
+/// One call of the lock resolver, with the lock held.
 struct Turn<'a> {
-    finisher: &'a Finisher,
+    lock_resolver: &'a LockResolver,
     inner: &'a mut Inner,
     now_ms: u64,
     local: StoreId,
@@ -491,7 +495,7 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Begins a stage and sends its letters.
+    /// Begins a stage and sends its requests.
     fn enter(&mut self, id: AttemptId, stage: Stage) {
         let first = self.inner.last_token + 1;
         self.inner.enter(id, stage);
@@ -499,10 +503,10 @@ impl Turn<'_> {
         self.end_if_done(id);
     }
 
-    /// Sends the letters from this number on, except for those that are due later.
+    /// Sends the requests from this number on, except for those that are due later.
     fn send_from(&mut self, first: u64) {
         for number in first..=self.inner.last_token {
-            let token = FINISHERS | number;
+            let token = LOCK_RESOLVER_TOKENS | number;
             if self.inner.due.remove(&(0, token)) {
                 self.is_due(token);
             }
@@ -516,58 +520,58 @@ impl Turn<'_> {
         }
     }
 
-    /// Sends a letter that is not in `due`: for the first time, or again because it was not answered.
+    /// Sends a request that is not in `due`: for the first time, or again because it was not answered.
     fn is_due(&mut self, token: u64) {
-        let Some(mut letter) = self.inner.letters.remove(&token) else {
+        let Some(mut pending) = self.inner.requests.remove(&token) else {
             return;
         };
-        if let Some(place) = letter.release {
-            if self.now_ms >= *letter.first_ms.get_or_insert(self.now_ms) + RELEASE_MS {
+        if let Some(place) = pending.release {
+            if self.now_ms >= *pending.first_ms.get_or_insert(self.now_ms) + RELEASE_MS {
                 return;
             }
-            letter.tries += 1;
-            let body = wire::body(letter.id, Kind::Release(Release {}));
+            pending.tries += 1;
+            let body = wire::body(pending.id, Kind::Release(Release {}));
             self.out.push((place, body, token));
-            return self.keep(token, letter, self.finisher.policy.read_try_ms);
+            return self.keep(token, pending, self.lock_resolver.policy.read_try_ms);
         }
-        let ending = self.inner.endings.get(&letter.id);
-        let Some(ending) = ending.filter(|ending| ending.round == letter.round) else {
+        let ending = self.inner.endings.get(&pending.id);
+        let Some(ending) = ending.filter(|ending| ending.round == pending.round) else {
             return;
         };
-        let participant = &ending.participants[letter.participant];
+        let participant = &ending.participants[pending.participant];
         let body = match ending.stage {
             Stage::Asking => Kind::Probe(Probe {
                 address: Some(participant.address.clone()),
             }),
             Stage::Committing => Kind::Commit(Commit {
                 anchor: participant.address.anchor.clone(),
-                units: letter.units.clone(),
+                units: pending.units.clone(),
             }),
             Stage::Aborting => Kind::Abort(Abort {
                 address: Some(participant.address.clone()),
-                units: letter.units.clone(),
+                units: pending.units.clone(),
             }),
             Stage::Forgetting => Kind::Forget(Forget {
                 anchor: participant.address.anchor.clone(),
             }),
             Stage::Over => return,
         };
-        if let Some(asked) = &letter.asked {
+        if let Some(asked) = &pending.asked {
             // It was not answered in time.
-            self.finisher.cache.suspect(asked);
-            self.finisher.cache.refresh(&mut self.inner.routes);
+            self.lock_resolver.cache.suspect(asked);
+            self.lock_resolver.cache.refresh(&mut self.inner.routes);
         }
-        let key = letter.units.first().unwrap_or(&participant.address.anchor);
-        letter.tries += 1;
-        letter.asked = None;
+        let key = pending.units.first().unwrap_or(&participant.address.anchor);
+        pending.tries += 1;
+        pending.asked = None;
         let after_ms = match self.inner.routes.cache.lookup(key) {
             None => {
                 (self.missed)(key);
-                self.finisher.policy.backoff_ms(letter.tries)
+                self.lock_resolver.policy.backoff_ms(pending.tries)
             }
             Some(route) => {
                 let leader = route.leader.map(|hint| hint.store);
-                let store = leader.unwrap_or_else(|| candidate(route, letter.tries, self.local));
+                let store = leader.unwrap_or_else(|| candidate(route, pending.tries, self.local));
                 let place = Place {
                     range: route.range.id,
                     version: route.range.epoch.version,
@@ -575,53 +579,53 @@ impl Turn<'_> {
                     // Whoever leads can answer.
                     term: 0,
                 };
-                letter.asked = Some(SentTo {
+                pending.asked = Some(SentTo {
                     range: place.range,
                     version: place.version,
                     store,
                     term: route.leader.map_or(0, |hint| hint.term),
                 });
-                self.out.push((place, wire::body(letter.id, body), token));
-                self.finisher.policy.read_try_ms
+                self.out.push((place, wire::body(pending.id, body), token));
+                self.lock_resolver.policy.read_try_ms
             }
         };
-        self.keep(token, letter, after_ms);
+        self.keep(token, pending, after_ms);
     }
 
-    /// Keeps a letter, to be looked at again after so many milliseconds.
-    fn keep(&mut self, token: u64, mut letter: Letter, after_ms: u64) {
-        letter.due_ms = self.now_ms + after_ms;
-        self.inner.due.insert((letter.due_ms, token));
-        self.inner.letters.insert(token, letter);
+    /// Keeps a request, to be looked at again after so many milliseconds.
+    fn keep(&mut self, token: u64, mut pending: PendingRequest, after_ms: u64) {
+        pending.due_ms = self.now_ms + after_ms;
+        self.inner.due.insert((pending.due_ms, token));
+        self.inner.requests.insert(token, pending);
     }
 
     fn heard(&mut self, token: u64, response: Response) {
-        let Some(mut letter) = self.inner.letters.remove(&token) else {
+        let Some(mut pending) = self.inner.requests.remove(&token) else {
             return;
         };
-        self.inner.due.remove(&(letter.due_ms, token));
-        if letter.release.is_some() {
+        self.inner.due.remove(&(pending.due_ms, token));
+        if pending.release.is_some() {
             use RequestError::{AtWork, Busy, OutcomeUnknown, Unavailable};
             // Any other answer says that the reservations are gone.
             if let Err(Busy { .. } | OutcomeUnknown(_) | Unavailable(_) | AtWork) = response {
-                let pause_ms = self.finisher.policy.backoff_ms(letter.tries);
-                self.keep(token, letter, pause_ms);
+                let pause_ms = self.lock_resolver.policy.backoff_ms(pending.tries);
+                self.keep(token, pending, pause_ms);
             }
             return;
         }
-        let id = letter.id;
+        let id = pending.id;
         let ending = self.inner.endings.get_mut(&id);
-        let Some(ending) = ending.filter(|ending| ending.round == letter.round) else {
+        let Some(ending) = ending.filter(|ending| ending.round == pending.round) else {
             return;
         };
         match (ending.stage, wire::answer(response)) {
             (Stage::Asking, Ok(Answer::State(state))) if state.kind() != state::Kind::Later => {
                 ending.open -= 1;
-                self.told(id, letter.participant, state);
+                self.told(id, pending.participant, state);
             }
             (Stage::Committing | Stage::Aborting, Ok(Answer::Done(apart))) => {
                 ending.open -= 1;
-                self.participant_done(&letter, apart.units);
+                self.participant_done(&pending, apart.units);
                 self.end_if_done(id);
             }
             (Stage::Forgetting, Ok(_)) => {
@@ -630,22 +634,22 @@ impl Turn<'_> {
             }
             // The leader is behind the address, or of another version.
             (_, Ok(_)) => {
-                letter.asked = None;
-                let pause_ms = self.finisher.policy.backoff_ms(letter.tries);
-                self.keep(token, letter, pause_ms);
+                pending.asked = None;
+                let pause_ms = self.lock_resolver.policy.backoff_ms(pending.tries);
+                self.keep(token, pending, pause_ms);
             }
-            (_, Err(error)) => self.try_again(token, letter, &error),
+            (_, Err(error)) => self.try_again(token, pending, &error),
         }
     }
 
-    fn try_again(&mut self, token: u64, mut letter: Letter, error: &RequestError) {
-        let policy = &self.finisher.policy;
-        let mut when_ms = self.now_ms + policy.backoff_ms(letter.tries);
+    fn try_again(&mut self, token: u64, mut pending: PendingRequest, error: &RequestError) {
+        let policy = &self.lock_resolver.policy;
+        let mut when_ms = self.now_ms + policy.backoff_ms(pending.tries);
         if *error == RequestError::AtWork {
             when_ms = self.now_ms + policy.at_work_ms;
-        } else if let Some(asked) = letter.asked.take() {
-            let news = self.finisher.cache.on_error(&asked, error);
-            self.finisher.cache.refresh(&mut self.inner.routes);
+        } else if let Some(asked) = pending.asked.take() {
+            let news = self.lock_resolver.cache.on_error(&asked, error);
+            self.lock_resolver.cache.refresh(&mut self.inner.routes);
             let attempt = Attempt {
                 now_ms: self.now_ms,
                 deadline_ms: u64::MAX,
@@ -655,7 +659,7 @@ impl Turn<'_> {
                 news,
             };
             if let Action::RetryAt { when_ms: at_ms, .. } =
-                policy.next(error, &attempt, &mut letter.at_once)
+                policy.next(error, &attempt, &mut pending.at_once)
             {
                 if at_ms == self.now_ms {
                     when_ms = at_ms;
@@ -666,17 +670,17 @@ impl Turn<'_> {
                 RequestError::RangeNotFound { .. } | RequestError::EpochNotMatch { .. }
             ) && !news
             {
-                let ending = &self.inner.endings[&letter.id];
-                let anchor = &ending.participants[letter.participant].address.anchor;
-                (self.missed)(letter.units.first().unwrap_or(anchor));
+                let ending = &self.inner.endings[&pending.id];
+                let anchor = &ending.participants[pending.participant].address.anchor;
+                (self.missed)(pending.units.first().unwrap_or(anchor));
             }
         }
         if when_ms > self.now_ms {
-            letter.at_once = 0;
+            pending.at_once = 0;
         }
         let at_once = when_ms == self.now_ms;
-        letter.due_ms = when_ms;
-        self.inner.letters.insert(token, letter);
+        pending.due_ms = when_ms;
+        self.inner.requests.insert(token, pending);
         if at_once {
             self.is_due(token);
         } else {
@@ -696,7 +700,7 @@ impl Turn<'_> {
             news.extend(state.participants);
             news.extend(state.head);
         }
-        let mut letters = Vec::new();
+        let mut requests = Vec::new();
         for address in news {
             let anchor = &address.anchor;
             let known = |participant: &EndingParticipant| participant.address.anchor == anchor;
@@ -711,11 +715,16 @@ impl Turn<'_> {
             ending.participants.push(EndingParticipant::at(address));
             ending.open += 1;
             let participant = ending.participants.len() - 1;
-            letters.push(Letter::new(id, ending.round, participant, Vec::new()));
+            requests.push(PendingRequest::new(
+                id,
+                ending.round,
+                participant,
+                Vec::new(),
+            ));
         }
         let next = ending.decide();
         let first = self.inner.last_token + 1;
-        letters.into_iter().for_each(|l| self.inner.post(l));
+        requests.into_iter().for_each(|l| self.inner.post(l));
         let Some(stage) = next else {
             return self.send_from(first);
         };
@@ -741,11 +750,11 @@ impl Turn<'_> {
     }
 
     /// A range has committed or aborted its units. Those that lie elsewhere come next.
-    fn participant_done(&mut self, letter: &Letter, apart: Vec<Bytes>) {
-        let ending = self.inner.endings.get_mut(&letter.id).expect("just seen");
+    fn participant_done(&mut self, pending: &PendingRequest, apart: Vec<Bytes>) {
+        let ending = self.inner.endings.get_mut(&pending.id).expect("just seen");
         let mut units = apart;
-        if letter.units.is_empty() {
-            units.append(&mut ending.participants[letter.participant].units);
+        if pending.units.is_empty() {
+            units.append(&mut ending.participants[pending.participant].units);
         }
         units.sort_unstable();
         units.dedup();
@@ -764,23 +773,23 @@ impl Turn<'_> {
         let first = self.inner.last_token + 1;
         for units in groups {
             // The same units again: the routes lag behind.
-            let is_repeated = units == letter.units;
-            let tries = if is_repeated { letter.tries } else { 0 };
-            let pause_ms = self.finisher.policy.backoff_ms(tries);
-            self.inner.post(Letter {
+            let is_repeated = units == pending.units;
+            let tries = if is_repeated { pending.tries } else { 0 };
+            let pause_ms = self.lock_resolver.policy.backoff_ms(tries);
+            self.inner.post(PendingRequest {
                 tries,
                 due_ms: if is_repeated {
                     self.now_ms + pause_ms
                 } else {
                     0
                 },
-                ..Letter::new(letter.id, letter.round, letter.participant, units)
+                ..PendingRequest::new(pending.id, pending.round, pending.participant, units)
             });
         }
         self.send_from(first);
     }
 
-    /// Goes on when all letters of a stage are answered.
+    /// Goes on when all requests of a stage are answered.
     fn end_if_done(&mut self, id: AttemptId) {
         let Some(ending) = self.inner.endings.get_mut(&id) else {
             return;

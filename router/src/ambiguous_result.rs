@@ -130,7 +130,7 @@ pub enum Finding {
 
 /// A write whose outcome a door is finding out.
 #[derive(Clone, Debug)]
-pub struct Doubt {
+pub struct AmbiguousResult {
     id: WriteId,
     sent: SentTo,
     sent_ms: u64,
@@ -145,8 +145,8 @@ pub struct Doubt {
     no_help: usize,
 }
 
-impl Doubt {
-    /// Begins to doubt the write `id`, which was sent as `sent` by `route`, at `sent_ms` or later.
+impl AmbiguousResult {
+    /// Begins to resolve the ambiguous result of the write `id`, which was sent as `sent` by `route`, at `sent_ms` or later.
     pub fn new(
         names: &Arc<WriteNames>,
         id: WriteId,
@@ -156,7 +156,7 @@ impl Doubt {
         why: &str,
     ) -> Self {
         count(&names.metrics.asked);
-        Doubt {
+        AmbiguousResult {
             id,
             sent,
             sent_ms,

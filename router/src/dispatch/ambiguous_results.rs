@@ -6,8 +6,8 @@
 use super::call::{Call, Outcome};
 use super::lane::PROBE_TERM;
 use super::Dispatcher;
+use crate::ambiguous_result::{AmbiguousResult, Finding, Names, WriteNames};
 use crate::bugs::{self, Bug};
-use crate::doubt::{Doubt, Finding, Names, WriteNames};
 use crate::retry::DoorError;
 use rangekv_proto::{RequestError, Response};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl Dispatcher {
     }
 
     /// If `error` leaves the outcome of a write open, begins to ask for it. Otherwise returns the call and what is known.
-    pub(super) fn begin_doubt(
+    pub(super) fn begin_ambiguous_result(
         &mut self,
         mut call: Call,
         error: RequestError,
@@ -46,24 +46,25 @@ impl Dispatcher {
         let Some(lane) = self.lanes.get_mut(&sent.range) else {
             return Some((call, error));
         };
-        let doubt = Doubt::new(names.all(), id, sent, sent_ms, &lane.route, why);
-        call.attempts.doubt = Some(Box::new(doubt));
+        let ambiguous_result =
+            AmbiguousResult::new(names.all(), id, sent, sent_ms, &lane.route, why);
+        call.attempts.ambiguous_result = Some(Box::new(ambiguous_result));
         if !lane.is_recovering() {
             self.recovering += 1;
         }
-        lane.doubts += 1;
+        lane.ambiguous_results += 1;
         self.ask(call, now_ms);
         None
     }
 
     /// Asks the next replica.
     fn ask(&mut self, mut call: Call, now_ms: u64) {
-        let doubt = call
+        let ambiguous_result = call
             .attempts
-            .doubt
+            .ambiguous_result
             .as_mut()
             .expect("its outcome is unknown");
-        let (store, request, until_ms) = doubt.ask(&self.routes.cache, now_ms);
+        let (store, request, until_ms) = ambiguous_result.ask(&self.routes.cache, now_ms);
         let token = self.keep(call, until_ms);
         self.push(store, request, token);
     }
@@ -83,9 +84,9 @@ impl Dispatcher {
             self.ask(call, now_ms);
             return None;
         }
-        let doubt = call.attempts.doubt.as_ref();
-        let why = doubt.expect("its outcome is unknown").end();
-        self.end_doubt(call, Err(DoorError::OutcomeUnknown(why)))
+        let ambiguous_result = call.attempts.ambiguous_result.as_ref();
+        let why = ambiguous_result.expect("its outcome is unknown").end();
+        self.end_ambiguous_result(call, Err(DoorError::OutcomeUnknown(why)))
     }
 
     /// Takes in the answer of a replica.
@@ -95,20 +96,24 @@ impl Dispatcher {
         answer: &Response,
         now_ms: u64,
     ) -> Option<Outcome> {
-        let doubt = call
+        let ambiguous_result = call
             .attempts
-            .doubt
+            .ambiguous_result
             .as_mut()
             .expect("its outcome is unknown");
-        let news = match (answer, doubt.asked()) {
+        let news = match (answer, ambiguous_result.asked()) {
             (Err(error), Some(asked)) => self.shared.on_error(&asked, error),
             _ => false,
         };
         self.shared.refresh(&mut self.routes);
-        match doubt.hear(answer, news, &self.policy, now_ms) {
-            Finding::Done(reply) => self.end_doubt(call, Ok(reply)),
-            Finding::ReplyLost(why) => self.end_doubt(call, Err(DoorError::ReplyLost(why))),
-            Finding::Unknown(why) => self.end_doubt(call, Err(DoorError::OutcomeUnknown(why))),
+        match ambiguous_result.hear(answer, news, &self.policy, now_ms) {
+            Finding::Done(reply) => self.end_ambiguous_result(call, Ok(reply)),
+            Finding::ReplyLost(why) => {
+                self.end_ambiguous_result(call, Err(DoorError::ReplyLost(why)))
+            }
+            Finding::Unknown(why) => {
+                self.end_ambiguous_result(call, Err(DoorError::OutcomeUnknown(why)))
+            }
             Finding::AskAt(at_ms) if at_ms <= now_ms => {
                 self.ask(call, now_ms);
                 None
@@ -118,7 +123,7 @@ impl Dispatcher {
                 None
             }
             Finding::Absent => {
-                self.forget_doubt(&mut call);
+                self.forget_ambiguous_result(&mut call);
                 // The replicas have just been asked, so what is known of the leader is good.
                 call.attempts.another = false;
                 // It begins anew. After many tries it would be sent in any term, and so without a name.
@@ -129,20 +134,20 @@ impl Dispatcher {
         }
     }
 
-    fn end_doubt(
+    fn end_ambiguous_result(
         &mut self,
         mut call: Call,
         result: Result<bytes::Bytes, DoorError>,
     ) -> Option<Outcome> {
-        self.forget_doubt(&mut call);
+        self.forget_ambiguous_result(&mut call);
         Some(self.end(call, result))
     }
 
-    fn forget_doubt(&mut self, call: &mut Call) {
-        call.attempts.doubt = None;
+    fn forget_ambiguous_result(&mut self, call: &mut Call) {
+        call.attempts.ambiguous_result = None;
         let range = call.attempts.last.map(|sent| sent.range);
         if let Some(lane) = range.and_then(|range| self.lanes.get_mut(&range)) {
-            lane.doubts -= 1;
+            lane.ambiguous_results -= 1;
             if !lane.is_recovering() {
                 self.recovering -= 1;
             }

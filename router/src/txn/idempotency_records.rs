@@ -1,15 +1,15 @@
-//! Receipts let a door find out what became of a transaction that it has forwarded to a [sequencer](super::sequencer).
+//! Idempotency records let a door find out what became of a transaction that it has forwarded to a [sequencer](super::sequencer).
 //!
-//! A receipt is an ordinary record. Each store has [`SLOTS`] keys for them, and a forwarded transaction has one key to itself, with a
-//! number above all earlier ones. A leader writes a receipt only over a lower number. So the number is a fencing token, and two
+//! An idempotency record is an ordinary record. Each store has [`SLOTS`] keys for them, and a forwarded transaction has one key to itself, with a
+//! number above all earlier ones. A leader writes an idempotency record only over a lower number. So the number is a fencing token, and two
 //! writers compete for it:
-//! - The sequencer writes it in the attempt that runs the transaction. The receipt has the client's reply if that is short.
+//! - The sequencer writes it in the attempt that runs the transaction. The idempotency record has the client's reply if that is short.
 //! - A door that has lost the sequencer writes a [`Fence`], in a transaction of its own.
 //!
-//! Whoever comes second is refused, and sees the other's receipt.
+//! Whoever comes second is refused, and sees the other's idempotency record.
 //!
 //! Invariant (forwarded-once): a door runs a forwarded transaction itself only if the sequencer has returned it, or can no longer write its
-//! receipt. Each is sent once.
+//! idempotency record. Each is sent once.
 
 use super::work::{Next, Vote, Work};
 use super::Transactions;
@@ -17,8 +17,8 @@ use crate::cache::Routes;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use rangekv_proto::internal::Receipt;
-use rangekv_proto::{EvaluatorId, RECEIPTS};
+use rangekv_proto::internal::IdempotencyRecord;
+use rangekv_proto::{EvaluatorId, IDEMPOTENCY_RECORDS};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -26,33 +26,33 @@ use std::sync::Arc;
 /// The most transactions that a process has forwarded at a time. Further ones run at their doors.
 pub const SLOTS: u16 = 1024;
 
-/// A receipt holds a reply of up to so many bytes.
+/// An idempotency record holds a reply of up to so many bytes.
 pub(super) const REPLY_BYTES_MAX: usize = 1 << 10;
 
-/// The keys and numbers of a process's receipts.
-pub struct Receipts {
+/// The keys and numbers of a process's idempotency records.
+pub struct IdempotencyRecords {
     /// The slot that was used last comes last. Its lock may still be there.
     free: Mutex<VecDeque<u16>>,
     last_number: AtomicU64,
 }
 
-impl Default for Receipts {
+impl Default for IdempotencyRecords {
     fn default() -> Self {
-        Receipts {
+        IdempotencyRecords {
             free: Mutex::new((0..SLOTS).collect()),
             last_number: AtomicU64::new(0),
         }
     }
 }
 
-impl Receipts {
-    /// Later receipts get higher numbers than this one. A process begins with the microseconds since the Unix epoch, which are above
+impl IdempotencyRecords {
+    /// Later idempotency records get higher numbers than this one. A process begins with the microseconds since the Unix epoch, which are above
     /// the numbers of its store's earlier processes unless the clock was set back.
     pub fn skip(&self, number: u64) {
         self.last_number.fetch_max(number, Ordering::Relaxed);
     }
 
-    /// Takes in that an earlier process has left a receipt with this number. Its other receipts may have somewhat higher ones.
+    /// Takes in that an earlier process has left an idempotency record with this number. Its other idempotency records may have somewhat higher ones.
     pub(super) fn met(&self, number: u64) {
         if number > self.last_number.load(Ordering::Relaxed) {
             self.skip(number.saturating_add(1 << 32));
@@ -60,40 +60,42 @@ impl Receipts {
     }
 }
 
-/// A key for one receipt. It is free again when this is dropped.
+/// A key for one idempotency record. It is free again when this is dropped.
 pub(super) struct Slot {
     shared: Arc<Transactions>,
     index: u16,
-    pub receipt: Receipt,
+    pub idempotency_record: IdempotencyRecord,
 }
 
-/// What the receipt under its key says about a forwarded transaction.
+/// What the idempotency record under its key says about a forwarded transaction.
 pub(super) enum Found {
     /// It has taken effect, with this reply if that was short.
     Done(Option<Bytes>),
     /// It never takes effect at a sequencer.
     Absent,
-    /// An earlier process of this store has written a higher number, perhaps over the transaction's receipt.
+    /// An earlier process of this store has written a higher number, perhaps over the transaction's idempotency record.
     Overwritten,
 }
 
 impl Slot {
     /// `None` if all are in use.
     pub fn take(shared: &Arc<Transactions>) -> Option<Slot> {
-        let (receipts, (store, boot)) = (&shared.receipts, shared.process);
-        let index = receipts.free.lock().pop_front()?;
-        let receipt = Receipt {
-            key: [RECEIPTS, format!("{store}:{index}").as_bytes()]
+        let (idempotency_records, (store, boot)) = (&shared.idempotency_records, shared.process);
+        let index = idempotency_records.free.lock().pop_front()?;
+        let idempotency_record = IdempotencyRecord {
+            key: [IDEMPOTENCY_RECORDS, format!("{store}:{index}").as_bytes()]
                 .concat()
                 .into(),
-            number: 1 + receipts.last_number.fetch_add(1, Ordering::Relaxed),
+            number: 1 + idempotency_records
+                .last_number
+                .fetch_add(1, Ordering::Relaxed),
             boot,
-            ..Receipt::default()
+            ..IdempotencyRecord::default()
         };
         Some(Slot {
             shared: shared.clone(),
             index,
-            receipt,
+            idempotency_record,
         })
     }
 
@@ -101,9 +103,9 @@ impl Slot {
     pub fn fence(&self, evaluator: EvaluatorId) -> Fence {
         Fence {
             evaluator,
-            receipt: Receipt {
+            idempotency_record: IdempotencyRecord {
                 is_fence: true,
-                ..self.receipt.clone()
+                ..self.idempotency_record.clone()
             },
             is_sent: false,
         }
@@ -114,11 +116,15 @@ impl Slot {
         if reply.is_empty() {
             return Found::Absent;
         }
-        match Receipt::decode(reply) {
-            Ok(stored) if is_receipt_of(&self.receipt, &stored) => Found::Done(stored.reply),
-            Ok(stored) if stored.number == self.receipt.number => Found::Absent,
+        match IdempotencyRecord::decode(reply) {
+            Ok(stored) if is_idempotency_record_of(&self.idempotency_record, &stored) => {
+                Found::Done(stored.reply)
+            }
+            Ok(stored) if stored.number == self.idempotency_record.number => Found::Absent,
             stored => {
-                self.shared.receipts.met(stored.map_or(0, |it| it.number));
+                self.shared
+                    .idempotency_records
+                    .met(stored.map_or(0, |it| it.number));
                 Found::Overwritten
             }
         }
@@ -126,20 +132,27 @@ impl Slot {
 }
 
 /// Whether a sequencer has written `stored` for the transaction that was forwarded with `sent`.
-pub(super) fn is_receipt_of(sent: &Receipt, stored: &Receipt) -> bool {
+pub(super) fn is_idempotency_record_of(
+    sent: &IdempotencyRecord,
+    stored: &IdempotencyRecord,
+) -> bool {
     (stored.number, stored.boot) == (sent.number, sent.boot) && !stored.is_fence
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.shared.receipts.free.lock().push_back(self.index);
+        self.shared
+            .idempotency_records
+            .free
+            .lock()
+            .push_back(self.index);
     }
 }
 
-/// Writes a receipt without a transaction. The reply is empty, or the stored receipt that has refused it.
+/// Writes an idempotency record without a transaction. The reply is empty, or the stored idempotency record that has refused it.
 pub(super) struct Fence {
     evaluator: EvaluatorId,
-    receipt: Receipt,
+    idempotency_record: IdempotencyRecord,
     is_sent: bool,
 }
 
@@ -156,7 +169,7 @@ impl Work for Fence {
         if std::mem::replace(&mut self.is_sent, true) {
             return Next::Reply(Bytes::new());
         }
-        Next::CommitSpeculativeRun(vec![self.receipt.clone()])
+        Next::CommitSpeculativeRun(vec![self.idempotency_record.clone()])
     }
 
     fn refused(&mut self, votes: Vec<Vote>) -> Next {

@@ -1,7 +1,7 @@
 //! Reads a stretch of an archive back, as changes of a cluster, a database or a table.
 //!
-//! Batches are blind writes, and a base clears all keys. So any stretch can be replayed again, and a replay from the start of a
-//! base gives the same state whatever was there before.
+//! Batches are blind writes, and a full backup clears all keys. So any stretch can be replayed again, and a replay from the start of a
+//! full backup gives the same state whatever was there before.
 
 use crate::archive::{Archive, Fetched};
 use crate::closed;
@@ -174,8 +174,8 @@ pub struct Replay<'a> {
     to: ArchivePosition,
     /// The checksum of the last object.
     previous: Option<Bytes>,
-    /// The pages of later bases than this are left out.
-    base_max: u64,
+    /// The pages of later full backups than this are left out.
+    full_backup_max: u64,
 }
 
 impl<'a> Replay<'a> {
@@ -197,14 +197,17 @@ impl<'a> Replay<'a> {
             from,
             to,
             previous: None,
-            base_max: u64::MAX,
+            full_backup_max: u64::MAX,
         }
     }
 
-    /// Leaves out the pages of all bases but the first. The result must be the same.
-    pub fn of_one_base(self) -> Self {
-        let base_max = self.from.object;
-        Replay { base_max, ..self }
+    /// Leaves out the pages of all full backups but the first. The result must be the same.
+    pub fn of_one_full_backup(self) -> Self {
+        let full_backup_max = self.from.object;
+        Replay {
+            full_backup_max,
+            ..self
+        }
     }
 
     /// The next changes; `None` at the end. After an error the replay must not go on.
@@ -242,7 +245,7 @@ impl<'a> Replay<'a> {
         let batches = object.batches.get(first..end).ok_or_else(damaged)?;
         for batch in batches
             .iter()
-            .filter(|batch| batch.of_base <= self.base_max)
+            .filter(|batch| batch.of_full_backup <= self.full_backup_max)
         {
             changes.add(batch, self.mapping).ok_or_else(damaged)?;
         }

@@ -1,8 +1,8 @@
 //! Checks an archive without a cluster.
 //!
 //! [`verify`] reads every object that a restore point needs. [`verify_deep`] replays the newest point into a scratch engine, and
-//! checks the records there. If the archive has an earlier base, it replays the same point from there, too, without the pages of the
-//! later base. Those were read from the cluster. So a difference shows that entries were lost.
+//! checks the records there. If the archive has an earlier full backup, it replays the same point from there, too, without the pages of the
+//! later full backup. Those were read from the cluster. So a difference shows that entries were lost.
 
 use crate::archive::points::Contents;
 use crate::archive::{bytes_of, Archive};
@@ -33,7 +33,7 @@ pub struct Checked {
     pub items: u64,
     /// Entries of all complete indexes.
     pub entries: u64,
-    /// Whether a replay from an earlier base was compared.
+    /// Whether a replay from an earlier full backup was compared.
     pub is_compared: bool,
 }
 
@@ -43,14 +43,14 @@ pub type Layout = (KeySchema, Vec<Index>);
 /// Reads a table's record. The error says what is wrong with it.
 pub type LayoutOf<'a> = &'a dyn Fn(&TableRecord) -> Result<Layout, String>;
 
-/// Reads all objects from the oldest base on, and checks their checksums, their chain and their batches.
+/// Reads all objects from the oldest full backup on, and checks their checksums, their chain and their batches.
 pub async fn verify(archive: &Archive, progress: Progress<'_>) -> Result<Contents, Error> {
     let contents = archive.contents().await?;
     let point = archive.point(&contents.listing, None).await?;
     let first = contents
         .windows
         .first()
-        .map_or(point.start.object, |window| window.base);
+        .map_or(point.start.object, |window| window.full_backup);
     let newest = *contents.listing.keys().next_back().expect("it has a point");
     archive
         .check_listed(&contents.listing, first, newest)
@@ -99,8 +99,12 @@ pub async fn verify_deep(
     progress: Progress<'_>,
 ) -> Result<Checked, Error> {
     let point = archive.point(&contents.listing, None).await?;
-    let mut bases = contents.windows.iter().rev().map(|window| window.base);
-    let earlier = bases.find(|base| *base < point.start.object);
+    let mut full_backups = contents
+        .windows
+        .iter()
+        .rev()
+        .map(|window| window.full_backup);
+    let earlier = full_backups.find(|full_backup| *full_backup < point.start.object);
     let bytes = |first: u64| bytes_of(&contents.listing, first..=point.end.object);
     let (mut done, total) = (0, bytes(point.start.object) + earlier.map_or(0, bytes));
     let wrong = |why: String| {
@@ -111,15 +115,15 @@ pub async fn verify_deep(
     };
 
     let mut digests = Vec::new();
-    for base in earlier.into_iter().chain([point.start.object]) {
+    for full_backup in earlier.into_iter().chain([point.start.object]) {
         let replay = Replay::new(
             archive,
             point.archive,
             &Mapping::Cluster,
-            start_of(base),
+            start_of(full_backup),
             point.end,
         );
-        let mut replay = replay.of_one_base();
+        let mut replay = replay.of_one_full_backup();
         while let Some(changes) = replay.next().await? {
             done += changes.stored_bytes;
             apply(changes, scratch);

@@ -14,7 +14,7 @@ use std::rc::Rc;
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 const NEW_KEY: &str = "fedcba9876543210fedcba9876543210";
 
-/// Eight objects. Object n sets a key to n, and has the point of second 10 × n. Bases begin at the objects 1 and 5.
+/// Eight objects. Object n sets a key to n, and has the point of second 10 × n. Full backups begin at the objects 1 and 5.
 fn eight_objects(keys: &str) -> Rc<Memory> {
     let target = Rc::default();
     let mut writer = writer(&target, keys, 1, "first").unwrap();
@@ -88,7 +88,7 @@ fn each_fault_of_an_object_names_it_and_the_last_good_point() {
 }
 
 #[test]
-fn stray_files_and_a_damaged_earlier_base_do_no_harm() {
+fn stray_files_and_a_damaged_earlier_full_backup_do_no_harm() {
     let target = eight_objects("");
     let strays = [
         name(2),
@@ -152,7 +152,7 @@ fn an_archive_takes_one_cluster_and_one_writer() {
 }
 
 #[test]
-fn retention_keeps_the_base_of_the_oldest_wanted_point() {
+fn retention_keeps_the_full_backup_of_the_oldest_wanted_point() {
     let target = eight_objects("");
     let mut writer = writer(&target, "", 1, "second").unwrap();
     let mut oldest = |from_ms| {

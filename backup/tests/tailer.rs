@@ -38,7 +38,7 @@ impl Source for Store {
         let log = self.log.borrow();
         let (index, term) = (log.len() as u64, log.last().map_or(0, |entry| entry.term));
         let answer = match question {
-            question::Kind::Hold(_) => {
+            question::Kind::Barrier(_) => {
                 let replicas = vec![Replica {
                     id: ReplicaId(1),
                     store,

@@ -218,7 +218,7 @@ async fn create(
             "the backup is complete, but `rangekv ctl status` does not show it: {why}"
         ));
     }
-    let size: u64 = archive.list(newest.base - 1).await?.values().sum();
+    let size: u64 = archive.list(newest.full_backup - 1).await?.values().sum();
     let (cluster, took_ms) = (
         format!("{:016x}", description.cluster),
         began.elapsed().as_millis() as u64,
@@ -240,7 +240,7 @@ async fn create(
 fn contents_report(from: &Location, contents: &Contents) -> Report {
     let mut spans: Vec<(u64, u64)> = Vec::new();
     for window in &contents.windows {
-        // A base that lies between two points is no gap for those who restore. Two single backups are.
+        // A full backup that lies between two points is no gap for those who restore. Two single backups are.
         match spans.last_mut() {
             Some((first, last)) if first != last && window.first_ms <= *last + GAP_MS => {
                 *last = window.last_ms
@@ -287,7 +287,7 @@ async fn list(common: &CommonArgs, from: &Location) -> Result<Report, Error> {
     let (mut contents, mut fault) = (archive.contents().await?, None);
     for window in std::mem::take(&mut contents.windows) {
         match archive
-            .check_listed(&contents.listing, window.base, window.last_object)
+            .check_listed(&contents.listing, window.full_backup, window.last_object)
             .await
         {
             Ok(()) => contents.windows.push(window),
@@ -345,7 +345,7 @@ async fn verify(
         ) = (time_text(checked.time_ms), &checked);
         text += &format!("\nThe point of {time} has {keys} keys, {items} items and {entries} entries of indexes, all sound.");
         if checked.is_compared {
-            text += " A replay from the base before gives the same records.";
+            text += " A replay from the previous full backup gives the same records.";
         }
         json["deep"] = json!({
             "point": time, "keys": keys, "items": items, "index_entries": entries, "compared": checked.is_compared,

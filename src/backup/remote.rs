@@ -1,4 +1,4 @@
-//! A cluster over gRPC, for a backup or a restore. The connections stay open, so a hold takes one round trip.
+//! A cluster over gRPC, for a backup or a restore. The connections stay open, so a barrier takes one round trip.
 
 use super::world::begin;
 use crate::ctl::login::Login;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// A store has this long for a hold, a release or a description,
+/// A store has this long for a barrier, a release or a description,
 const QUICK_MAX: Duration = Duration::from_secs(2);
 /// and this long for anything else. A connection to a store that hangs breaks sooner.
 const CALL_MAX: Duration = Duration::from_secs(30);
@@ -193,9 +193,9 @@ impl Source for Remote {
             self.0.known.lock().stores.get(&store).cloned(),
         );
         let within = match question {
-            question::Kind::Describe(_) | question::Kind::Hold(_) | question::Kind::Release(_) => {
-                QUICK_MAX
-            }
+            question::Kind::Describe(_)
+            | question::Kind::Barrier(_)
+            | question::Kind::Release(_) => QUICK_MAX,
             question::Kind::Entries(_) | question::Kind::Page(_) | question::Kind::Note(_) => {
                 CALL_MAX
             }

@@ -16,8 +16,8 @@ pub mod prepare;
 pub mod running;
 
 mod access_statistics;
+pub mod barriers;
 pub mod exports;
-pub mod holds;
 pub mod memory;
 pub mod notices;
 pub mod pubsub;

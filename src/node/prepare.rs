@@ -186,7 +186,7 @@ pub async fn prepare(
         process: process.clone(),
         disk: machine.disk.clone(),
         tracer: machine.tracer.clone(),
-        holds: Arc::default(),
+        barriers: Arc::default(),
         backup_pages: rate_limiter(RATE_MAX),
         exports: Exports::new(options),
         search: opened.search,

@@ -1,7 +1,7 @@
 //! A [`Node`] in a real process: the node, and the threads and links that services and doors share.
 
+use super::barriers::Barriers;
 use super::exports::Exports;
-use super::holds::Holds;
 use super::pubsub::Inbound;
 use super::rate_limiter::RateLimiter;
 use super::search::Search;
@@ -32,7 +32,7 @@ pub struct Running {
     pub process: Arc<RealWorld>,
     pub disk: Arc<DiskWatch>,
     /// Stops the worker for a backup's cut.
-    pub holds: Arc<Holds>,
+    pub barriers: Arc<Barriers>,
     /// Slows the pages of backups down while clients wait.
     pub backup_pages: Arc<RateLimiter>,
     pub exports: Exports,

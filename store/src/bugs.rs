@@ -108,7 +108,7 @@ pub enum Bug {
     CutWithoutQuorum,
     /// A cut leaves out the ranges that have no leader.
     CutWithGap,
-    /// A cut counts a store whose hold has ended before the release.
+    /// A cut counts a store whose barrier has ended before the release.
     HoldNotConfirmed,
     /// A step has pages that were read after its cut.
     PageAfterCut,
@@ -132,7 +132,7 @@ pub enum Bug {
     LocksNotReadAgain,
     /// A tailer goes on although another one has written its object.
     LostRaceIgnored,
-    /// Retention removes the base of the oldest restore points that it keeps.
+    /// Retention removes the full backup of the oldest restore points that it keeps.
     BaseRemovedEarly,
 }
 

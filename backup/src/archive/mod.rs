@@ -190,7 +190,7 @@ impl Archive {
             let Some(window) = stored.object.windows.last() else {
                 break;
             };
-            match (window.base..=window.last_object).find(|it| !there.contains_key(it)) {
+            match (window.full_backup..=window.last_object).find(|it| !there.contains_key(it)) {
                 Some(lacking) => below = lacking.min(number),
                 None => return Ok(Some(window.last_ms)),
             }

@@ -22,7 +22,7 @@ pub struct RestorePoint {
     pub cluster_version: u32,
     /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Where its base begins.
+    /// Where its full backup begins.
     pub start: ArchivePosition,
     /// The place of the point itself.
     pub end: ArchivePosition,
@@ -147,7 +147,7 @@ impl Archive {
         window: &Window,
         at_ms: u64,
     ) -> Result<(Option<u64>, Unreadable), Error> {
-        let (mut low, mut high) = (window.base, window.last_object + 1);
+        let (mut low, mut high) = (window.full_backup, window.last_object + 1);
         let (mut holder, mut unreadable) = (None, None);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -184,7 +184,7 @@ impl Archive {
             cluster_version: point.cluster_version,
             time_ms: point.time_ms,
             start: ArchivePosition {
-                object: point.base,
+                object: point.full_backup,
                 batches: 0,
             },
             end: ArchivePosition {

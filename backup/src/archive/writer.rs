@@ -4,7 +4,7 @@
 //! - created-once: objects are created in order, only if their name is free, and never changed. A writer that loses the race
 //!   for a name stops.
 //! - one-cluster-one-archive: all objects of an archive come from one cluster.
-//! - newest-base-stays: retention removes objects only before a base, and only if a stored object no longer lists the points
+//! - newest-full-backup-stays: retention removes objects only before a full backup, and only if a stored object no longer lists the points
 //!   that need them.
 
 use super::{name_of, seal, Archive, MARKER};
@@ -132,23 +132,29 @@ impl Writer {
         writes::put(&mut self.batch.1, key, value);
     }
 
-    /// Appends a page: `span` has these records, and no others. See [`Batch::of_base`].
-    pub fn page(&mut self, span: Span, writes: Bytes, of_base: u64) {
+    /// Appends a page: `span` has these records, and no others. See [`Batch::of_full_backup`].
+    pub fn page(&mut self, span: Span, writes: Bytes, of_full_backup: u64) {
         self.end_batch();
         self.bytes += span.start.len() + span.end.len() + writes.len();
         self.open.batches.push(Batch {
             cleared: vec![span],
             writes,
-            of_base,
+            of_full_backup,
         });
     }
 
     /// Appends a restore point. Its time is at least `time_ms`, and behind that of the last one.
-    pub fn point(&mut self, time_ms: u64, base: u64, cluster_version: u32, catalog: Catalog) {
+    pub fn point(
+        &mut self,
+        time_ms: u64,
+        full_backup: u64,
+        cluster_version: u32,
+        catalog: Catalog,
+    ) {
         self.end_batch();
         let (time_ms, number) = (time_ms.max(self.newest_ms() + 1), self.number());
         let known = self.catalog.take();
-        let known = known.filter(|(last, object, _)| *last == catalog && *object >= base);
+        let known = known.filter(|(last, object, _)| *last == catalog && *object >= full_backup);
         let (_, catalog_object, catalog) = self.catalog.insert(known.unwrap_or_else(|| {
             self.open.catalogs.push(catalog.clone());
             (catalog, number, self.open.catalogs.len() as u32 - 1)
@@ -156,17 +162,17 @@ impl Writer {
         self.open.points.push(Point {
             time_ms,
             batches: self.open.batches.len() as u32,
-            base,
+            full_backup,
             catalog_object: *catalog_object,
             catalog: *catalog,
             cluster_version,
         });
         match self.open.windows.last_mut() {
-            Some(last) if last.base == base && time_ms <= last.last_ms + GAP_MS => {
+            Some(last) if last.full_backup == full_backup && time_ms <= last.last_ms + GAP_MS => {
                 (last.last_ms, last.last_object) = (time_ms, number);
             }
             _ => self.open.windows.push(Window {
-                base,
+                full_backup,
                 first_ms: time_ms,
                 last_ms: time_ms,
                 last_object: number,
@@ -181,7 +187,7 @@ impl Writer {
             self.open.batches.push(Batch {
                 cleared,
                 writes: writes.into(),
-                of_base: 0,
+                of_full_backup: 0,
             });
         }
     }
@@ -239,28 +245,37 @@ impl Writer {
     /// [`tidy`](Self::tidy) removes their objects.
     pub fn forget_before(&mut self, from_ms: u64) {
         let mut windows = self.open.windows.iter().rev();
-        if let Some(base) = windows.find(|it| it.first_ms <= from_ms).map(|it| it.base) {
-            self.open.windows.retain(|window| window.base >= base);
+        if let Some(full_backup) = windows
+            .find(|it| it.first_ms <= from_ms)
+            .map(|it| it.full_backup)
+        {
+            self.open
+                .windows
+                .retain(|window| window.full_backup >= full_backup);
         }
     }
 
-    /// Gives up the points of these bases.
-    pub fn forget(&mut self, bases: &[u64]) {
+    /// Gives up the points of these full backups.
+    pub fn forget(&mut self, full_backups: &[u64]) {
         self.open
             .windows
-            .retain(|window| !bases.contains(&window.base));
+            .retain(|window| !full_backups.contains(&window.full_backup));
     }
 
     /// Returns work that removes the objects which no stored point needs, if `removes`. It may run beside this writer, and take
     /// minutes. No object may be waiting for a [`retry`](Self::retry) now.
     pub fn tidy(&self, removes: bool) -> LocalBoxFuture<'static, Tidied> {
-        // newest-base-stays
+        // newest-full-backup-stays
         let oldest = self.stored.first().filter(|_| removes);
         let kept = oldest.map_or(0, |it| {
-            it.base + u64::from(bugs::active(Bug::BaseRemovedEarly))
+            it.full_backup + u64::from(bugs::active(Bug::BaseRemovedEarly))
         });
         let (archive, next) = (self.archive.clone(), self.number());
-        let bases: Vec<u64> = self.stored.iter().map(|window| window.base).collect();
+        let full_backups: Vec<u64> = self
+            .stored
+            .iter()
+            .map(|window| window.full_backup)
+            .collect();
         Box::pin(async move {
             let listing = match archive.list(0).await {
                 Ok(listing) => listing,
@@ -278,9 +293,9 @@ impl Writer {
                 last_missing: (0..next)
                     .rfind(|number| !listing.contains_key(number))
                     .unwrap_or(0),
-                lost_bases: bases
+                lost_full_backups: full_backups
                     .into_iter()
-                    .filter(|base| !listing.contains_key(base))
+                    .filter(|full_backup| !listing.contains_key(full_backup))
                     .collect(),
                 error: deleted.err().map(Error::Target),
             }
@@ -293,8 +308,8 @@ impl Writer {
 pub struct Tidied {
     /// The newest object that was stored once, and was not there; 0 = none is known.
     pub last_missing: u64,
-    /// The bases of stored points whose first object is gone.
-    pub lost_bases: Vec<u64>,
+    /// The full backups of stored points whose first object is gone.
+    pub lost_full_backups: Vec<u64>,
     /// Why old objects are still there.
     pub error: Option<Error>,
 }

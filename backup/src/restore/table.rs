@@ -277,7 +277,7 @@ pub async fn copy(
     if !writer.stored().is_empty() {
         return Ok(());
     }
-    let (base, mapping) = (
+    let (full_backup, mapping) = (
         writer.number(),
         Mapping::Tables(ids(table).map(|id| (id, id)).collect()),
     );
@@ -297,6 +297,6 @@ pub async fn copy(
         tables: vec![table.clone()],
         ..Catalog::default()
     };
-    writer.point(point.time_ms, base, point.cluster_version, catalog);
+    writer.point(point.time_ms, full_backup, point.cluster_version, catalog);
     writer.store(None).await
 }

@@ -6,13 +6,13 @@
 //!
 //! Invariants:
 //! - held-together: a report counts only if it arrived before the first release left, and its store held until the release
-//!   came. So one instant lies inside all counted holds. No clocks are compared.
+//!   came. So one instant lies inside all counted barriers. No clocks are compared.
 //! - leader-proven: a range counts only if counted stores with a quorum of its voters know no later term than its leader. This
 //!   is the proof of Raft's ReadIndex (Ongaro's thesis, §6.4), and it wakes no range.
 //! - cut-tiles: the counted ranges cover the keyspace exactly.
 
 use crate::outside::{Source, World};
-use crate::pb::{answer, question, Held, Hold, Led};
+use crate::pb::{answer, question, Barrier, Held, Led};
 use futures::future::{join_all, select, Either};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rangekv_proto::{RangeDescriptor, StoreId};
@@ -47,7 +47,7 @@ impl Cut {
     }
 }
 
-/// Tries once. Stores hold for `limit_us` at most, and have half of that time to report. The error says why there is no cut.
+/// Tries once. Stores stand still for `limit_us` at most, and have half of that time to report. The error says why there is no cut.
 pub(super) async fn take(
     source: &dyn Source,
     world: &dyn World,
@@ -55,12 +55,12 @@ pub(super) async fn take(
     limit_us: u64,
 ) -> Result<Cut, String> {
     let id = world.random() as u64;
-    let hold = |store: &StoreId| {
-        let (store, hold) = (*store, question::Kind::Hold(Hold { id, limit_us }));
-        let asked = source.ask(store, hold);
+    let barrier = |store: &StoreId| {
+        let (store, barrier) = (*store, question::Kind::Barrier(Barrier { id, limit_us }));
+        let asked = source.ask(store, barrier);
         async move { (store, asked.await) }
     };
-    let mut asked: FuturesUnordered<_> = stores.iter().map(hold).collect();
+    let mut asked: FuturesUnordered<_> = stores.iter().map(barrier).collect();
     let mut time_is_up = world.sleep(limit_us / 2);
     let mut reports = BTreeMap::new();
     let mut silent: BTreeMap<_, _> = stores

@@ -4,7 +4,7 @@
 //! - entries-without-a-gap: a range's entries begin before the first chunk of a large write that was under way at the last cut,
 //!   because a page may show half of it. Chunks are passed on when the last has come, and dropped at a later term. A split adds
 //!   its right half, behind the parent's entries.
-//! - break-makes-a-hole: the keys of a range that can't be followed are a hole. So are those of an absorbed range, whose log is
+//! - break-makes-a-gap: the keys of a range that can't be followed are a gap. So are those of an absorbed range, whose log is
 //!   gone, and those of a range that `ctl recover` has revived: the archive may have writes that the survivor lacks.
 
 use super::cut::{descriptor, Cut};
@@ -28,7 +28,7 @@ pub(super) struct Logs<'a> {
     unreached: BTreeMap<u64, &'a Led>,
     /// The ranges that are being followed, by id.
     cursors: BTreeMap<u64, Cursor<'a>>,
-    holes: Spans,
+    gaps: Spans,
 }
 
 /// A place in the log of one range.
@@ -57,7 +57,7 @@ impl<'a> Logs<'a> {
                 .map(|led| (descriptor(led).id.0, led))
                 .collect(),
             cursors: BTreeMap::new(),
-            holes: Spans::default(),
+            gaps: Spans::default(),
         };
         for led in &last.ranges {
             let RangeDescriptor { id, end, .. } = descriptor(led);
@@ -96,7 +96,7 @@ impl<'a> Logs<'a> {
         if cursor.at.index < goal.index && !cursor.holders.is_empty() {
             self.cursors.insert(range, cursor);
         } else if cursor.at != goal || cursor.end != bounds.end {
-            self.holes.extend(spans_of(&bounds));
+            self.gaps.extend(spans_of(&bounds));
         }
     }
 
@@ -166,7 +166,7 @@ impl<'a> Logs<'a> {
     ) -> Result<(), String> {
         // An elected leader begins its term with an empty entry.
         if entry.changes_members && entry.term != cursor.at.term {
-            self.holes.extend(spans_of(&descriptor(cursor.goal)));
+            self.gaps.extend(spans_of(&descriptor(cursor.goal)));
         }
         if entry.term != cursor.at.term {
             cursor.chunks = Vec::new();
@@ -207,7 +207,7 @@ impl<'a> Logs<'a> {
                 let absorbed =
                     RangeDescriptor::from(&commit.source.ok_or("a merge without a source")?);
                 if !bugs::active(Bug::MergeWithoutHole) {
-                    self.holes.extend(spans_of(&absorbed));
+                    self.gaps.extend(spans_of(&absorbed));
                 }
                 cursor.end = absorbed.end;
             }
@@ -217,10 +217,10 @@ impl<'a> Logs<'a> {
     }
 
     /// The keys whose state at the new cut is not known.
-    pub fn into_holes(mut self) -> Spans {
+    pub fn into_gaps(mut self) -> Spans {
         for led in self.unreached.into_values() {
-            self.holes.extend(spans_of(&descriptor(led)));
+            self.gaps.extend(spans_of(&descriptor(led)));
         }
-        self.holes
+        self.gaps
     }
 }

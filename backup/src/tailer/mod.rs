@@ -2,12 +2,12 @@
 //!
 //! One *step* reads pages of the keyspace, takes a `cut`, and reads the log `entries` since the last cut. Entries are blind
 //! writes. So pages with the entries replayed over them give exactly the state at the cut. Keys whose entries can't be had are
-//! a *hole*, and their pages are read again. A cut without holes is a restore point. A *base* is a run of steps whose pages
+//! a *gap*, and their pages are read again. A cut without gaps is a restore point. A *full backup* is a run of steps whose pages
 //! cover the whole keyspace; a restore begins there.
 //!
 //! Invariants:
 //! - pages-then-entries: a step has the pages that were read between its two cuts, and then all entries between them. No page is
-//!   under way during a hold.
+//!   under way during a barrier.
 //! - A step that fails is made again from the same cut, by this tailer or by another one. The checkpoint of each object allows
 //!   that.
 //! - backup-pins-nothing: the tailer holds one object, and the answers to its questions. It takes no cut while the target fails.
@@ -35,11 +35,11 @@ use std::collections::BTreeSet;
 use std::pin::{pin, Pin};
 use std::rc::Rc;
 
-/// A store holds for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
-const HOLD_US: std::ops::RangeInclusive<u64> = 10_000..=HOLD_MAX_US;
+/// A store stands still for this long at most, µs. After a failed cut the limit doubles, and after a quick one it falls again.
+const BARRIER_US: std::ops::RangeInclusive<u64> = 10_000..=BARRIER_MAX_US;
 
-/// The longest hold that a store grants, µs.
-pub const HOLD_MAX_US: u64 = 80_000;
+/// The longest barrier that a store grants, µs.
+pub const BARRIER_MAX_US: u64 = 80_000;
 
 /// The pause before a hurried cut, and the least one after a failed cut, µs.
 const PAUSE_MIN_US: u64 = 100_000;
@@ -60,7 +60,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 pub struct Settings {
     /// Who writes, for people.
     pub name: String,
-    /// Whether to go on from the archive's last checkpoint. Otherwise the tailer begins with a base.
+    /// Whether to go on from the archive's last checkpoint. Otherwise the tailer begins with a full backup.
     pub resumes: bool,
     /// How far back restores must reach, ms; `None` = nothing is removed.
     pub keep_ms: Option<u64>,
@@ -76,8 +76,8 @@ pub struct Settings {
     pub page_bytes: u64,
     /// Bytes of entries in one answer of a store.
     pub entries_bytes: u64,
-    /// A new base begins when the bytes since the last one exceed both that base and this.
-    pub base_after_bytes: u64,
+    /// A new full backup begins when the bytes since the last one exceed both that full backup and this.
+    pub full_backup_after_bytes: u64,
 }
 
 impl Settings {
@@ -93,7 +93,7 @@ impl Settings {
             object_bytes: 8 << 20,
             page_bytes: 1 << 20,
             entries_bytes: 2 << 20,
-            base_after_bytes: 1 << 30,
+            full_backup_after_bytes: 1 << 30,
         }
     }
 
@@ -114,7 +114,7 @@ impl Settings {
 pub struct Figures {
     /// Restore points, stored or not.
     pub points: u64,
-    /// Steps that have made a hole, except for the first.
+    /// Steps that have made a gap, except for the first.
     pub breaks: u64,
     /// The space that the pages take on the stores' disks, approximately.
     pub disk_bytes: u64,
@@ -140,13 +140,13 @@ pub struct Tailer {
     stores: Vec<StoreId>,
     /// The last cut whose entries are all written.
     cut: Cut,
-    holes: Spans,
-    /// What the base that is being read still lacks.
+    gaps: Spans,
+    /// What the full backup that is being read still lacks.
     unread: Spans,
     /// The rest of the checkpoint: its cut and its spans are empty.
-    bases: Checkpoint,
+    full_backups: Checkpoint,
     due: Due,
-    hold_us: u64,
+    barrier_us: u64,
     /// Tries in a row that gave no cut.
     failures: u32,
     figures: Figures,
@@ -194,7 +194,7 @@ impl Tailer {
     ) -> Result<Tailer, Error> {
         let (cluster, name) = (describe(&*source).await?.cluster, settings.name.clone());
         let (writer, checkpoint) = Writer::open(archive, world.clone(), cluster, name).await?;
-        let mut bases = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
+        let mut full_backups = checkpoint.filter(|_| settings.resumes).unwrap_or_default();
         let mut tailer = Tailer {
             source,
             world,
@@ -202,24 +202,24 @@ impl Tailer {
             sink: Sink::new(writer),
             stores: Vec::new(),
             cut: Cut {
-                ranges: std::mem::take(&mut bases.cut),
+                ranges: std::mem::take(&mut full_backups.cut),
                 ..Cut::default()
             },
-            holes: bases.holes.drain(..).collect(),
-            unread: bases.unread.drain(..).collect(),
-            bases,
+            gaps: full_backups.gaps.drain(..).collect(),
+            unread: full_backups.unread.drain(..).collect(),
+            full_backups,
             due: Due::default(),
-            hold_us: *HOLD_US.start(),
+            barrier_us: *BARRIER_US.start(),
             failures: 0,
             figures: Figures::default(),
             tidying: MaybeDone::Gone,
             tidy_error: None,
         };
         if !bugs::active(Bug::LocksNotReadAgain) {
-            tailer.holes.add(sink::in_memory());
+            tailer.gaps.add(sink::in_memory());
         }
         if tailer.cut.ranges.is_empty() {
-            tailer.begin_base();
+            tailer.begin_full_backup();
         }
         Ok(tailer)
     }
@@ -272,7 +272,7 @@ impl Tailer {
             self.stores = stores.iter().map(|it| StoreId(it.store)).collect();
             self.due.describe_us = self.world.now_us() + DESCRIBE_EVERY_US;
         }
-        let hurry_cut = hurry || !self.holes.is_empty();
+        let hurry_cut = hurry || !self.gaps.is_empty();
         self.read_pages(hurry_cut).await?;
         let due_us = if hurry_cut {
             self.due.hurried_cut_us
@@ -295,16 +295,12 @@ impl Tailer {
         Ok(is_point)
     }
 
-    /// Reads pages of the holes, or else of the base, until the next cut is due.
-    async fn read_pages(&mut self, holes_only: bool) -> Result<(), Error> {
+    /// Reads pages of the gaps, or else of the full backup, until the next cut is due.
+    async fn read_pages(&mut self, gaps_only: bool) -> Result<(), Error> {
         // Ranges by their places in the cut: those that no replica has served, and the first that may lack pages.
         let (mut failed, mut first) = (BTreeSet::new(), 0);
         loop {
-            let wanted = if holes_only {
-                &self.holes
-            } else {
-                &self.unread
-            };
+            let wanted = if gaps_only { &self.gaps } else { &self.unread };
             let ranges = self.cut.ranges.iter().enumerate().skip(first);
             let part = |(at, led): (usize, &Led)| {
                 let mut spans = spans_of(&descriptor(led)).into_iter();
@@ -319,7 +315,7 @@ impl Tailer {
             };
             first = *at;
             let read = |(at, span): &(usize, Span)| {
-                self.read_page(&self.cut.ranges[*at], span.clone(), holes_only)
+                self.read_page(&self.cut.ranges[*at], span.clone(), gaps_only)
             };
             let pages = join_all(parts.iter().map(read)).await;
             for ((at, asked), page) in parts.into_iter().zip(pages) {
@@ -329,15 +325,19 @@ impl Tailer {
                     continue;
                 };
                 let read = span(asked.start, page.end.clone());
-                self.holes.remove(&read);
+                self.gaps.remove(&read);
                 self.unread.remove(&read);
                 self.figures.disk_bytes += page.disk_bytes;
-                *match self.bases.next_base {
-                    0 => &mut self.bases.other_bytes,
-                    _ => &mut self.bases.base_bytes,
+                *match self.full_backups.next_full_backup {
+                    0 => &mut self.full_backups.other_bytes,
+                    _ => &mut self.full_backups.full_backup_bytes,
                 } += page.writes.len() as u64;
-                let of_base = if holes_only { 0 } else { self.bases.next_base };
-                self.sink.page(read, page.writes, of_base)?;
+                let of_full_backup = if gaps_only {
+                    0
+                } else {
+                    self.full_backups.next_full_backup
+                };
+                self.sink.page(read, page.writes, of_full_backup)?;
             }
             self.store_if_full().await?;
             if self.world.now_us() >= self.due.cut_us {
@@ -371,26 +371,28 @@ impl Tailer {
 
     async fn take_cut(&mut self) -> Result<Cut, Error> {
         let began_us = self.world.now_us();
-        let cut = cut::take(&*self.source, &*self.world, &self.stores, self.hold_us).await;
+        let cut = cut::take(&*self.source, &*self.world, &self.stores, self.barrier_us).await;
         let now_us = self.world.now_us();
         if cut.is_ok() {
-            if now_us - began_us < self.hold_us / 4 {
-                self.hold_us -= self.hold_us / 8;
+            if now_us - began_us < self.barrier_us / 4 {
+                self.barrier_us -= self.barrier_us / 8;
             }
             self.failures = 0;
             self.due.cut_us = began_us + self.settings.cut_every_us;
             self.due.hurried_cut_us = self.due.cut_us.min(now_us + PAUSE_MIN_US);
         } else {
-            self.hold_us *= 2;
+            self.barrier_us *= 2;
             // Clients pay for each try, also while a range has no majority for hours.
             let pause_us = PAUSE_MIN_US << (self.failures / 2).min(4);
-            // Two tailers whose holds have met must not meet again.
+            // Two tailers whose barriers have met must not meet again.
             let pause_us = pause_us + self.world.random() as u64 % PAUSE_MIN_US;
             self.failures += 1;
             (self.due.cut_us, self.due.hurried_cut_us) = (now_us + pause_us, now_us + pause_us);
             self.due.describe_us = 0;
         }
-        self.hold_us = self.hold_us.clamp(*HOLD_US.start(), *HOLD_US.end());
+        self.barrier_us = self
+            .barrier_us
+            .clamp(*BARRIER_US.start(), *BARRIER_US.end());
         cut.map_err(Error::Cluster)
     }
 
@@ -415,26 +417,32 @@ impl Tailer {
             }
             self.store_if_full().await?;
         }
-        let holes = logs.into_holes();
-        self.figures.breaks += u64::from(!holes.is_empty() && !self.cut.ranges.is_empty());
-        self.holes.extend(holes.iter());
-        self.holes.remove(&sink::left_out());
+        let gaps = logs.into_gaps();
+        self.figures.breaks += u64::from(!gaps.is_empty() && !self.cut.ranges.is_empty());
+        self.gaps.extend(gaps.iter());
+        self.gaps.remove(&sink::left_out());
         self.cut = cut;
         Ok(())
     }
 
-    /// Makes the last cut a restore point, if it is one. Ends and begins bases.
+    /// Makes the last cut a restore point, if it is one. Ends and begins full backups.
     fn end_step(&mut self) -> Result<bool, Error> {
-        let (bases, time_ms) = (&mut self.bases, self.cut.time_ms);
-        bases.other_bytes += std::mem::take(&mut self.sink.bytes);
-        if bases.next_base != 0 && self.unread.is_empty() {
-            (bases.base, bases.next_base, bases.base_ms) = (bases.next_base, 0, time_ms);
+        let (full_backups, time_ms) = (&mut self.full_backups, self.cut.time_ms);
+        full_backups.other_bytes += std::mem::take(&mut self.sink.bytes);
+        if full_backups.next_full_backup != 0 && self.unread.is_empty() {
+            (
+                full_backups.full_backup,
+                full_backups.next_full_backup,
+                full_backups.full_backup_ms,
+            ) = (full_backups.next_full_backup, 0, time_ms);
         }
-        // break-makes-a-hole
-        if bases.base == 0 || !self.holes.is_empty() && !bugs::active(Bug::PointWithHoles) {
+        // break-makes-a-gap
+        if full_backups.full_backup == 0
+            || !self.gaps.is_empty() && !bugs::active(Bug::PointWithHoles)
+        {
             return Ok(false);
         }
-        self.sink.point(&self.cut, bases.base)?;
+        self.sink.point(&self.cut, full_backups.full_backup)?;
         self.figures.points += 1;
         if let Some(keep_ms) = self.settings.keep_ms {
             // A restore that runs may still need what was promised when it began.
@@ -442,36 +450,45 @@ impl Tailer {
             self.sink
                 .writer
                 .forget_before(time_ms.saturating_sub(kept_ms));
-            let is_old = time_ms >= bases.base_ms + keep_ms.min(7 * DAY_MS);
-            let is_outweighed =
-                bases.other_bytes > bases.base_bytes.max(self.settings.base_after_bytes);
-            if bases.next_base == 0 && (is_old || is_outweighed) {
-                self.begin_base();
+            let is_old = time_ms >= full_backups.full_backup_ms + keep_ms.min(7 * DAY_MS);
+            let is_outweighed = full_backups.other_bytes
+                > full_backups
+                    .full_backup_bytes
+                    .max(self.settings.full_backup_after_bytes);
+            if full_backups.next_full_backup == 0 && (is_old || is_outweighed) {
+                self.begin_full_backup();
             }
         }
         Ok(true)
     }
 
-    fn begin_base(&mut self) {
+    fn begin_full_backup(&mut self) {
         self.unread = sink::archived().into_iter().collect();
-        self.bases.next_base = self.sink.writer.number();
-        (self.bases.base_bytes, self.bases.other_bytes) = (0, 0);
+        self.full_backups.next_full_backup = self.sink.writer.number();
+        (
+            self.full_backups.full_backup_bytes,
+            self.full_backups.other_bytes,
+        ) = (0, 0);
     }
 
     /// Has old objects removed, beside the steps. Begins anew if somebody has removed one that new points would need.
     fn tidy(&mut self) {
         if let Some(Tidied {
             last_missing,
-            lost_bases,
+            lost_full_backups,
             error,
         }) = Pin::new(&mut self.tidying).take_output()
         {
-            self.sink.writer.forget(&lost_bases);
-            let mut bases = [self.bases.base, self.bases.next_base].into_iter();
-            if bases.any(|base| (1..=last_missing).contains(&base)) {
-                self.bases.base = 0;
-                self.begin_base();
-                self.holes.extend(sink::archived());
+            self.sink.writer.forget(&lost_full_backups);
+            let mut full_backups = [
+                self.full_backups.full_backup,
+                self.full_backups.next_full_backup,
+            ]
+            .into_iter();
+            if full_backups.any(|full_backup| (1..=last_missing).contains(&full_backup)) {
+                self.full_backups.full_backup = 0;
+                self.begin_full_backup();
+                self.gaps.extend(sink::archived());
             }
             let pause_us = if error.is_some() {
                 TIDY_AGAIN_US
@@ -497,9 +514,9 @@ impl Tailer {
         self.due.store_us = self.world.now_us() + self.settings.store_every_us;
         let checkpoint = Checkpoint {
             cut: self.cut.ranges.clone(),
-            holes: self.holes.iter().collect(),
+            gaps: self.gaps.iter().collect(),
             unread: self.unread.iter().collect(),
-            ..self.bases.clone()
+            ..self.full_backups.clone()
         };
         self.sink.writer.store(Some(checkpoint)).await
     }

@@ -98,9 +98,9 @@ impl Sink {
     }
 
     /// A span of one range has these records, and no others.
-    pub fn page(&mut self, span: Span, records: Bytes, of_base: u64) -> Result<(), Error> {
+    pub fn page(&mut self, span: Span, records: Bytes, of_full_backup: u64) -> Result<(), Error> {
         if &span.start[..] >= PLACEMENT_END {
-            self.writer.page(span, records, of_base);
+            self.writer.page(span, records, of_full_backup);
             return Ok(());
         }
         self.clear(span);
@@ -108,13 +108,13 @@ impl Sink {
     }
 
     /// Makes `cut` a restore point. All up to the cut has been written.
-    pub fn point(&mut self, cut: &Cut, base: u64) -> Result<(), Error> {
+    pub fn point(&mut self, cut: &Cut, full_backup: u64) -> Result<(), Error> {
         let catalog = self.catalog()?;
         if !bugs::active(Bug::LocksNotSettled) {
             self.write_all(self.committed()?);
         }
         self.writer
-            .point(cut.time_ms, base, cut.cluster_version, catalog);
+            .point(cut.time_ms, full_backup, cut.cluster_version, catalog);
         Ok(())
     }
 

@@ -50,14 +50,14 @@ impl Backup for BackupService {
             question::Kind::Describe(_) => {
                 answer::Kind::Description(blocking(move || backups::describe(&node)).await?)
             }
-            question::Kind::Hold(hold) => {
-                let held = node.holds.hold(&node.mailbox, hold).await;
+            question::Kind::Barrier(barrier) => {
+                let held = node.barriers.enter(&node.mailbox, barrier).await;
                 answer::Kind::Held(Held {
                     time_ms: node.time_ms(),
                     ..held.map_err(Status::unavailable)?
                 })
             }
-            question::Kind::Release(id) => answer::Kind::Released(node.holds.release(id)),
+            question::Kind::Release(id) => answer::Kind::Released(node.barriers.release(id)),
             question::Kind::Entries(wanted) => answer::Kind::Entries(entries(&node, wanted).await?),
             question::Kind::Page(wanted) => {
                 let page = blocking(move || page(&node, &wanted)).await?;

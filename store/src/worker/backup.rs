@@ -20,7 +20,10 @@ type Reading = Box<dyn FnOnce() -> Result<Vec<Entry>, String> + Send>;
 impl Worker {
     /// The terms of all replicas, and how far the leaders are. The caller adds the time.
     pub fn held(&self) -> Held {
-        assert!(self.assignments.is_empty(), "a hold without all replicas");
+        assert!(
+            self.assignments.is_empty(),
+            "a barrier without all replicas"
+        );
         let term = |r: &Replica| ReplicaTerm {
             replica: r.id.0,
             term: r.raw.raft.term,

@@ -260,10 +260,10 @@ pub struct Counts {
     pub wiped_founders: u64,
     /// Restore points that were judged,
     pub points: u64,
-    /// and their bases.
-    pub bases: u64,
-    /// Steps of tailers that have made a hole.
-    pub holes: u64,
+    /// and their full backups.
+    pub full_backups: u64,
+    /// Steps of tailers that have made a gap.
+    pub gaps: u64,
     /// Tailers that have stopped because another one was faster.
     pub lost_races: u64,
     /// Objects that retention has removed.

@@ -274,8 +274,8 @@ fn fixed_seeds_of_backups() {
     let sum = sums(48, Run::of_backups);
     at_least(&[
         ("restore points", sum(|r| r.counts.points), 1_200),
-        ("bases", sum(|r| r.counts.bases), 90),
-        ("holes", sum(|r| r.counts.holes), 18),
+        ("full backups", sum(|r| r.counts.full_backups), 90),
+        ("gaps", sum(|r| r.counts.gaps), 18),
         ("lost races", sum(|r| r.counts.lost_races), 1),
         ("removed objects", sum(|r| r.counts.removed_objects), 120),
         ("crashes", sum(|r| r.counts.crashes), 30),

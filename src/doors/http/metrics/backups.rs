@@ -4,8 +4,8 @@ use super::{Family, Kind, Unit, Value};
 use rangekv_node::operator::wire::BackupInfo;
 use rangekv_store::metrics::Histogram;
 
-/// `holds` has the lengths of this store's holds, ns.
-pub(super) fn of(backup: Option<&BackupInfo>, holds: &Histogram) -> [Family; 4] {
+/// `barriers` has the lengths of this store's barriers, ns.
+pub(super) fn of(backup: Option<&BackupInfo>, barriers: &Histogram) -> [Family; 4] {
     let flag = |name, help, is: fn(&BackupInfo) -> bool| {
         let value = Value::Whole(backup.is_some_and(is).into());
         Family::new(name, Kind::Gauge, Unit::Count, help).with(value)
@@ -27,6 +27,6 @@ pub(super) fn of(backup: Option<&BackupInfo>, holds: &Histogram) -> [Family; 4] 
             "1 if the continuous backup, or a job for a table's backup or restore, fails. `rangekv ctl status` says why.",
             |backup| backup.trouble.is_some(),
         ),
-        Family::histogram("rangekv_backup_hold_seconds", "How long this store's writes have stood still for a backup's cut.", Unit::Seconds, holds),
+        Family::histogram("rangekv_backup_hold_seconds", "How long this store's writes have stood still for a backup's cut.", Unit::Seconds, barriers),
     ]
 }

@@ -44,8 +44,8 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
         families.extend(doors::families(&site));
         if let Some(node) = site.running() {
             families.extend(store::families(node));
-            let holds = &node.holds.lengths;
-            families.extend(backups::of(backup_info(node).as_ref(), holds));
+            let barriers = &node.barriers.lengths;
+            families.extend(backups::of(backup_info(node).as_ref(), barriers));
             families.extend(eviction::of(&node.eviction));
             families.extend(imports::of(&restore_infos(node)));
             families.extend(pubsub::of(&node.hub.figures()));

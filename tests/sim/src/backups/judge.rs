@@ -1,4 +1,4 @@
-//! Replays each restore point that was ever stored. What it shows goes into the history, as reads that lasted from the first hold
+//! Replays each restore point that was ever stored. What it shows goes into the history, as reads that lasted from the first barrier
 //! of its cut to the first release. So the checkers of all workloads judge it.
 
 use super::outside::{Frozen, Shared};
@@ -58,7 +58,7 @@ impl Cluster {
             return Ok(());
         };
         let shared = backups.shared.borrow();
-        (self.counts.holes, self.counts.lost_races) = (shared.breaks, shared.lost_races);
+        (self.counts.gaps, self.counts.lost_races) = (shared.breaks, shared.lost_races);
         self.counts.removed_objects = (shared.ever.len() - shared.objects.len()) as u64;
         let judged = block_on(async {
             // All that the newest object promises is there.
@@ -82,7 +82,8 @@ impl Cluster {
                 let from = match replayed.replace((point.start, point.end)) {
                     Some((start, end)) if start == point.start => end,
                     _ => {
-                        (state, self.counts.bases) = (MemEngine::new(), self.counts.bases + 1);
+                        (state, self.counts.full_backups) =
+                            (MemEngine::new(), self.counts.full_backups + 1);
                         point.start
                     }
                 };

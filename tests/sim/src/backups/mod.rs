@@ -1,7 +1,7 @@
 //! A continuous backup beside the clients, by the product's own tailer. Each restore point counts as a read of all keys.
 //!
 //! The tailer is asynchronous. Its tasks run here, in the simulation's thread, whenever one of their calls is answered. This file
-//! carries the calls, and is the stores' part in a hold. `outside.rs` has the tailer's end of them, and a target that fails.
+//! carries the calls, and is the stores' part in a barrier. `outside.rs` has the tailer's end of them, and a target that fails.
 //! `judge.rs` replays the archive.
 
 mod judge;
@@ -49,16 +49,16 @@ pub(crate) enum BackupEvent {
     },
     /// An answer arrives at the tailer, or it stops waiting.
     Answer(u64, Answer),
-    /// The time of a hold is up.
+    /// The time of a barrier is up.
     Expired { node: usize, id: u64 },
 }
 
 /// A try at a cut.
 struct Cut {
     tailer: Rc<str>,
-    /// When the first hold left, by the clocks of restore points.
+    /// When the first barrier left, by the clocks of restore points.
     time_ms: u64,
-    /// The positions in the history at which the first hold left, and the first release.
+    /// The positions in the history at which the first barrier left, and the first release.
     positions: (u64, u64),
     /// The table of the run, with the indexes that were complete all that time.
     table: Option<TableRecord>,
@@ -69,8 +69,8 @@ struct Cut {
 pub(crate) struct Serving {
     /// Questions for the worker, with their tokens.
     waiting: Vec<(u64, question::Kind)>,
-    /// The id of the hold in which it stands still.
-    holding: Option<u64>,
+    /// The id of the barrier in which it stands still.
+    at_barrier: Option<u64>,
 }
 
 /// The tasks of a run with a backup.
@@ -79,7 +79,7 @@ pub(crate) struct Backups {
     shared: Shared,
     /// Calls without an answer, by token.
     open: BTreeMap<u64, Sender<Answer>>,
-    /// By the ids of their holds.
+    /// By the ids of their barriers.
     cuts: BTreeMap<u64, Cut>,
     /// The token of the last long pause of a tailer.
     pause: u64,
@@ -101,7 +101,7 @@ fn draw_settings(seed: u64) -> Settings {
         object_bytes: log_uniform(rng, 500, 50_000) as usize,
         page_bytes: log_uniform(rng, 30, 3_000),
         entries_bytes: log_uniform(rng, 300, 30_000),
-        base_after_bytes: log_uniform(rng, 500, 100_000),
+        full_backup_after_bytes: log_uniform(rng, 500, 100_000),
         ..Settings::continuous(String::new(), keep_ms)
     }
 }
@@ -208,7 +208,7 @@ impl Cluster {
                     self.run_backups();
                 }
             }
-            BackupEvent::Expired { node, id } => drop(self.end_hold(node, id)),
+            BackupEvent::Expired { node, id } => drop(self.end_barrier(node, id)),
             BackupEvent::Question {
                 node,
                 token,
@@ -219,13 +219,13 @@ impl Cluster {
                 };
                 let answer = match question {
                     question::Kind::Release(id) => {
-                        Ok(answer::Kind::Released(self.end_hold(node, id)))
+                        Ok(answer::Kind::Released(self.end_barrier(node, id)))
                     }
                     question::Kind::Page(wanted) => {
                         page::read(process.state(), &wanted).map(answer::Kind::Page)
                     }
-                    question::Kind::Hold(_) if process.serving.holding.is_some() => {
-                        Err("it holds already".into())
+                    question::Kind::Barrier(_) if process.serving.at_barrier.is_some() => {
+                        Err("it is at a barrier already".into())
                     }
                     question => {
                         process.serving.waiting.push((token, question));
@@ -249,15 +249,15 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the store was in that hold.
-    fn end_hold(&mut self, node: usize, id: u64) -> bool {
+    /// Returns whether the store was at that barrier.
+    fn end_barrier(&mut self, node: usize, id: u64) -> bool {
         let process = self.nodes[node].process.as_mut();
-        let was_holding =
-            process.is_some_and(|it| it.serving.holding.take_if(|it| *it == id).is_some());
-        if was_holding {
+        let was_at_barrier =
+            process.is_some_and(|it| it.serving.at_barrier.take_if(|it| *it == id).is_some());
+        if was_at_barrier {
             self.arm(node);
         }
-        was_holding
+        was_at_barrier
     }
 
     /// Answers the questions that wait for a worker, before its round. Returns false if it runs no round now.
@@ -268,8 +268,8 @@ impl Cluster {
         );
         loop {
             let process = self.nodes[node].process();
-            if process.serving.holding.is_some() || process.serving.waiting.is_empty() {
-                return Ok(process.serving.holding.is_none());
+            if process.serving.at_barrier.is_some() || process.serving.waiting.is_empty() {
+                return Ok(process.serving.at_barrier.is_none());
             }
             let (token, question) = process.serving.waiting.remove(0);
             if let Ran::Died(why) = process.take_back(clock) {
@@ -279,11 +279,14 @@ impl Cluster {
                 question::Kind::Entries(wanted) => {
                     answer::Kind::Entries(process.worker().entries(&wanted)())
                 }
-                question::Kind::Hold(hold) => {
-                    process.serving.holding = Some(hold.id);
-                    let expired = BackupEvent::Expired { node, id: hold.id };
+                question::Kind::Barrier(barrier) => {
+                    process.serving.at_barrier = Some(barrier.id);
+                    let expired = BackupEvent::Expired {
+                        node,
+                        id: barrier.id,
+                    };
                     self.schedule
-                        .after(hold.limit_us * 1_000, Event::Backup(expired));
+                        .after(barrier.limit_us * 1_000, Event::Backup(expired));
                     answer::Kind::Held(Held {
                         time_ms: EPOCH_MS + now / MS,
                         ..process.worker().held()
@@ -324,9 +327,9 @@ impl Cluster {
         let calls = std::mem::take(&mut backups.shared.borrow_mut().calls);
         let mut late = 0;
         for (call, caller) in calls {
-            // The tailer's process stands still now and then, also between two holds.
-            let is_hold = matches!(call, Call::Ask(_, _, question::Kind::Hold(_)));
-            if !self.healed && self.rng.random_bool(if is_hold { 0.04 } else { 0.002 }) {
+            // The tailer's process stands still now and then, also between two barriers.
+            let is_barrier = matches!(call, Call::Ask(_, _, question::Kind::Barrier(_)));
+            if !self.healed && self.rng.random_bool(if is_barrier { 0.04 } else { 0.002 }) {
                 late += exponential(&mut self.rng, 150 * MS);
             }
             let token = self.token();
@@ -342,7 +345,7 @@ impl Cluster {
                     trace!(self, "{tailer} asks store {store} ({token}) {question:?}");
                     self.note_cut(tailer, &question);
                     let node = self.node_of(store).expect("a store of the description");
-                    if !(is_hold && self.hides_new_leader(store)) {
+                    if !(is_barrier && self.hides_new_leader(store)) {
                         self.send_for_backup(
                             late,
                             BackupEvent::Question {
@@ -379,15 +382,15 @@ impl Cluster {
         others.any(|(other, routes)| routes.iter().any(|route| is_deposed(other, route)))
     }
 
-    /// Notes when the holds and the releases of a cut leave.
+    /// Notes when the barriers and the releases of a cut leave.
     fn note_cut(&mut self, tailer: Rc<str>, question: &question::Kind) {
         self.position += 1;
         let (position, table) = (self.position, || self.tasks.as_ref()?.usable_record());
         let cuts = &mut self.backups.as_mut().expect("a run with a backup").cuts;
         match question {
-            question::Kind::Hold(hold) => {
+            question::Kind::Barrier(barrier) => {
                 let time_ms = EPOCH_MS + self.schedule.now() / MS;
-                cuts.entry(hold.id).or_insert_with(|| Cut {
+                cuts.entry(barrier.id).or_insert_with(|| Cut {
                     tailer,
                     time_ms,
                     positions: (position, 0),

@@ -42,7 +42,7 @@ pub(super) struct State {
     pub ever: BTreeMap<String, Bytes>,
     /// The target is down until this time.
     down_until: Time,
-    /// Steps that have made a hole.
+    /// Steps that have made a gap.
     pub breaks: u64,
     /// Tailers that have stopped because another one was faster.
     pub lost_races: u64,

@@ -88,15 +88,15 @@ pub(super) async fn run(door: &Door, notes: &Notes) {
         1,
         "the source".into(),
     );
-    let (mut writer, mut base) = (open.await.expect("an empty bucket").0, 0);
+    let (mut writer, mut full_backup) = (open.await.expect("an empty bucket").0, 0);
     for _ in 0..=door.draw(12) {
-        it.add_point(&mut writer, &mut base).await;
+        it.add_point(&mut writer, &mut full_backup).await;
     }
     it.least.set(it.stored.get());
     let source = async {
         while !it.is_restored.get() {
             door.rest(SEC).await;
-            it.add_point(&mut writer, &mut base).await;
+            it.add_point(&mut writer, &mut full_backup).await;
         }
     };
     let (.., (seen, written)) = join!(source, it.keep_restoring(), it.promote(), it.use_data());
@@ -147,7 +147,7 @@ impl Scenario<'_> {
     }
 
     /// Stores an object with some changes, or with a new full backup.
-    async fn add_point(&self, writer: &mut Writer, base: &mut u64) {
+    async fn add_point(&self, writer: &mut Writer, full_backup: &mut u64) {
         let (door, number) = (self.door, self.points.borrow().len() as u64);
         let mut contents = self.points.borrow().last().cloned().unwrap_or_default();
         let mut changed = BTreeSet::from_iter((0..12).map(|_| door.draw(KEYS)).chain([0]));
@@ -158,7 +158,7 @@ impl Scenario<'_> {
             };
         }
         if number == 0 || door.draw(10) == 0 {
-            (*base, changed) = (writer.number(), contents.keys().copied().collect());
+            (*full_backup, changed) = (writer.number(), contents.keys().copied().collect());
             writer.clear(everything());
         }
         for key in changed {
@@ -169,7 +169,7 @@ impl Scenario<'_> {
         }
         writer.point(
             1_000 * (number + 1),
-            *base,
+            *full_backup,
             ClusterVersion::CURRENT.0,
             Catalog::default(),
         );

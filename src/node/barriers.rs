@@ -2,14 +2,14 @@
 //!
 //! Reads under a lease go on meanwhile: they see the held state.
 //!
-//! Invariant (hold-is-bounded): a store takes one hold at a time, for [`HOLD_MAX_US`] at most, and holds for a twentieth of its
-//! time at most, whatever it is asked. Time in a hold counts neither as a slow worker nor as waiting clients.
+//! Invariant (barrier-is-bounded): a store takes one barrier at a time, for [`BARRIER_MAX_US`] at most, and stands still for a twentieth of its
+//! time at most, whatever it is asked. Time in a barrier counts neither as a slow worker nor as waiting clients.
 
 use crate::clock;
 use crate::node::worker::mailbox::Mailbox;
 use parking_lot::{Condvar, Mutex};
-use rangekv_backup::tailer::HOLD_MAX_US;
-use rangekv_proto::backup::{Held, Hold};
+use rangekv_backup::tailer::BARRIER_MAX_US;
+use rangekv_proto::backup::{Barrier, Held};
 use rangekv_store::event::Event;
 use rangekv_store::metrics::{Histogram, DURATIONS_NS};
 use rangekv_store::worker::Worker;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// After a hold, the next one is refused for so many times its length.
+/// After a barrier, the next one is refused for so many times its length.
 const REST_FACTOR: u64 = 19;
 
 /// See the module's documentation.
-pub struct Holds {
+pub struct Barriers {
     state: Mutex<State>,
     released: Condvar,
     /// How long the worker has stood still, ns.
@@ -30,15 +30,15 @@ pub struct Holds {
 
 #[derive(Default)]
 struct State {
-    /// The id of the hold that is asked for, and whether the worker has begun it.
+    /// The id of the barrier that is asked for, and whether the worker has begun it.
     current: Option<(u64, bool)>,
     /// Monotonic ns.
     rest_until_ns: u64,
 }
 
-impl Default for Holds {
+impl Default for Barriers {
     fn default() -> Self {
-        Holds {
+        Barriers {
             state: Mutex::default(),
             released: Condvar::new(),
             lengths: Histogram::new(DURATIONS_NS),
@@ -46,31 +46,31 @@ impl Default for Holds {
     }
 }
 
-impl Holds {
+impl Barriers {
     /// Answers when the worker stands still. The error says why it does not.
-    pub async fn hold(
+    pub async fn enter(
         self: &Arc<Self>,
         mailbox: &Arc<Mailbox>,
-        hold: Hold,
+        barrier: Barrier,
     ) -> Result<Held, &'static str> {
         {
             let mut state = self.state.lock();
             if state.current.is_some() || clock::mono_ns() < state.rest_until_ns {
                 return Err("it has just held for a backup");
             }
-            state.current = Some((hold.id, false));
+            state.current = Some((barrier.id, false));
         }
         let (report, held) = oneshot::channel();
         let (this, own) = (self.clone(), mailbox.clone());
         mailbox.push_first(Event::Inspect(Box::new(move |worker| {
-            this.stand_still(worker, hold, report);
+            this.stand_still(worker, barrier, report);
             own.excuse_waiting();
         })));
         held.await
             .map_err(|_| "the release came before the hold began")
     }
 
-    /// Ends a hold. Returns whether the worker has stood still from its report until now.
+    /// Ends a barrier. Returns whether the worker has stood still from its report until now.
     pub fn release(&self, id: u64) -> bool {
         let ended = self
             .state
@@ -85,11 +85,11 @@ impl Holds {
     fn stand_still(
         &self,
         worker: &Worker,
-        Hold { id, limit_us }: Hold,
+        Barrier { id, limit_us }: Barrier,
         report: oneshot::Sender<Held>,
     ) {
         let began_ns = clock::mono_ns();
-        let until = Instant::now() + Duration::from_micros(limit_us.min(HOLD_MAX_US));
+        let until = Instant::now() + Duration::from_micros(limit_us.min(BARRIER_MAX_US));
         let mut state = self.state.lock();
         if state.current != Some((id, false)) {
             return;
@@ -102,7 +102,7 @@ impl Holds {
         state.current.take_if(|(current, _)| *current == id);
         let took_ns = clock::mono_ns() - began_ns;
         // A process that was paused meanwhile has not held for that long.
-        state.rest_until_ns = began_ns + (1 + REST_FACTOR) * took_ns.min(HOLD_MAX_US * 1_000);
+        state.rest_until_ns = began_ns + (1 + REST_FACTOR) * took_ns.min(BARRIER_MAX_US * 1_000);
         self.lengths.observe(took_ns);
     }
 }

@@ -1,4 +1,4 @@
-//! Reads this process's figures from /proc. A figure is `None` where the system lacks it (proc(5)).
+//! Reads this process's metrics from /proc. A metric is `None` where the system lacks it (proc(5)).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_figures() {
+    fn this_process_has_metrics() {
         assert!(stat().is_some_and(|s| s.user_seconds + s.system_seconds >= 0.0 && s.threads > 0));
         assert!(memory().is_some_and(|m| m.resident_bytes > 1 << 20));
         assert!(peak_memory().is_some_and(|bytes| bytes > 1 << 20));

@@ -235,8 +235,8 @@ impl Evaluator for GuardedRedis {
         RedisModel.named(command)
     }
 
-    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
-        RedisModel.uses(command, writes)
+    fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+        RedisModel.accesses(command, writes)
     }
 
     fn scans_keyspace(&self, command: &Bytes) -> bool {

@@ -828,7 +828,7 @@ pub trait Evaluator: Send + Sync {
     }
 
     /// For statistics: each use of a unit by a client's command in `command`, and whether that may write. `writes` says so of the whole.
-    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+    fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         self.named(command)
             .into_iter()
             .map(|unit| (unit, writes))

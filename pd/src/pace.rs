@@ -1,6 +1,6 @@
 //! How quick a store is, by its own measurements.
 //!
-//! Three figures go into each heartbeat:
+//! Three metrics go into each heartbeat:
 //! - how long a sync of the raft log takes;
 //! - how long the worker leaves a message waiting: long if the process gets too little CPU, or if rounds are slow;
 //! - how long a message to another store takes, and its answer. The quicker half of the other stores decides. So the way
@@ -71,7 +71,7 @@ impl Pacer {
         self.trips.entry(store).or_default().note(now_us, took_us);
     }
 
-    /// The figures for the next heartbeat.
+    /// The metrics for the next heartbeat.
     pub fn pace(&self, now_us: u64) -> internal::Pace {
         let trips = self.trips.values().map(|trips| trips.median(now_us));
         let mut trips: Vec<u64> = trips.filter(|us| *us > 0).collect();

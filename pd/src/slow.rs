@@ -28,7 +28,7 @@ const WELL_MAX_MS: u64 = 60 * 60_000;
 
 /// One way to be slow.
 struct Kind {
-    figure: fn(&Pace) -> u64,
+    metric: fn(&Pace) -> u64,
     /// Quicker is never slow, µs.
     floor_us: u64,
     what: &'static str,
@@ -36,17 +36,17 @@ struct Kind {
 
 const KINDS: [Kind; 3] = [
     Kind {
-        figure: |pace| pace.sync_us,
+        metric: |pace| pace.sync_us,
         floor_us: 20_000,
         what: "syncs of its disk take",
     },
     Kind {
-        figure: |pace| pace.wait_us,
+        metric: |pace| pace.wait_us,
         floor_us: 30_000,
         what: "its worker keeps messages waiting for",
     },
     Kind {
-        figure: |pace| pace.trip_us,
+        metric: |pace| pace.trip_us,
         // A store on another continent is far, not slow.
         floor_us: 200_000,
         what: "messages to other stores and back take",
@@ -191,13 +191,13 @@ impl SlowStores {
     }
 }
 
-/// How slow `store` is, by the figure that is worst (slow-is-relative). A figure that fewer than `others_min` other
+/// How slow `store` is, by the metric that is worst (slow-is-relative). A metric that fewer than `others_min` other
 /// stores have is left out.
 fn compare(store: StoreId, paces: &Paces<'_>, others_min: usize) -> Finding {
     let by_kind = KINDS.iter().map(|kind| {
-        let own = (kind.figure)(paces[&store]);
+        let own = (kind.metric)(paces[&store]);
         let others = paces.iter().filter(|(s, _)| **s != store);
-        let mut others: Vec<u64> = others.map(|(_, pace)| (kind.figure)(pace)).collect();
+        let mut others: Vec<u64> = others.map(|(_, pace)| (kind.metric)(pace)).collect();
         others.retain(|us| *us > 0);
         others.sort_unstable();
         if others.len() < others_min {

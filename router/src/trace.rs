@@ -1,7 +1,7 @@
-//! Chooses the requests of a door that are traced, and collects figures about them for the
+//! Chooses the requests of a door that are traced, and collects metrics about them for the
 //! process's [`Tracer`].
 //!
-//! A request that is not traced costs its door one subtraction. The figures of a traced request are
+//! A request that is not traced costs its door one subtraction. The metrics of a traced request are
 //! noted while it runs, by the [`Dispatcher`](crate::dispatch::Dispatcher) that sends its calls.
 
 use rangekv_proto::{Mark, RangeId, StoreId};

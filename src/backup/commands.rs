@@ -179,7 +179,7 @@ pub(super) async fn back_up(
             }
             Err(error) => return Err(error),
         }
-        progress(tailer.figures().disk_bytes, total);
+        progress(tailer.metrics().disk_bytes, total);
     }
 }
 

@@ -26,7 +26,7 @@ impl cache::Host for Host {
         self.0.eviction.is_full(clock::now_ms())
     }
 
-    fn sampled_uses(&self, key: &[u8]) -> u64 {
-        self.0.activity.uses(key)
+    fn sampled_accesses(&self, key: &[u8]) -> u64 {
+        self.0.activity.accesses(key)
     }
 }

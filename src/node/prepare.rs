@@ -499,7 +499,7 @@ impl Post for StorePost {
         self.node.recovery.push(orphan);
     }
 
-    fn figures(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {
+    fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>) {
         if let Some(tracer) = &self.tracer {
             tracer.worker(traced, elections);
         }

@@ -30,7 +30,7 @@ const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 /// The queue and the thread that builds batches from it.
 pub struct Batches {
     processor: BatchSpanProcessor,
-    figures: Arc<SpanCounts>,
+    metrics: Arc<SpanCounts>,
 }
 
 #[derive(Debug, Default)]
@@ -57,12 +57,12 @@ impl Batches {
             .build()
             .with_context(|| format!("--otlp-endpoint '{endpoint}'"))?;
         otlp.set_resource(resource);
-        let figures = Arc::<SpanCounts>::default();
+        let metrics = Arc::<SpanCounts>::default();
         let exporter = Exporter {
             otlp: Arc::new(otlp),
             endpoint: endpoint.to_owned(),
             runtime: Handle::current(),
-            figures: figures.clone(),
+            metrics: metrics.clone(),
             trouble: Mutex::default(),
         };
         let config = BatchConfigBuilder::default()
@@ -73,14 +73,14 @@ impl Batches {
         let processor = BatchSpanProcessor::builder(exporter)
             .with_batch_config(config)
             .build();
-        Ok(Batches { processor, figures })
+        Ok(Batches { processor, metrics })
     }
 
     /// Queues a span, or drops it. Never blocks.
     pub fn push(&self, span: SpanData) {
-        if self.figures.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
-            self.figures.waiting.fetch_sub(1, Ordering::Relaxed);
-            self.figures.dropped.fetch_add(1, Ordering::Relaxed);
+        if self.metrics.waiting.fetch_add(1, Ordering::Relaxed) >= WAITING_MAX {
+            self.metrics.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.metrics.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
         self.processor.on_end(span);
@@ -100,7 +100,7 @@ struct Exporter {
     otlp: Arc<opentelemetry_otlp::SpanExporter>,
     endpoint: String,
     runtime: Handle,
-    figures: Arc<SpanCounts>,
+    metrics: Arc<SpanCounts>,
     trouble: Mutex<Trouble>,
 }
 
@@ -127,14 +127,14 @@ impl Trouble {
 impl SpanExporter for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let count = batch.len();
-        self.figures.waiting.fetch_sub(count, Ordering::Relaxed);
+        self.metrics.waiting.fetch_sub(count, Ordering::Relaxed);
         let otlp = self.otlp.clone();
         let sending = self.runtime.spawn(async move { otlp.export(batch).await });
         let sent = sending
             .await
             .unwrap_or_else(|ended| Err(OTelSdkError::InternalFailure(ended.to_string())));
         let unsent = if sent.is_err() { count } else { 0 };
-        let lost = unsent + self.figures.dropped.swap(0, Ordering::Relaxed);
+        let lost = unsent + self.metrics.dropped.swap(0, Ordering::Relaxed);
         if let Some(lost) = self.trouble.lock().due(lost, Instant::now()) {
             let endpoint = &self.endpoint;
             match &sent {

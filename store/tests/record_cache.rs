@@ -19,7 +19,7 @@ fn put(key: &[u8], value: Option<&[u8]>) -> WriteBatch {
     batch
 }
 
-fn figure(cached: &Cached<MemEngine>, name: &str) -> u64 {
+fn metric(cached: &Cached<MemEngine>, name: &str) -> u64 {
     let families = cached.families();
     let family = families.iter().find(|family| family.name == name);
     match family.expect("a figure of the cache").samples[0].value {
@@ -29,7 +29,7 @@ fn figure(cached: &Cached<MemEngine>, name: &str) -> u64 {
 }
 
 fn hits(cached: &Cached<MemEngine>) -> u64 {
-    figure(cached, "rangekv_record_cache_hits_total")
+    metric(cached, "rangekv_record_cache_hits_total")
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn it_stays_within_its_bytes() {
         cached.write(&put(&key, Some(&[3; 100])));
         assert_eq!(cached.get(&key).map(|v| v.len()), Some(100));
     }
-    let bytes = figure(&cached, "rangekv_record_cache_bytes");
+    let bytes = metric(&cached, "rangekv_record_cache_bytes");
     assert!((1 << 14..=1 << 16).contains(&bytes), "{bytes}");
 }
 

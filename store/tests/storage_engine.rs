@@ -469,7 +469,7 @@ mod rocks {
         }
     }
 
-    /// The RocksDB figure that shows that something became durable.
+    /// The RocksDB metric that shows that something became durable.
     #[test]
     fn the_generation_changes_when_a_flush_completes() {
         let dir = tempfile::tempdir().unwrap();

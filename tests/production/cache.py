@@ -116,7 +116,7 @@ def lru(cluster):
     fill(client, "hot", 50)
     for turn in range(20):
         fill(client, f"cold{turn}:", 300)
-        # Longer than a tick of the clock of uses.
+        # Longer than a tick of the clock of access statistics.
         time.sleep(0.15)
         client.mget([f"hot{n}" for n in range(50)])
         settled(cluster, LIMIT * 1.1)
@@ -180,7 +180,7 @@ def volatile(cluster):
 
 def main():
     cluster = Cluster("n", 3)
-    # A new leader knows no uses of keys, so the leaders must stay.
+    # A new leader has no access statistics, so the leaders must stay.
     for scheduler in "leader-balance", "hot-leader-spread", "slow-store-relief", "range-split", "range-gather", "range-merge":
         cluster.ask(f"ctl config set {scheduler} off")
     cluster.ask("ctl config set election-timeout 5s")

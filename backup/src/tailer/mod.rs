@@ -111,7 +111,7 @@ impl Settings {
 
 /// Counts since a tailer began.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Figures {
+pub struct TailerMetrics {
     /// Restore points, stored or not.
     pub points: u64,
     /// Steps that have made a gap, except for the first.
@@ -149,7 +149,7 @@ pub struct Tailer {
     barrier_us: u64,
     /// Tries in a row that gave no cut.
     failures: u32,
-    figures: Figures,
+    metrics: TailerMetrics,
     /// The look at the list of objects that is under way, or whose result is not taken yet.
     tidying: MaybeDone<LocalBoxFuture<'static, Tidied>>,
     tidy_error: Option<Error>,
@@ -211,7 +211,7 @@ impl Tailer {
             due: Due::default(),
             barrier_us: *BARRIER_US.start(),
             failures: 0,
-            figures: Figures::default(),
+            metrics: TailerMetrics::default(),
             tidying: MaybeDone::Gone,
             tidy_error: None,
         };
@@ -240,8 +240,8 @@ impl Tailer {
     }
 
     /// Counts since the tailer began.
-    pub fn figures(&self) -> Figures {
-        self.figures
+    pub fn metrics(&self) -> TailerMetrics {
+        self.metrics
     }
 
     /// Makes one step, which takes about the time between two cuts. Returns whether its cut is a restore point. With `hurry`, the
@@ -288,7 +288,7 @@ impl Tailer {
             self.read_pages(true).await?;
         }
         let is_point = self.end_step()?;
-        let is_first = is_point && self.figures.points == 1;
+        let is_first = is_point && self.metrics.points == 1;
         if is_first || is_point && hurry || self.world.now_us() >= self.due.store_us {
             self.store().await?;
         }
@@ -327,7 +327,7 @@ impl Tailer {
                 let read = span(asked.start, page.end.clone());
                 self.gaps.remove(&read);
                 self.unread.remove(&read);
-                self.figures.disk_bytes += page.disk_bytes;
+                self.metrics.disk_bytes += page.disk_bytes;
                 *match self.full_backups.next_full_backup {
                     0 => &mut self.full_backups.other_bytes,
                     _ => &mut self.full_backups.full_backup_bytes,
@@ -418,7 +418,7 @@ impl Tailer {
             self.store_if_full().await?;
         }
         let gaps = logs.into_gaps();
-        self.figures.breaks += u64::from(!gaps.is_empty() && !self.cut.ranges.is_empty());
+        self.metrics.breaks += u64::from(!gaps.is_empty() && !self.cut.ranges.is_empty());
         self.gaps.extend(gaps.iter());
         self.gaps.remove(&sink::left_out());
         self.cut = cut;
@@ -443,7 +443,7 @@ impl Tailer {
             return Ok(false);
         }
         self.sink.point(&self.cut, full_backups.full_backup)?;
-        self.figures.points += 1;
+        self.metrics.points += 1;
         if let Some(keep_ms) = self.settings.keep_ms {
             // A restore that runs may still need what was promised when it began.
             let kept_ms = keep_ms.saturating_add(keep_ms.min(DAY_MS));

@@ -36,16 +36,16 @@ pub struct Summary {
 
 impl Summary {
     fn encode(&self) -> Vec<u8> {
-        let deadline = self.expires_at_ms.unwrap_or(0).to_le_bytes();
-        [&self.digest.to_le_bytes()[..], &deadline, &self.kind].concat()
+        let expiry = self.expires_at_ms.unwrap_or(0).to_le_bytes();
+        [&self.digest.to_le_bytes()[..], &expiry, &self.kind].concat()
     }
 
     fn decode(record: &[u8]) -> Option<Summary> {
         let (digest, rest) = record.split_first_chunk()?;
-        let (deadline, kind) = rest.split_first_chunk()?;
+        let (expiry, kind) = rest.split_first_chunk()?;
         Some(Summary {
             kind: Bytes::copy_from_slice(kind),
-            expires_at_ms: Some(u64::from_le_bytes(*deadline)).filter(|at| *at != 0),
+            expires_at_ms: Some(u64::from_le_bytes(*expiry)).filter(|at| *at != 0),
             digest: u128::from_le_bytes(*digest),
         })
     }
@@ -143,8 +143,8 @@ pub struct Pair {
 /// How exact the sides are.
 #[derive(Clone, Copy, Default)]
 pub struct Tolerance {
-    /// Deadlines may differ by so much, ms.
-    pub deadline_ms: u64,
+    /// Expiry times may differ by so much, ms.
+    pub expiry_ms: u64,
     /// A value that has expired at this time counts as absent, ms since the Unix epoch.
     pub now_ms: u64,
 }
@@ -172,7 +172,7 @@ impl Pair {
         }
         match (source.expires_at_ms, ours.expires_at_ms) {
             (None, None) => None,
-            (Some(one), Some(other)) if one.abs_diff(other) <= tolerance.deadline_ms => None,
+            (Some(one), Some(other)) if one.abs_diff(other) <= tolerance.expiry_ms => None,
             (theirs, ours) => {
                 let [theirs, ours] = [theirs, ours]
                     .map(|at| at.map_or("never".into(), |at| format!("at {}", time_text(at))));
@@ -257,9 +257,9 @@ mod tests {
     }
 
     #[test]
-    fn type_value_and_deadline_count_in_both_directions() {
+    fn type_value_and_expiry_count_in_both_directions() {
         let tolerance = Tolerance {
-            deadline_ms: 5,
+            expiry_ms: 5,
             now_ms: 100,
         };
         for (source, destination, expected) in [

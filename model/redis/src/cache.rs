@@ -1,10 +1,10 @@
 //! Redis as a cache: which keys were used, and the removal of keys that the process has chosen to evict.
 //!
-//! A read must not become a replicated write. So uses are kept in the leader's memory, in a table by the hash of the key. It is a
+//! A read must not become a replicated write. So access statistics are kept in the leader's memory, in a table by the hash of the key. It is a
 //! [process-wide](set_host) thing like the gauge of memory, and decides no reply but those of `OBJECT` and the error `OOM`. Keys with the
 //! same place share an entry, and a new leader begins without any.
 //!
-//! An entry has the time of the last use in its upper 24 bits, and a logarithmic count of uses in the lower 8, as in Redis.
+//! An entry has the time of the last access in its upper 24 bits, and a logarithmic count of accesses in the lower 8, as in Redis.
 
 use crate::call::{Call, Outcome};
 use crate::codec::{encode_command, Protocol};
@@ -23,7 +23,7 @@ use std::sync::OnceLock;
 pub const TICK_MS: u64 = 100;
 const CLOCK_MAX: u32 = (1 << 24) - 1;
 
-/// The count of a key that was used once. Each further step takes ten more uses than the one before, and an idle minute takes one off.
+/// The count of a key that was used once. Each further step takes ten more accesses than the one before, and an idle minute takes one off.
 const COUNT_FIRST: u32 = 5;
 const COUNT_FACTOR: u32 = 10;
 const DECAY_TICKS: u32 = (60_000 / TICK_MS) as u32;
@@ -40,13 +40,13 @@ pub enum Order {
     /// Any.
     Random,
     /// Those that expire next.
-    Deadline,
+    Expiry,
 }
 
 /// A `maxmemory-policy` that evicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Only keys with a deadline are evicted.
+    /// Only keys with an expiry time are evicted.
     pub is_volatile: bool,
     /// Which of them go first.
     pub order: Order,
@@ -61,7 +61,7 @@ impl Policy {
             "lrm" => Order::LeastRecentlyModified,
             "lfu" => Order::LeastFrequentlyUsed,
             "random" => Order::Random,
-            _ => Order::Deadline,
+            _ => Order::Expiry,
         };
         Some(Policy {
             is_volatile: keys == "volatile",
@@ -74,13 +74,13 @@ impl Policy {
         if self.is_volatile && value.expires_at_ms.is_none() {
             return None;
         }
-        let used = Use::of(key);
+        let used = AccessStatistics::of(key);
         let recency = used.map_or(0, |it| u64::from(CLOCK_MAX - it.idle_ticks) + 1);
         let rank = match self.order {
             Order::LeastRecentlyUsed | Order::LeastRecentlyModified => recency,
             Order::LeastFrequentlyUsed => used.map_or(0, |it| u64::from(it.count)) << 25 | recency,
             Order::Random => 0,
-            Order::Deadline => return value.expires_at_ms,
+            Order::Expiry => return value.expires_at_ms,
         };
         Some(rank << 16 | keys::mix(keys::member_hash(key) ^ seed) >> 48)
     }
@@ -92,7 +92,7 @@ pub trait Host: Send + Sync {
     fn is_full(&self) -> bool;
 
     /// About how many requests have lately used the key with this record key, by samples.
-    fn sampled_uses(&self, key: &[u8]) -> u64;
+    fn sampled_accesses(&self, key: &[u8]) -> u64;
 }
 
 /// The bits of [`STATE`].
@@ -102,7 +102,7 @@ const MAY_BE_FULL: u8 = 4;
 
 static STATE: AtomicU8 = AtomicU8::new(0);
 static CLOCK: AtomicU32 = AtomicU32::new(0);
-static USES: OnceLock<Box<[AtomicU32]>> = OnceLock::new();
+static ACCESS_STATISTICS: OnceLock<Box<[AtomicU32]>> = OnceLock::new();
 static HOST: OnceLock<Box<dyn Host>> = OnceLock::new();
 
 /// Sets the host, once in a process.
@@ -110,15 +110,15 @@ pub fn set_host(host: Box<dyn Host>) {
     assert!(HOST.set(host).is_ok(), "a process has one store");
 }
 
-/// Notes the uses that `policy` needs from now on. The first policy that needs any makes a table of `table_bytes`, which stays.
+/// Notes the accesses that `policy` needs from now on. The first policy that needs any makes a table of `table_bytes`, which stays.
 pub fn set_policy(policy: Option<Policy>, table_bytes: usize) {
     let notes = match policy.map(|it| it.order) {
         Some(Order::LeastRecentlyUsed | Order::LeastFrequentlyUsed) => NOTES_READS | NOTES_WRITES,
         Some(Order::LeastRecentlyModified) => NOTES_WRITES,
-        Some(Order::Random | Order::Deadline) | None => 0,
+        Some(Order::Random | Order::Expiry) | None => 0,
     };
     if notes != 0 {
-        USES.get_or_init(|| {
+        ACCESS_STATISTICS.get_or_init(|| {
             (0..table_bytes / size_of::<AtomicU32>())
                 .map(|_| AtomicU32::new(0))
                 .collect()
@@ -137,7 +137,7 @@ pub fn set_may_be_full(may_be: bool) {
     }
 }
 
-/// Sets the clock of uses to a monotonic time. To be called at least every [`TICK_MS`].
+/// Sets the clock of access statistics to a monotonic time. To be called at least every [`TICK_MS`].
 pub fn set_time(now_ms: u64) {
     CLOCK.store((now_ms / TICK_MS) as u32 & CLOCK_MAX, Relaxed);
 }
@@ -166,31 +166,32 @@ pub fn is_full() -> bool {
 
 /// What the table knows of a key.
 #[derive(Clone, Copy)]
-struct Use {
+struct AccessStatistics {
     idle_ticks: u32,
     count: u32,
 }
 
 fn entry_of(key: &[u8]) -> Option<&'static AtomicU32> {
-    USES.get()
+    ACCESS_STATISTICS
+        .get()
         .map(|table| &table[keys::member_hash(key) as usize % table.len()])
 }
 
-impl Use {
-    fn of(key: &[u8]) -> Option<Use> {
-        Use::in_entry(entry_of(key)?.load(Relaxed))
+impl AccessStatistics {
+    fn of(key: &[u8]) -> Option<AccessStatistics> {
+        AccessStatistics::in_entry(entry_of(key)?.load(Relaxed))
     }
 
-    fn in_entry(entry: u32) -> Option<Use> {
+    fn in_entry(entry: u32) -> Option<AccessStatistics> {
         let idle_ticks = CLOCK.load(Relaxed).wrapping_sub(entry >> 8) & CLOCK_MAX;
-        (entry != 0).then(|| Use {
+        (entry != 0).then(|| AccessStatistics {
             idle_ticks,
             count: (entry & 0xFF).saturating_sub(idle_ticks / DECAY_TICKS),
         })
     }
 }
 
-/// Notes a use of the key with this record key. `seed` has random bits.
+/// Notes an access to the key with this record key. `seed` has random bits.
 #[inline]
 pub(crate) fn touch(key: &[u8], writes: bool, seed: u64) {
     if STATE.load(Relaxed) & if writes { NOTES_WRITES } else { NOTES_READS } != 0 {
@@ -202,31 +203,36 @@ pub(crate) fn touch(key: &[u8], writes: bool, seed: u64) {
 fn note(key: &[u8], seed: u64) {
     let Some(entry) = entry_of(key) else { return };
     let before = entry.load(Relaxed);
-    let count = Use::in_entry(before).map_or(COUNT_FIRST, |Use { count, .. }| {
-        let odds = count.saturating_sub(COUNT_FIRST) * COUNT_FACTOR + 1;
-        (count + u32::from(keys::mix(seed).is_multiple_of(odds.into()))).min(0xFF)
-    });
-    // Threads that read a hot key then share its cache line. A lost race loses one use.
+    let count = AccessStatistics::in_entry(before).map_or(
+        COUNT_FIRST,
+        |AccessStatistics { count, .. }| {
+            let odds = count.saturating_sub(COUNT_FIRST) * COUNT_FACTOR + 1;
+            (count + u32::from(keys::mix(seed).is_multiple_of(odds.into()))).min(0xFF)
+        },
+    );
+    // Threads that read a hot key then share its cache line. A lost race loses one access.
     let after = CLOCK.load(Relaxed) << 8 | count;
     if after != before {
         entry.store(after, Relaxed);
     }
 }
 
-/// `OBJECT IDLETIME`: 0 unless the policy notes uses.
+/// `OBJECT IDLETIME`: 0 unless the policy notes accesses.
 pub(crate) fn idle_seconds(key: &[u8]) -> u64 {
-    let used = Use::of(key).filter(|_| STATE.load(Relaxed) & NOTES_WRITES != 0);
+    let used = AccessStatistics::of(key).filter(|_| STATE.load(Relaxed) & NOTES_WRITES != 0);
     used.map_or(0, |it| u64::from(it.idle_ticks) * TICK_MS / 1_000)
 }
 
 /// `OBJECT FREQ`: the key's count. Unless the policy notes reads, it follows from samples. `None` = this process knows neither.
 pub(crate) fn frequency(key: &[u8]) -> Option<u64> {
     if STATE.load(Relaxed) & NOTES_READS != 0 {
-        return Some(Use::of(key).map_or(0, |it| it.count.into()));
+        return Some(AccessStatistics::of(key).map_or(0, |it| it.count.into()));
     }
-    Some(match HOST.get()?.sampled_uses(key) {
+    Some(match HOST.get()?.sampled_accesses(key) {
         0 => 0,
-        uses => (u64::from(COUNT_FIRST) + (2 * uses / u64::from(COUNT_FACTOR)).isqrt()).min(0xFF),
+        accesses => {
+            (u64::from(COUNT_FIRST) + (2 * accesses / u64::from(COUNT_FACTOR)).isqrt()).min(0xFF)
+        }
     })
 }
 

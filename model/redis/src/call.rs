@@ -76,7 +76,7 @@ impl Call<'_, '_> {
         self.txn.closed() >> self.db & 1 != 0
     }
 
-    /// Deadlines up to this time have passed, ms since the Unix epoch. In an import none has: its source decides what expires.
+    /// Expiry times up to this time have passed, ms since the Unix epoch. In an import none has: its source decides what expires.
     #[inline]
     pub fn expired_until_ms(&self) -> u64 {
         if self.is_imported() {
@@ -93,7 +93,7 @@ impl Call<'_, '_> {
         Some(value)
     }
 
-    /// As [`read`](Self::read), but it is no use of the key that would keep it from being evicted.
+    /// As [`read`](Self::read), but it is no access to the key that would keep it from being evicted.
     pub fn inspect(&mut self, key: &Bytes) -> Option<Value<Bytes>> {
         if !self.contains(key) {
             return None;

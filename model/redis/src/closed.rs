@@ -61,7 +61,7 @@ fn databases(command: &Command) -> u32 {
             commands.iter().fold(0, |all, one| all | databases(one))
         }
         Some(Internal::Flush) if flush::is_of_all(&command.args) => ALL_DATABASES,
-        Some(Internal::Sweep | Internal::Figures) => 0,
+        Some(Internal::Sweep | Internal::Metrics) => 0,
         Some(internal) if internal.names_records() => 0,
         _ => 1 << command.db,
     }

@@ -33,7 +33,7 @@ impl<'a> Hash<'a> {
     }
 
     fn is_live(&self, field: &[u8]) -> bool {
-        hash_expiry::deadline(&self.collection, self.view, field).is_none_or(|at| at > self.now_ms)
+        hash_expiry::expiry_of(&self.collection, self.view, field).is_none_or(|at| at > self.now_ms)
     }
 
     /// The value of a field.
@@ -54,15 +54,15 @@ impl<'a> Hash<'a> {
     pub fn is_gone(&self) -> bool {
         self.collection
             .meta
-            .next_deadline_ms
+            .next_expiry_ms
             .is_some_and(|at| at <= self.now_ms)
             && self.fields().is_empty()
     }
 }
 
 /// No field of the value expires before this time, ms since the Unix epoch. `None` = none expires.
-pub fn next_deadline_ms(value: &Value<Bytes>) -> Option<u64> {
-    Meta::next_deadline_of(value)
+pub fn next_expiry_ms(value: &Value<Bytes>) -> Option<u64> {
+    Meta::next_expiry_of(value)
 }
 
 /// The first own records of the database `db` in `[start, end)` whose record keys are `wanted`, and where to go on.

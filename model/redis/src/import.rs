@@ -3,7 +3,7 @@
 //! The importer is a replica of its source. It evaluates over records of its own, which are the whole keyspace, and sends the
 //! writes to the cluster. So no command needs a transaction across ranges, and none runs twice.
 //!
-//! Invariant (source-decides-expiry): deadlines are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
+//! Invariant (source-decides-expiry): expiry times are stored and not heeded. Only the source's `DEL` removes a key. Otherwise a key
 //! whose renewal is still on its way would be lost for good.
 
 use crate::call::{Call, Outcome};

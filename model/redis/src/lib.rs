@@ -96,7 +96,7 @@ impl Evaluator for RedisModel {
         command.map_or(Vec::new(), |command| record_keys(command.db, &command.args))
     }
 
-    fn uses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
+    fn accesses(&self, command: &Bytes, writes: bool) -> Vec<(Bytes, bool)> {
         let Ok(command) = codec::decode_command(command) else {
             return Vec::new();
         };

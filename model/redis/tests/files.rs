@@ -175,7 +175,7 @@ fn a_file_has_the_oldest_version_that_holds_its_data() {
 
 /// source-decides-expiry
 #[test]
-fn deadlines_that_have_passed_remove_nothing() {
+fn expiries_that_have_passed_remove_nothing() {
     let (mut records, mut expected) = (Records::default(), Records::default());
     for line in [
         "SET s a PXAT 1",

@@ -24,7 +24,7 @@ pub(crate) struct Document {
     /// `u64::MAX` = never.
     pub expires_at_ms: u64,
     /// From this time on it may lack fields, and must be read again. `u64::MAX` = never.
-    pub next_deadline_ms: u64,
+    pub next_expiry_ms: u64,
     /// The first generation of its shard without it; `u64::MAX` while it is current.
     replaced_in: AtomicU64,
     pub score: f32,
@@ -94,7 +94,7 @@ impl Document {
         Some(Document {
             key: Bytes::copy_from_slice(&source.key),
             expires_at_ms: source.expires_at_ms.unwrap_or(u64::MAX),
-            next_deadline_ms: source.next_deadline_ms.unwrap_or(u64::MAX),
+            next_expiry_ms: source.next_expiry_ms.unwrap_or(u64::MAX),
             replaced_in: AtomicU64::new(u64::MAX),
             score: score.unwrap_or(schema.score) as f32,
             length: fields.as_ref().map_or(0.0, |all| {

@@ -45,7 +45,7 @@ pub(crate) struct Source<'a> {
     pub key: Bytes,
     pub expires_at_ms: Option<u64>,
     /// No field expires before this time.
-    pub next_deadline_ms: Option<u64>,
+    pub next_expiry_ms: Option<u64>,
     body: Body<'a>,
     /// See [`FOUND_BYTES_MAX`]. Beyond it, nothing more is found.
     found_bytes: Cell<usize>,
@@ -74,8 +74,8 @@ impl<'a> Reader<'a> {
     pub fn parse(&self, key: &Bytes, record: Bytes) -> Option<Source<'a>> {
         (self.spend)(8);
         let record = Some(Record::parse(record)).filter(|it| !it.is_expired(self.now_ms))?;
-        let (expires_at_ms, next_deadline_ms) =
-            (record.expires_at_ms, documents::next_deadline_ms(&record));
+        let (expires_at_ms, next_expiry_ms) =
+            (record.expires_at_ms, documents::next_expiry_ms(&record));
         let body = match record.kind {
             Kind::Json if self.schema.is_json => Body::Json(record.into_payload(), OnceCell::new()),
             _ if self.schema.is_json => return None,
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         Some(Source {
             key: key.clone(),
             expires_at_ms,
-            next_deadline_ms,
+            next_expiry_ms,
             body,
             found_bytes: Cell::new(0),
             spend: self.spend,

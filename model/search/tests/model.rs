@@ -1,4 +1,4 @@
-//! Random queries beside random writes, deadlines, splits and merges. A scan of a plain map says what they must find.
+//! Random queries beside random writes, expiry times, splits and merges. A scan of a plain map says what they must find.
 
 use crate::cluster::Cluster;
 use rand::rngs::SmallRng;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// They are their own stems, and share beginnings.
 const WORDS: [&str; 7] = ["red", "redx", "redxy", "redxyz", "sky", "ink", "inkpot"];
 
-/// Fields with their values and deadlines, and the key's deadline.
+/// Fields with their values and expiry times, and the key's expiry time.
 #[derive(Default)]
 struct Hash(BTreeMap<&'static str, (String, u64)>, Option<u64>);
 

@@ -112,7 +112,7 @@ impl Activity {
         );
         for note in notes {
             match note {
-                Note::Use {
+                Note::Access {
                     unit,
                     writes,
                     weight,
@@ -190,14 +190,14 @@ impl Activity {
     }
 
     /// About how many requests have used `unit` in the last minute. One sample alone says nothing.
-    pub fn uses(&self, unit: &[u8]) -> u64 {
+    pub fn accesses(&self, unit: &[u8]) -> u64 {
         let recent = self.recent.lock();
-        let uses = recent
+        let accesses = recent
             .keys
             .iter()
             .filter_map(|it| it.get(unit))
             .map(|[reads, writes, ..]| reads + writes)
             .sum();
-        Some(uses).filter(|it| *it > SAMPLED).unwrap_or(0)
+        Some(accesses).filter(|it| *it > SAMPLED).unwrap_or(0)
     }
 }

@@ -207,7 +207,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn garbage_goes_first_and_keys_without_deadlines_never() {
+    fn garbage_goes_first_and_keys_without_expiries_never() {
         let key = |n: u64| keys::record_key((n % 2) as u8, n.to_string().as_bytes());
         let mut records = BTreeMap::from_iter((0..200).map(|n| {
             (

@@ -315,7 +315,7 @@ fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
     };
     let leads = |known: &&KnownRange| known.leader.is_some_and(|hint| hint.store == id);
     let holds = |known: &&KnownRange| known.descriptor.replica_on(id).is_some();
-    let figures = status.clone().unwrap_or_default();
+    let metrics = status.clone().unwrap_or_default();
     StoreInfo {
         id: id.0,
         name: record.name.clone(),
@@ -327,11 +327,11 @@ fn store_info(seen: &Seen, ranges: &[KnownRange], now: Now) -> StoreInfo {
         http_address: record.http_address.clone(),
         leaders: ranges.iter().filter(leads).count() as u64,
         replicas: ranges.iter().filter(holds).count() as u64,
-        disk_used_bytes: figures.disk_used_bytes,
-        disk_free_bytes: figures.disk_free_bytes,
-        uptime_ms: figures.uptime_ms,
-        clock_ahead_ms: figures.clock_ahead_ms,
-        troubles: figures.troubles,
+        disk_used_bytes: metrics.disk_used_bytes,
+        disk_free_bytes: metrics.disk_free_bytes,
+        uptime_ms: metrics.uptime_ms,
+        clock_ahead_ms: metrics.clock_ahead_ms,
+        troubles: metrics.troubles,
         replicas_behind: *behind,
         catching_up: *catching_up,
         removed_ms_ago: (StoreState::of(record) == StoreState::Removed)
@@ -356,7 +356,7 @@ impl KnownRange {
     }
 }
 
-/// A range without figures.
+/// A range without metrics.
 pub fn range_info(
     descriptor: &RangeDescriptor,
     leader: Option<LeaderHint>,

@@ -455,7 +455,7 @@ pub struct HeldBack {
 /// The whole cluster, as the placement driver's leader or, without one, a single store sees it.
 #[derive(Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub struct Overview {
-    /// The cluster and its stores. Without a `placement_leader` no figure below is known: sizes,
+    /// The cluster and its stores. Without a `placement_leader` no metric below is known: sizes,
     /// loads and ages are 0 or absent.
     pub status: Status,
     /// In key order.

@@ -1,6 +1,6 @@
 //! This store's heartbeats to the placement driver.
 //!
-//! The `pd` crate decides when to report, and what ([`HeartbeatState`]). This module gathers the figures,
+//! The `pd` crate decides when to report, and what ([`HeartbeatState`]). This module gathers the metrics,
 //! sends them, and passes the answers on: routes go to the router's cache, addresses to the book, and orders
 //! to [`orders`](super::orders).
 
@@ -82,11 +82,11 @@ pub struct Standing {
     election_timeout_ms: AtomicU64,
 }
 
-type AllFigures = BTreeMap<RangeId, RangeFigures>;
+type AllMetrics = BTreeMap<RangeId, RangeMetrics>;
 
-/// Figures of one led range, between heartbeats.
+/// Metrics of one led range, between heartbeats.
 #[derive(Default)]
-struct RangeFigures {
+struct RangeMetrics {
     size_bytes: u64,
     keys: u64,
     /// Of the bounds that were measured.
@@ -142,7 +142,7 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
     let Heartbeats {
         state, standing, ..
     } = &node.heartbeats;
-    let (mut figures, mut generation) = (AllFigures::new(), None);
+    let (mut metrics, mut generation) = (AllMetrics::new(), None);
     loop {
         let now = node.shared.routes_generation();
         if generation.replace(now) != Some(now) {
@@ -155,11 +155,11 @@ pub(crate) async fn run(node: Arc<Node>) -> anyhow::Error {
         if standing.registered.load(Ordering::Relaxed) && state.lock().due(node.world.now_ms()) {
             // Sizes are found by reading: not on a thread that serves connections.
             let this = node.clone();
-            let measure = move || (this.vitals(&mut figures), figures);
+            let measure = move || (this.vitals(&mut metrics), metrics);
             let Ok((mut vitals, measured)) = node.world.blocking(measure).await else {
                 return anyhow::anyhow!("the ranges can't be measured for a heartbeat");
             };
-            figures = measured;
+            metrics = measured;
             let counted = node.add_counts(&mut vitals);
             let (ticket, heartbeat) = state.lock().build(node.world.now_ms(), vitals);
             node.world
@@ -388,7 +388,7 @@ impl Node {
         self.machine.push(Event::Raft { from, envelopes });
     }
 
-    fn vitals(&self, figures: &mut AllFigures) -> Vitals {
+    fn vitals(&self, metrics: &mut AllMetrics) -> Vitals {
         let me = self.identity.store_id();
         let (mut led, mut followed) = (Vec::new(), Vec::new());
         for Route { range, leader } in self.shared.routes() {
@@ -403,17 +403,17 @@ impl Node {
                 _ => {}
             }
         }
-        figures.retain(|id, _| led.iter().any(|(d, _)| d.id == *id));
+        metrics.retain(|id, _| led.iter().any(|(d, _)| d.id == *id));
         for (d, _) in &led {
-            self.measure(d, figures.entry(d.id).or_default());
+            self.measure(d, metrics.entry(d.id).or_default());
         }
-        let led_qps = figures.values().map(|f| f.meter.qps()).sum();
+        let led_qps = metrics.values().map(|f| f.meter.qps()).sum();
         let of_machine = self.machine.vitals(self.heartbeats.is_slow());
         let busy_percent = of_machine.busy_percent;
         let split_qps = self.heartbeats.state.lock().config().range_split_qps;
         let report = |(d, term): (RangeDescriptor, u64)| {
-            let figures = &figures[&d.id];
-            let meter = &figures.meter;
+            let metrics = &metrics[&d.id];
+            let meter = &metrics.meter;
             let is_burden = is_burden(meter.qps(), led_qps, busy_percent);
             let is_hot = is_burden || meter.qps() >= split_qps;
             let cut = is_hot.then(|| self.load_key(&d, meter)).flatten();
@@ -422,8 +422,8 @@ impl Node {
                 range: Some((&d).into()),
                 leader_store: me.0,
                 term,
-                size_bytes: figures.size_bytes,
-                keys: figures.keys,
+                size_bytes: metrics.size_bytes,
+                keys: metrics.keys,
                 reads: meter.reads,
                 writes: meter.writes,
                 transactions: meter.transactions.clone(),
@@ -479,17 +479,17 @@ impl Node {
         missed.map(report).collect()
     }
 
-    fn measure(&self, d: &RangeDescriptor, figures: &mut RangeFigures) {
+    fn measure(&self, d: &RangeDescriptor, metrics: &mut RangeMetrics) {
         let now = self.world.now_ms();
-        let reshaped = figures.version != d.epoch.version;
-        if reshaped || now >= figures.sized_ms + SIZES_EVERY_MS {
+        let reshaped = metrics.version != d.epoch.version;
+        if reshaped || now >= metrics.sized_ms + SIZES_EVERY_MS {
             let (start, end) = spans(d).data;
-            figures.size_bytes = self.engine.approximate_size(&start, &end);
-            figures.keys = approximate_keys(&*self.engine, d);
-            (figures.version, figures.sized_ms) = (d.epoch.version, now);
+            metrics.size_bytes = self.engine.approximate_size(&start, &end);
+            metrics.keys = approximate_keys(&*self.engine, d);
+            (metrics.version, metrics.sized_ms) = (d.epoch.version, now);
         }
         if let Some(cell) = self.shared.cell(d.id) {
-            figures.meter.read(now, &cell);
+            metrics.meter.read(now, &cell);
         }
     }
 }

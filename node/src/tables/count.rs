@@ -1,6 +1,6 @@
 //! Counts the items and bytes of tables by scanning them in the background.
 //!
-//! DescribeTable answers with the result of the last scan; Amazon's figures are some hours old as well. It
+//! DescribeTable answers with the result of the last scan; Amazon's counts are some hours old as well. It
 //! begins another scan if the last one has ended long enough ago ([`rest`]). So a client that polls a large table keeps no
 //! node busy.
 

@@ -30,7 +30,7 @@ impl Load {
     /// work, and adds up one replica of each range. It is too low by what a leader does beyond a follower, and too high
     /// by what larger batches save. [`Overloads`](super::overloads::Overloads) makes up for both.
     pub fn of(view: &ClusterView, ranges: &[&RangeView]) -> Load {
-        let sum = |figure: fn(&RangeView) -> u64| ranges.iter().map(|r| figure(r)).sum::<u64>();
+        let sum = |metric: fn(&RangeView) -> u64| ranges.iter().map(|r| metric(r)).sum::<u64>();
         let work_of_replicas = |r: &RangeView| {
             (single_key_writes(r) + r.transactions.write_work) * r.range.replicas.len() as u64
         };

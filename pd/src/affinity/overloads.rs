@@ -37,7 +37,7 @@ impl Overload {
         self.span.overlaps(&range.range)
     }
 
-    /// Whether `load` is at least half of the one that was too much. Both figures count: a thousand large values a
+    /// Whether `load` is at least half of the one that was too much. Both metrics count: a thousand large values a
     /// second say nothing about a thousand small ones.
     fn is_like(&self, load: &Load) -> bool {
         2 * load.local_qps >= self.load.local_qps

@@ -80,7 +80,7 @@ impl SplitVeto {
         }
     }
 
-    /// The reason with the figures of `range`, for people.
+    /// The reason with the metrics of `range`, for people.
     pub fn text(self, view: &ClusterView, range: &RangeView) -> String {
         let qps = range.qps();
         match self {

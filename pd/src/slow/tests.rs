@@ -4,7 +4,7 @@ use super::*;
 
 const MS: u64 = 1_000;
 
-/// Stores whose figures a test changes, and a judgement every second.
+/// Stores whose metrics a test changes, and a judgement every second.
 struct Cluster {
     slow: SlowStores,
     paces: BTreeMap<StoreId, Pace>,

@@ -82,7 +82,7 @@ pub struct Outcomes {
 
 /// The counters of a door at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DoorFigures {
+pub struct DoorMetricsSnapshot {
     /// Requests by name: the names that were requested, and [`OTHER`].
     pub requests: Vec<(&'static str, u64)>,
     /// Outcomes of these requests, in the same order.
@@ -174,7 +174,7 @@ impl DoorMetrics {
     }
 
     /// The sums over all stripes.
-    pub fn figures(&self) -> DoorFigures {
+    pub fn snapshot(&self) -> DoorMetricsSnapshot {
         let sum = |counter: &dyn Fn(&Stripe) -> &AtomicU64| -> u64 {
             self.stripes
                 .iter()
@@ -194,7 +194,7 @@ impl DoorMetrics {
             .filter(|(_, (name, count))| *count > 0 || *name == OTHER)
             .map(|(i, request)| (request, outcomes(i)))
             .unzip();
-        DoorFigures {
+        DoorMetricsSnapshot {
             requests,
             outcomes,
             errors: kinds
@@ -273,11 +273,11 @@ mod tests {
         metrics.stripe(1).received(10);
         metrics.stripe(17).received(5);
         metrics.stripe(4).sent(7);
-        let figures = metrics.figures();
-        assert_eq!(figures.requests, [("get", 4), (OTHER, 1)]);
-        let errors: Vec<_> = figures.errors.iter().filter(|(_, n)| *n > 0).collect();
+        let snapshot = metrics.snapshot();
+        assert_eq!(snapshot.requests, [("get", 4), (OTHER, 1)]);
+        let errors: Vec<_> = snapshot.errors.iter().filter(|(_, n)| *n > 0).collect();
         assert_eq!(errors, [&("WRONGTYPE", 1), &(OTHER, 1)]);
-        assert_eq!((figures.bytes_in, figures.bytes_out), (15, 7));
+        assert_eq!((snapshot.bytes_in, snapshot.bytes_out), (15, 7));
     }
 
     #[test]
@@ -288,8 +288,8 @@ mod tests {
             metrics.stripe(1).answered(usize::MAX, micros, 1);
         }
         assert_eq!(metrics.latencies(0)[..2], [2, 2]);
-        let figures = metrics.figures();
-        let filled: Vec<(usize, u64)> = figures
+        let snapshot = metrics.snapshot();
+        let filled: Vec<(usize, u64)> = snapshot
             .latency_buckets
             .iter()
             .copied()
@@ -297,6 +297,6 @@ mod tests {
             .filter(|(_, count)| *count > 0)
             .collect();
         assert_eq!(filled, [(0, 4), (1, 4), (18, 2), (19, 2)]);
-        assert_eq!(figures.latency_sum_us, 2 * (10 + 11 + 20 + 20_000_001));
+        assert_eq!(snapshot.latency_sum_us, 2 * (10 + 11 + 20 + 20_000_001));
     }
 }

@@ -211,8 +211,8 @@ fn keys_beyond_the_bound_of_the_tracking_table_are_invalidated() {
             invalidated,
             "{command}"
         );
-        let figures = a.world.door.pubsub.caches.figures();
-        assert_eq!(figures.keys, left, "{command}");
+        let metrics = a.world.door.pubsub.caches.metrics();
+        assert_eq!(metrics.keys, left, "{command}");
     }
 }
 

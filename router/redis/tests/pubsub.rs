@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rangekv_proto::*;
 use rangekv_router::cache::SharedCache;
 use rangekv_router::stores::Stores;
-use rangekv_router_redis::pubsub::{Hub, HubFigures, Limit};
+use rangekv_router_redis::pubsub::{Hub, HubMetrics, Limit};
 use rangekv_router_redis::reply;
 use rangekv_router_redis::server::Workplace;
 use rangekv_router_redis::session::Config;
@@ -436,7 +436,7 @@ async fn pipelines_meet_subscriber_mode_in_their_order() {
     assert_eq!(client.until("+OK\r\n").await, expected);
     client.send(&["SUBSCRIBE a", "PUBLISH a x", "QUIT"]).await;
     assert!(client.is_ended().await);
-    assert_eq!(node.hub.figures().subscriptions, [0; 3]);
+    assert_eq!(node.hub.metrics().subscriptions, [0; 3]);
 }
 
 #[tokio::test]
@@ -535,7 +535,7 @@ async fn nodes_hear_each_other_and_count_together() {
     drop(there);
     drop(here);
     let gone = async {
-        while b.hub.figures().subscribers + a.hub.figures().subscribers > 0 {
+        while b.hub.metrics().subscribers + a.hub.metrics().subscribers > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -564,7 +564,7 @@ async fn a_node_that_does_not_answer_is_not_waited_for_long() {
         ":0\r\n>3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n>3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\n2\r\n\
          :1\r\n+PONG\r\n"
     );
-    assert_eq!(node.hub.figures().unreached, 2);
+    assert_eq!(node.hub.metrics().unreached, 2);
 }
 
 #[tokio::test]
@@ -591,7 +591,7 @@ async fn who_does_not_read_is_cut_off_and_others_go_on() {
     let payload = "x".repeat(50_000);
     let mut sent = 0;
     // The kernel's buffers take some messages first, whatever their size.
-    while node.hub.figures().cut_off == 0 {
+    while node.hub.metrics().cut_off == 0 {
         publisher.send(&[&format!("PUBLISH c {payload}")]).await;
         publisher.until_marker().await;
         good.until(&payload).await;
@@ -601,12 +601,12 @@ async fn who_does_not_read_is_cut_off_and_others_go_on() {
     assert!(slow.is_ended().await);
     publisher.expect(&["PUBLISH c last"], ":1 ").await;
     good.until("last\r\n").await;
-    let HubFigures {
+    let HubMetrics {
         delivered,
         dropped,
         cut_off,
         ..
-    } = node.hub.figures();
+    } = node.hub.metrics();
     assert_eq!(cut_off, 1);
     assert!(delivered > sent && dropped > 0, "{delivered} {dropped}");
 }
@@ -635,10 +635,10 @@ async fn who_reads_too_little_for_too_long_is_cut_off() {
     }
     // The subscriber does not read before its time is over.
     let time_budget = tokio::time::Instant::now() + Duration::from_secs(20);
-    while node.hub.figures().cut_off == 0 {
+    while node.hub.metrics().cut_off == 0 {
         assert!(tokio::time::Instant::now() < time_budget, "the limit holds");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(slow.is_ended().await);
-    assert_eq!(node.hub.figures().cut_off, 1);
+    assert_eq!(node.hub.metrics().cut_off, 1);
 }

@@ -55,7 +55,7 @@ pub struct ImportArgs {
     #[arg(long, conflicts_with_all = ["compare", "no_compare", "skip_unsupported"])]
     pub check: bool,
 
-    /// Only list what differs between the source and RangeKV, by type, value and deadline. Keys that are written meanwhile may differ
+    /// Only list what differs between the source and RangeKV, by type, value and expiry time. Keys that are written meanwhile may differ
     #[arg(long, conflicts_with_all = ["follow", "no_compare", "skip_unsupported"])]
     pub compare: bool,
 
@@ -197,7 +197,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "FILE")]
     pub rdb: Option<PathBuf>,
 
-    /// The server that is to load the file. Deadlines of fields need redis-7.4 or valkey-9, which don't read each other's. Servers before
+    /// The server that is to load the file. Expiry times of fields need redis-7.4 or valkey-9, which don't read each other's. Servers before
     /// 7.2 lose some statistics of streams
     #[arg(
         long = "for",

@@ -122,7 +122,7 @@ pub fn stats(snapshot: &Snapshot) -> Answer {
                 let holds = |r: &&RangeInfo| r.replicas.iter().any(|p| p.store == store.id);
                 ranges.iter().filter(holds)
             };
-            let sum = |figure: fn(&RangeInfo) -> u64| led().map(figure).sum::<u64>();
+            let sum = |metric: fn(&RangeInfo) -> u64| led().map(metric).sum::<u64>();
             json!({
                 "id": store.id,
                 "name": store.name,

@@ -118,10 +118,10 @@ impl Site {
     /// What the Redis and DynamoDB doors have answered so far.
     pub fn answered(&self) -> Answered {
         let of = |metrics: &DoorMetrics, is_timed: fn(&str) -> bool| {
-            let figures = metrics.figures();
+            let snapshot = metrics.snapshot();
             Answered {
-                requests: figures.latency_buckets.iter().sum(),
-                errors: figures.errors.iter().map(|it| it.1).sum(),
+                requests: snapshot.latency_buckets.iter().sum(),
+                errors: snapshot.errors.iter().map(|it| it.1).sum(),
                 latencies: metrics.latencies_where(is_timed),
             }
         };

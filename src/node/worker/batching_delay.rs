@@ -1,5 +1,5 @@
 //! Decides whether the worker's next round waits a little for more events. Requests and messages that share a
-//! round share its entries, its frames, its log record and its sync (docs/design/performance.md has figures).
+//! round share its entries, its frames, its log record and its sync (docs/design/performance.md has measurements).
 //!
 //! The round waits if, by the recent rate, at least one more event would arrive meanwhile. That event then
 //! needs no round of its own. A store with less to do answers at once.

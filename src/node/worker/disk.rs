@@ -23,7 +23,7 @@ const SETTLED_LOOKS: u32 = 10;
 /// The share of the free space that old entries of the raft log may take.
 const LOG_SHARE: u64 = 8;
 
-/// The latest figures.
+/// The latest metrics.
 pub struct DiskWatch {
     path: PathBuf,
     free_bytes: AtomicU64,

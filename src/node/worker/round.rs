@@ -39,7 +39,7 @@ pub trait Post: Send + Sync {
     /// Lets this process end a transaction across ranges.
     fn orphan(&self, orphan: Orphan);
     /// Tells who traces of what was done for requests that are traced, and of elections won.
-    fn figures(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
+    fn telemetry(&self, traced: Drain<'_, Traced>, elections: Drain<'_, Election>);
 }
 
 /// What the rounds of all workers of a store need.
@@ -170,7 +170,7 @@ fn hand_over(post: &dyn Post, outbox: &mut Outbox) {
         post.orphan(orphan);
     }
     if !outbox.traced.is_empty() || !outbox.elections.is_empty() {
-        post.figures(outbox.traced.drain(..), outbox.elections.drain(..));
+        post.telemetry(outbox.traced.drain(..), outbox.elections.drain(..));
     }
 }
 

@@ -128,7 +128,7 @@ pub trait StateEngine: View + Send + Sync {
     /// All earlier writes are durable as well when it returns. Another thread may write other keys meanwhile.
     fn install(&self, clear: &[(Bytes, Bytes)], staged: Box<dyn Staged>, puts: &WriteBatch);
 
-    /// The engine's own figures, for metrics; empty if it has none. Cheap enough for a call every
+    /// The engine's own metrics; empty if it has none. Cheap enough for a call every
     /// few seconds.
     fn families(&self) -> Vec<Family> {
         Vec::new()

@@ -8,8 +8,8 @@
 //! fast start.
 
 mod compaction_throttle;
-mod figures;
 mod install;
+mod metrics;
 mod open;
 mod reclaim;
 mod shrink;
@@ -17,7 +17,7 @@ mod span_cache;
 pub mod threads;
 mod view;
 
-pub use figures::{RocksStats, WritePressure};
+pub use metrics::{RocksStats, WritePressure};
 pub use open::{OpenError, RocksConfig};
 
 use super::tombstone_spans::TombstoneSpans;

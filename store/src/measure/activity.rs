@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// So many notes wait at most. Later ones are dropped.
 const NOTES_MAX: usize = 1 << 15;
 
-/// Of a request with many uses of keys, about so many are noted. Each stands for several then.
-const USES_MAX: usize = 32;
+/// Of a request with many accesses to keys, about so many are noted. Each stands for several then.
+const ACCESSES_MAX: usize = 32;
 
 /// Longer units are cut off after so many bytes.
 const UNIT_BYTES_MAX: usize = 512;
@@ -31,14 +31,14 @@ pub enum Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     /// A sampled request has used a unit.
-    Use {
+    Access {
         /// As [`Evaluator::unit`].
         unit: Bytes,
         /// The request has written.
         writes: bool,
-        /// For how many uses it stands.
+        /// For how many accesses it stands.
         weight: u64,
-        /// One use's part of the request and its reply.
+        /// One access's part of the request and its reply.
         bytes: u64,
     },
     /// A request has waited for a unit, for so many ns.
@@ -51,8 +51,8 @@ pub enum Note {
 #[derive(Debug, Default)]
 pub struct Activity {
     notes: Mutex<Vec<Note>>,
-    /// Uses that samples have had so far.
-    uses: AtomicU64,
+    /// Accesses that samples have had so far.
+    accesses: AtomicU64,
 }
 
 /// A copy, so that no request's buffer is kept.
@@ -71,14 +71,14 @@ impl Activity {
     /// Notes a sampled command, whose reply has `reply_bytes`.
     #[cold]
     pub fn sample(&self, model: &dyn Evaluator, command: &Bytes, reply_bytes: usize, writes: bool) {
-        let uses = model.uses(command, writes);
-        let bytes = ((command.len() + reply_bytes) / uses.len().max(1)) as u64;
-        let every = uses.len().div_ceil(USES_MAX) as u64;
+        let accesses = model.accesses(command, writes);
+        let bytes = ((command.len() + reply_bytes) / accesses.len().max(1)) as u64;
+        let every = accesses.len().div_ceil(ACCESSES_MAX) as u64;
         // Not at equal distances, nor at the same places each time: requests repeat patterns.
-        let first = self.uses.fetch_add(uses.len() as u64, Relaxed);
+        let first = self.accesses.fetch_add(accesses.len() as u64, Relaxed);
         let is_noted = |at: u64| (at.wrapping_mul(SEED_STEP) >> 32) * every < 1 << 32;
-        for (_, (unit, writes)) in (first..).zip(uses).filter(|(at, _)| is_noted(*at)) {
-            self.add(Note::Use {
+        for (_, (unit, writes)) in (first..).zip(accesses).filter(|(at, _)| is_noted(*at)) {
+            self.add(Note::Access {
                 unit: copy_of(&unit),
                 writes,
                 weight: every * SAMPLED,

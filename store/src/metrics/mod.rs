@@ -4,8 +4,8 @@
 //! ([`Worker::measure_with`](crate::worker::Worker::measure_with)), which is asked a few times per
 //! round, never per command. Without one, as in the simulation, no duration is measured.
 //!
-//! [`Metrics::families`] lists every figure with its name, unit and help text, so an exporter needs to
-//! know nothing else. The number of series is fixed: labels are closed enums, and no figure is per range.
+//! [`Metrics::families`] lists every metric with its name, unit and help text, so an exporter needs to
+//! know nothing else. The number of series is fixed: labels are closed enums, and no metric is per range.
 
 mod family;
 mod instruments;
@@ -231,7 +231,7 @@ impl LookupCounters {
     }
 }
 
-/// Figures of one store.
+/// Metrics of one store.
 #[derive(Debug)]
 pub struct Metrics {
     /// Which keys are used, and waited for.
@@ -365,7 +365,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Current values of all figures, under names that don't change.
+    /// Current values of all metrics, under names that don't change.
     pub fn families(&self) -> Vec<Family> {
         let mut all = vec![self.stages()];
         all.extend(self.rounds());

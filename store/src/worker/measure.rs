@@ -1,4 +1,4 @@
-//! Durations of a round's stages, and other figures that a worker counts.
+//! Durations of a round's stages, and other metrics that a worker counts.
 //!
 //! Nothing here decides anything: a worker without a stopwatch behaves the same.
 

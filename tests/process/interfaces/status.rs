@@ -105,7 +105,7 @@ fn a_new_cluster_has_the_newest_version() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one story, step by step")]
-fn figures_move_and_any_node_answers() {
+fn metrics_move_and_any_node_answers() {
     let cluster = Cluster::serving(3);
     let doors: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.http).collect();
     let mut redis = cluster.nodes[0].door();

@@ -55,11 +55,11 @@ fn none_failed(reports: &[(u64, Report)], of: impl Fn(u64) -> Run) {
     );
 }
 
-/// Runs seeds 1 to `last`, none of which may fail. Returns a function that adds up a figure of all runs.
+/// Runs seeds 1 to `last`, none of which may fail. Returns a function that adds up a metric of all runs.
 fn sums(last: u64, of: fn(u64) -> Run) -> impl Fn(fn(&Report) -> u64) -> u64 {
     let reports = run_all(1..last + 1, |seed| run(&of(seed)));
     none_failed(&reports, of);
-    move |figure| reports.iter().map(|(_, report)| figure(report)).sum()
+    move |metric| reports.iter().map(|(_, report)| metric(report)).sum()
 }
 
 /// Fails if something happened too rarely to test anything. Each row: name, count, and minimum.

@@ -31,8 +31,8 @@ const APPROACH_FOR: Duration = Duration::from_secs(30);
 /// The last changes have this long. The pause ends as long after it is given up. So writers never wait more than twice this time.
 const LAST_CHANGES_MAX: Duration = Duration::from_secs(1);
 
-/// A deadline of Redis 6.2 is off by the time that its command was on its way, and by no more than this besides, ms.
-const RELATIVE_DEADLINE_MS: u64 = 1_000;
+/// An expiry time of Redis 6.2 is off by the time that its command was on its way, and by no more than this besides, ms.
+const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
 /// See the module's documentation.
 pub(super) struct Follower<'a> {
@@ -266,13 +266,13 @@ impl<'a> Follower<'a> {
             .map(|it| it.0.known.lock().delay)
             .max()
             .unwrap_or_default();
-        let deadline_ms = if live.topology.is_before_7() {
-            delay.as_millis() as u64 + RELATIVE_DEADLINE_MS
+        let expiry_ms = if live.topology.is_before_7() {
+            delay.as_millis() as u64 + RELATIVE_EXPIRY_MS
         } else {
             0
         };
         let tolerance = Tolerance {
-            deadline_ms,
+            expiry_ms,
             now_ms: 0,
         };
         Ok(compare::list(

@@ -74,8 +74,8 @@ impl Run<'_> {
             self.scratch.engine,
             self.reach(cluster.process)?,
         );
-        let deadline_ms = if topology.as_ref().is_some_and(Topology::is_before_7) {
-            passes::RELATIVE_DEADLINE_MS
+        let expiry_ms = if topology.as_ref().is_some_and(Topology::is_before_7) {
+            passes::RELATIVE_EXPIRY_MS
         } else {
             0
         };
@@ -105,7 +105,7 @@ impl Run<'_> {
             let compared = compare::list(
                 engine,
                 Tolerance {
-                    deadline_ms,
+                    expiry_ms,
                     now_ms: wall_ms(),
                 },
                 summaries::name_of,

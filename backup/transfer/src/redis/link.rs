@@ -56,7 +56,7 @@ pub struct Peer {
 /// Says what kind of replica we are. A server that does not know an option refuses it, and that does no harm.
 fn greet(connection: &mut Connection, only_snapshot: bool) -> Result<()> {
     connection.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
-    // Otherwise Valkey 9 hangs up if it has fields with deadlines.
+    // Otherwise Valkey 9 hangs up if it has fields with expiry times.
     connection.ask(&[b"REPLCONF", b"version", b"9.0.0"])?;
     if only_snapshot {
         connection.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;

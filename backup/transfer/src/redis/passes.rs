@@ -30,7 +30,7 @@ const AWAY_MAX: Duration = Duration::from_secs(60);
 const REPAIRED_AT_ONCE: usize = 1_000;
 
 /// `PTTL` of Redis 6.2 is read with so much delay at most, ms.
-pub const RELATIVE_DEADLINE_MS: u64 = 1_000;
+pub const RELATIVE_EXPIRY_MS: u64 = 1_000;
 
 /// See the module's documentation.
 pub(super) struct Passes<'a> {
@@ -104,8 +104,8 @@ impl Passes<'_> {
         // The source may have closed the idle connections meanwhile.
         scanner = Scanner::connect(self.live.server, &topology, process)?;
 
-        let deadline_ms = if topology.is_before_7() {
-            RELATIVE_DEADLINE_MS
+        let expiry_ms = if topology.is_before_7() {
+            RELATIVE_EXPIRY_MS
         } else {
             0
         };
@@ -117,7 +117,7 @@ impl Passes<'_> {
         let mut differing = pairs
             .filter(|pair| {
                 pair.difference(Tolerance {
-                    deadline_ms,
+                    expiry_ms,
                     now_ms: 0,
                 })
                 .is_some()

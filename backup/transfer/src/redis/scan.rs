@@ -181,7 +181,7 @@ impl Client {
         keys: &[Bytes],
         take: &mut dyn FnMut(Entry) -> Result<()>,
     ) -> Result<()> {
-        // The deadlines come first and together, so that times from now on are read without delay.
+        // The expiry times come first and together, so that times from now on are read without delay.
         let (command, since_ms): (&[u8], _) = if topology.is_before_7() {
             (b"PTTL", wall_ms().saturating_add_signed(self.clock_ms))
         } else {
@@ -192,12 +192,12 @@ impl Client {
         keys.iter()
             .for_each(|key| self.connection.send(&[b"DUMP", key]));
         self.connection.flush()?;
-        let deadline = |_| match self.connection.receive()? {
+        let expiry = |_| match self.connection.receive()? {
             Reply::Error(error) => Err(self.connection.refusal(command, &error)),
             reply => Ok(reply.number()),
         };
-        let deadlines = keys.iter().map(deadline).collect::<Result<Vec<_>>>()?;
-        for (key, ms) in keys.iter().zip(deadlines) {
+        let expiries = keys.iter().map(expiry).collect::<Result<Vec<_>>>()?;
+        for (key, ms) in keys.iter().zip(expiries) {
             let name = Name {
                 db: self.db,
                 key: key.clone(),
@@ -205,7 +205,7 @@ impl Client {
             let expires_at_ms = ms
                 .and_then(|ms| u64::try_from(ms).ok())
                 .map(|ms| since_ms + ms);
-            // A key that has come back before its `DUMP` has a deadline that is not known.
+            // A key that has come back before its `DUMP` has an expiry time that is not known.
             let mut take = |entry| {
                 if ms == Some(NO_KEY) {
                     Ok(())

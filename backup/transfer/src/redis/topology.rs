@@ -115,7 +115,7 @@ impl Topology {
         })
     }
 
-    /// Whether it replicates deadlines as times from now on, and lacks `PEXPIRETIME` and functions.
+    /// Whether it replicates expiry times as relative TTLs, and lacks `PEXPIRETIME` and functions.
     pub fn is_before_7(&self) -> bool {
         self.version
             .split('.')

@@ -88,7 +88,7 @@ commands! {
     /// The number of keys in a [page](paging).
     Count = b"\0COUNT", 3..=3, Keys::All, MayGrow::No, paging::count;
     /// Numbers about the keys of a [page](paging), in all databases.
-    Figures = b"\0FIGURES", 3..=4, Keys::Unnamed, MayGrow::No, paging::figures;
+    Metrics = b"\0FIGURES", 3..=4, Keys::Unnamed, MayGrow::No, paging::metrics;
     /// Some key of the range, see [`paging`].
     Random = b"\0RANDOM", 2..=2, Keys::All, MayGrow::No, |call| Ok(paging::random(call));
     /// Deletes the keys of a page, see [`flush`].

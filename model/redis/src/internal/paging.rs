@@ -90,16 +90,16 @@ pub(super) fn count(call: &mut Call<'_, '_>) -> Outcome {
 
 /// Number of keys, number of keys with an expiry, the sum of the milliseconds that these have left, and the number of
 /// hashes with fields that expire.
-type DatabaseFigures = [u64; 4];
+type DatabaseMetrics = [u64; 4];
 
-pub(super) fn figures(call: &mut Call<'_, '_>) -> Outcome {
-    let mut databases: BTreeMap<u8, DatabaseFigures> = BTreeMap::new();
+pub(super) fn metrics(call: &mut Call<'_, '_>) -> Outcome {
+    let mut databases: BTreeMap<u8, DatabaseMetrics> = BTreeMap::new();
     let now_ms = call.context.now_ms;
     let (from, limit) = (&call.args[1], limit(call)?);
     let (next, visited) = visit(call, None, from, limit, &mut |db, _, value| {
         let [keys, expiring, left_ms, hashes] = databases.entry(db).or_default();
         *keys += 1;
-        *hashes += u64::from(Meta::next_deadline_of(value).is_some());
+        *hashes += u64::from(Meta::next_expiry_of(value).is_some());
         if let Some(at_ms) = value.expires_at_ms {
             *expiring += 1;
             *left_ms += at_ms.saturating_sub(now_ms);
@@ -107,17 +107,17 @@ pub(super) fn figures(call: &mut Call<'_, '_>) -> Outcome {
         ControlFlow::Continue(())
     });
     let mut reply = Reply::with_capacity(Protocol::Resp2, next.len() + 32 + 64 * databases.len());
-    // Doors of release 0.1 don't ask for the last figure, and can't read it.
+    // Doors of release 0.1 don't ask for the last metric, and can't read it.
     let each = if call.args.len() > 3 { 4 } else { 3 };
     reply
         .array(2)
         .bulk(&next)
         .array(1 + (1 + each) * databases.len());
     reply.int(visited as i64);
-    for (db, figures) in databases {
+    for (db, metrics) in databases {
         reply.int(db.into());
-        for figure in figures.into_iter().take(each) {
-            reply.int(i64::try_from(figure).unwrap_or(i64::MAX));
+        for metric in metrics.into_iter().take(each) {
+            reply.int(i64::try_from(metric).unwrap_or(i64::MAX));
         }
     }
     Ok(reply.finish())
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_of_all_databases() {
+    fn metrics_are_of_all_databases() {
         let mut keyspace = filled();
         keyspace.db = 2;
         let left_ms = 5_000;
@@ -448,7 +448,7 @@ mod tests {
         for limit in ["1", "17", "100000"] {
             let (mut start, mut sums, mut visits) = (Bytes::new(), BTreeMap::new(), 0);
             loop {
-                let args = [Internal::Figures.name(), &start, limit.as_bytes()];
+                let args = [Internal::Metrics.name(), &start, limit.as_bytes()];
                 let (next, numbers) = page(&mut keyspace, &args);
                 let number = |n: &Bytes| std::str::from_utf8(&n[1..]).unwrap().parse().unwrap();
                 let numbers: Vec<u64> = numbers[1..].iter().map(number).collect();

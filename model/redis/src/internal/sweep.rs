@@ -142,7 +142,7 @@ impl Sweeper {
             if hash_expiry::is_due(&value, self.now_ms) {
                 self.due.push(Bytes::copy_from_slice(key));
             } else {
-                self.note_expiry(Meta::next_deadline_of(&value));
+                self.note_expiry(Meta::next_expiry_of(&value));
             }
         }
         None
@@ -245,7 +245,7 @@ pub(crate) fn evaluate(call: &mut Call<'_, '_>) -> Outcome {
         };
         removed += hash_expiry::remove_due(call, &key, &hash, FIELDS_MAX);
         let left = call.txn.get(&key).map(Value::parse);
-        page.note_expiry(left.and_then(|hash| Meta::next_deadline_of(&hash)));
+        page.note_expiry(left.and_then(|hash| Meta::next_expiry_of(&hash)));
     }
     let page = Page {
         next,

@@ -330,7 +330,7 @@ impl Collection {
     pub fn pack(&mut self, call: &Call<'_, '_>) {
         if self.packed.is_some()
             || self.meta.kind == Kind::List
-            || self.meta.next_deadline_ms.is_some()
+            || self.meta.next_expiry_ms.is_some()
         {
             return;
         }

@@ -220,7 +220,7 @@ pub const GROUP: u8 = 0x62;
 /// Sub-keys of a stream's producers, and their idempotent ids.
 pub const PRODUCERS: u8 = 0x63;
 /// Sub-keys of the times at which fields of a hash expire.
-pub const DEADLINES: u8 = 0x70;
+pub const EXPIRIES: u8 = 0x70;
 /// Sub-keys of fields in the order of these times.
 pub const DUE: u8 = 0x71;
 /// Bits of [`member_hash`].

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! version, 8 bytes | size, 8 bytes                            hash, set
-//!                                  | deadline, 8              hash with fields that expire: see hash_expiry.rs
+//!                                  | expiry time, 8           hash with fields that expire: see hash_expiry.rs
 //!                                  | first, 8 | last, 8       list: positions of its ends
 //!                                  | salt, 8 | height, 1      sorted set: see rank.rs; the height's first bit is set
 //! ```
@@ -41,7 +41,7 @@ const PACKED_SIZE_BYTES: usize = 2;
 const ENCODING_SHIFT: u8 = 1;
 const FRACTIONAL: u8 = 1 << 3;
 const LONG: u8 = 1 << 4;
-const DEADLINES: u8 = 1 << 5;
+const EXPIRIES: u8 = 1 << 5;
 /// Set in the byte of the height. Development builds left it out for another layout of counts, which is not read.
 const HEIGHT_MARK: u8 = 1 << 7;
 
@@ -67,7 +67,7 @@ pub(crate) struct Meta {
     /// The elements are few, but did not fit into the key's own record.
     pub long: bool,
     /// Hashes: no field expires before this time, in milliseconds since the Unix epoch. `None` if no field expires.
-    pub next_deadline_ms: Option<u64>,
+    pub next_expiry_ms: Option<u64>,
     /// Sorted sets: makes the levels of members unpredictable. A copy keeps it.
     pub salt: u64,
     /// Sorted sets: levels of counts in use, at most [`LEVELS`](super::keys::LEVELS).
@@ -90,7 +90,7 @@ impl Meta {
             last: -1,
             fractional: false,
             long: false,
-            next_deadline_ms: None,
+            next_expiry_ms: None,
             salt: version,
             height: 0,
         }
@@ -119,8 +119,8 @@ impl Meta {
         };
         match value.kind {
             _ if value.is_packed() => rest = &[],
-            Kind::Hash if value.flags & DEADLINES != 0 => {
-                meta.next_deadline_ms = Some(number()?);
+            Kind::Hash if value.flags & EXPIRIES != 0 => {
+                meta.next_expiry_ms = Some(number()?);
             }
             Kind::List => {
                 meta.first = number()? as i64;
@@ -152,8 +152,8 @@ impl Meta {
         let mut payload = Vec::with_capacity(33);
         payload.extend_from_slice(&self.version.to_be_bytes());
         payload.extend_from_slice(&self.size.to_be_bytes());
-        if let Some(deadline) = self.next_deadline_ms {
-            payload.extend_from_slice(&deadline.to_be_bytes());
+        if let Some(expiry) = self.next_expiry_ms {
+            payload.extend_from_slice(&expiry.to_be_bytes());
         }
         match self.kind {
             Kind::List => {
@@ -181,23 +181,23 @@ impl Meta {
         value::packed(self.kind, self.flags(), self.expires_at_ms, &payload)
     }
 
-    /// [`next_deadline_ms`](Self::next_deadline_ms) of the value, which may be of any type.
-    pub fn next_deadline_of<B: AsRef<[u8]>>(value: &Value<B>) -> Option<u64> {
-        if value.kind != Kind::Hash || value.flags & DEADLINES == 0 {
+    /// [`next_expiry_ms`](Self::next_expiry_ms) of the value, which may be of any type.
+    pub fn next_expiry_of<B: AsRef<[u8]>>(value: &Value<B>) -> Option<u64> {
+        if value.kind != Kind::Hash || value.flags & EXPIRIES == 0 {
             return None;
         }
-        Meta::parse(value)?.next_deadline_ms
+        Meta::parse(value)?.next_expiry_ms
     }
 
     fn flags(&self) -> u8 {
         let fractional = if self.fractional { FRACTIONAL } else { 0 };
         let long = if self.long { LONG } else { 0 };
-        let deadlines = if self.next_deadline_ms.is_some() {
-            DEADLINES
+        let expiries = if self.next_expiry_ms.is_some() {
+            EXPIRIES
         } else {
             0
         };
-        (self.encoding as u8) << ENCODING_SHIFT | fractional | long | deadlines
+        (self.encoding as u8) << ENCODING_SHIFT | fractional | long | expiries
     }
 }
 
@@ -239,7 +239,7 @@ mod tests {
                     (meta.encoding, meta.expires_at_ms) = (encoding, expires_at_ms);
                     meta.size = numbers.1;
                     match kind {
-                        Kind::Hash => meta.next_deadline_ms = (numbers.2 > 0).then_some(7),
+                        Kind::Hash => meta.next_expiry_ms = (numbers.2 > 0).then_some(7),
                         Kind::List => (meta.first, meta.last) = (numbers.2, numbers.3),
                         Kind::SortedSet => (meta.salt, meta.height) = (numbers.4, height),
                         _ => {}

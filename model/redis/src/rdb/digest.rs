@@ -46,8 +46,8 @@ impl Digest {
             Content::Set(members) => members.iter().for_each(|it| self.add_unordered(&[it])),
             Content::Hash(fields) => {
                 for field in fields.iter().filter(|field| field.is_live(now_ms)) {
-                    let deadline = field.deadline_ms.unwrap_or(0).to_le_bytes();
-                    self.add_unordered(&[&field.name, &field.value, &deadline]);
+                    let expiry = field.expiry_ms.unwrap_or(0).to_le_bytes();
+                    self.add_unordered(&[&field.name, &field.value, &expiry]);
                 }
             }
             Content::SortedSet(members) => {

@@ -4,7 +4,7 @@
 //! REDIS and 4 digits, or VALKEY and 3 | entry × any number | FF | checksum, 8 bytes; 0 = none
 //!
 //! type | key | value                 FE | database                   F5 | library of functions
-//! FC | deadline in ms, 8 bytes       FD | deadline in s, 4 bytes     of the next key
+//! FC | expiry time in ms, 8 bytes       FD | expiry time in s, 4 bytes     of the next key
 //! FA | name | value                  FB, F4, F8, F9                  hints, which are dropped
 //! F7 | module | data of the module
 //! ```
@@ -30,8 +30,8 @@ const IDLE_TIME: u8 = 0xF8;
 const FREQUENCY: u8 = 0xF9;
 const FIELD: u8 = 0xFA;
 const DATABASE_SIZES: u8 = 0xFB;
-const DEADLINE_MS: u8 = 0xFC;
-const DEADLINE_SECONDS: u8 = 0xFD;
+const EXPIRY_MS: u8 = 0xFC;
+const EXPIRY_SECONDS: u8 = 0xFD;
 const SELECT: u8 = 0xFE;
 const END: u8 = 0xFF;
 
@@ -246,8 +246,8 @@ impl<'a, 't, E: From<Fault>> Parser<'a, 't, E> {
                 END => return Ok(()),
                 SELECT => db = reader.number()?,
                 // A time before the epoch has passed like any other.
-                DEADLINE_MS => expires_at_ms = Some((reader.time()? as i64).max(1) as u64),
-                DEADLINE_SECONDS => {
+                EXPIRY_MS => expires_at_ms = Some((reader.time()? as i64).max(1) as u64),
+                EXPIRY_SECONDS => {
                     let seconds = i32::from_le_bytes(*reader.take(4)?.first_chunk().ok_or(BAD)?);
                     expires_at_ms = Some(seconds.max(1) as u64 * 1_000);
                 }
@@ -468,7 +468,7 @@ impl FileWriter<'_> {
             self.out.byte(SELECT).length(db.into());
         }
         if let Some(at_ms) = value.expires_at_ms {
-            self.out.byte(DEADLINE_MS).raw(&at_ms.to_le_bytes());
+            self.out.byte(EXPIRY_MS).raw(&at_ms.to_le_bytes());
         }
         name[..].clone_into(&mut self.output().key);
         let name = Name {

@@ -20,8 +20,8 @@
 
 mod checksum;
 mod compact;
-pub(crate) mod deadlines;
 pub mod digest;
+pub(crate) mod expiries;
 pub mod file;
 mod input;
 mod lzf;
@@ -60,22 +60,22 @@ pub(crate) struct Field {
     pub name: Bytes,
     pub value: Bytes,
     /// When it expires, in milliseconds since the Unix epoch; below 2^63.
-    pub deadline_ms: Option<u64>,
+    pub expiry_ms: Option<u64>,
 }
 
 impl Field {
-    /// A field without a deadline.
+    /// A field without an expiry time.
     fn lasting([name, value]: [Bytes; 2]) -> Field {
         Field {
             name,
             value,
-            deadline_ms: None,
+            expiry_ms: None,
         }
     }
 
     /// Whether it has not expired at `now_ms`.
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.deadline_ms.is_none_or(|at| at > now_ms)
+        self.expiry_ms.is_none_or(|at| at > now_ms)
     }
 }
 

@@ -3,7 +3,7 @@
 //! A value comes in *pieces*. Each is a [`Content`] with some of its elements, or of a string's bytes. A payload is one piece.
 
 use super::input::Input;
-use super::{compact, deadlines, lzf, module, Field};
+use super::{compact, expiries, lzf, module, Field};
 use crate::error::CommandError;
 use crate::float;
 use crate::layout::value::Kind;
@@ -362,7 +362,7 @@ impl<'a> Reader<'a> {
     pub(super) fn value(&mut self, kind: u8, is_of_valkey: bool, emit: Emit<'_>) -> Read<()> {
         let element = |this: &mut Self, all: &mut Vec<Bytes>| this.element().map(|it| all.push(it));
         let whole = match kind {
-            deadlines::KIND_VALKEY if is_of_valkey => return deadlines::read_valkey(self, emit),
+            expiries::KIND_VALKEY if is_of_valkey => return expiries::read_valkey(self, emit),
             22.. if is_of_valkey => return Err(UNKNOWN),
             0 => return self.string(emit),
             1 => return self.parts((Content::List, emit), element),
@@ -407,7 +407,7 @@ impl<'a> Reader<'a> {
             }
             20 => Content::Set(self.listpack()?),
             15 | 19 | 21 | 26 | 27 => return stream::read(kind, self, emit),
-            22..=25 => return deadlines::read(kind, self, emit),
+            22..=25 => return expiries::read(kind, self, emit),
             28 => return Err(ARRAY),
             _ => return Err(UNKNOWN),
         };

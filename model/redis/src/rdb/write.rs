@@ -1,6 +1,6 @@
 //! Writes values in their plain forms: as the payload of a `DUMP`, or into a [file](super::file).
 
-use super::{checksum, deadlines, kind, VALKEY_VERSION};
+use super::{checksum, expiries, kind, VALKEY_VERSION};
 use crate::float;
 use crate::number::parse_int;
 use crate::types::data_type::DUMP_BYTES_MAX;
@@ -18,7 +18,7 @@ pub enum Dialect {
     Redis6_2,
     /// Consumers lose their time of activity.
     Redis7_0,
-    /// Also Valkey 8. No deadlines of fields.
+    /// Also Valkey 8. No expiry times of fields.
     Redis7_2,
     /// No streams with idempotent ids or released entries.
     Redis7_4,
@@ -52,10 +52,10 @@ pub(super) fn version_of(kind: u8) -> u16 {
         kind::MODULE => 8,
         stream::KIND_5_0 => 9,
         stream::KIND_7_2 => 11,
-        deadlines::KIND => 12,
+        expiries::KIND => 12,
         stream::KIND_8_6 => 13,
         stream::KIND_8_8 => 14,
-        deadlines::KIND_VALKEY => VALKEY_VERSION,
+        expiries::KIND_VALKEY => VALKEY_VERSION,
         // Redis 7.0: its streams, and libraries of functions.
         _ => 10,
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rangekv_model_redis::codec::Protocol;
 use rangekv_model_redis::reply::Reply;
 
-/// Redis's figures about structures that RangeKV does not have. Each is a null.
+/// Redis's metrics about structures that RangeKV does not have. Each is a null.
 const FOREIGN: &str = "max_doc_id num_terms num_records inverted_sz_mb vector_index_sz_mb total_inverted_index_blocks offset_vectors_sz_mb \
     doc_table_size_mb sortable_values_size_mb key_table_size_mb records_per_doc_avg bytes_per_record_avg offsets_per_term_avg \
     offset_bits_per_record_avg";
@@ -185,16 +185,16 @@ pub(super) fn reply(
     reply.finish()
 }
 
-/// Of this node. A cursor is idle except during the command that reads it. go-redis reads these figures by their places.
+/// Of this node. A cursor is idle except during the command that reads it. go-redis reads these metrics by their places.
 fn cursor_stats((all, own): (usize, usize)) -> Info {
-    let figures = [
+    let metrics = [
         ("global_idle", all),
         ("global_total", all),
         ("index_capacity", super::cursors::CURSORS_MAX),
         ("index_total", own),
     ];
     Info::Map(
-        figures
+        metrics
             .map(|(name, count)| (name, Info::Whole(count as u64)))
             .into(),
     )

@@ -135,7 +135,7 @@ impl<'a> Corpus<'a> {
         Some((version.contents.totals.0 as u64, version.contents.totals.1))
     }
 
-    /// The range's figures about memory. A door with old routes asks a range several times, and gets them once.
+    /// The range's metrics about memory. A door with old routes asks a range several times, and gets them once.
     pub fn usage(&self) -> Statistics {
         if !self.is_first {
             return Statistics::default();
@@ -213,7 +213,7 @@ impl<'a> Corpus<'a> {
                     candidates.map(|it| it.places())
                 });
             let mut take = |document: &Arc<Document>| match self.has(version, document) {
-                true if document.next_deadline_ms <= self.now_ms => {
+                true if document.next_expiry_ms <= self.now_ms => {
                     self.read(&document.key).map_or(Ok(()), |it| visit(&it))
                 }
                 true => visit(document),

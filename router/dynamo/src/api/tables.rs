@@ -484,7 +484,7 @@ pub async fn describe_ttl<B: Backend>(backend: &B, request: Parameters<'_>) -> R
 
 // ---- What clients ask of the service
 
-/// DescribeLimits. These figures limit nothing: a table may use what the cluster can do.
+/// DescribeLimits. These numbers limit nothing: a table may use what the cluster can do.
 pub fn limits() -> Json {
     json!({
         "AccountMaxReadCapacityUnits": 80_000,

@@ -72,7 +72,7 @@ struct Stamp {
 
 /// Sizes of the table, for `INFO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CacheFigures {
+pub struct CacheMetrics {
     /// Keys that clients have read.
     pub keys: usize,
     /// The same, once for each client.
@@ -256,11 +256,11 @@ impl Caches {
     }
 
     /// The current sizes.
-    pub fn figures(&self) -> CacheFigures {
+    pub fn metrics(&self) -> CacheMetrics {
         let table = self.table.lock();
         let clients = table.clients.values();
         let prefixes = clients.filter_map(|cacher| cacher.prefixes.as_ref());
-        CacheFigures {
+        CacheMetrics {
             keys: table.keys.len(),
             items: table.keys.values().map(BTreeSet::len).sum(),
             prefixes: prefixes.flatten().collect::<BTreeSet<_>>().len(),

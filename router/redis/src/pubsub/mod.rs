@@ -74,9 +74,9 @@ struct Counters {
     unreached: AtomicU64,
 }
 
-/// The figures of a hub at one moment.
+/// The metrics of a hub at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HubFigures {
+pub struct HubMetrics {
     /// Connections with a subscription.
     pub subscribers: u64,
     /// Subscriptions to channels, to patterns, and to shard channels.
@@ -306,11 +306,11 @@ impl Hub {
         }
     }
 
-    /// The current figures.
-    pub fn figures(&self) -> HubFigures {
+    /// The current metrics.
+    pub fn metrics(&self) -> HubMetrics {
         let registry = self.registry.read();
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        HubFigures {
+        HubMetrics {
             subscribers: registry.subscriber_count() as u64,
             subscriptions: Space::ALL.map(|space| registry.count(space) as u64),
             names: Space::ALL.map(|space| registry.name_count(space) as u64),

@@ -180,9 +180,9 @@ mod tests {
         tally.begin_turn(5_000);
         tally.replied(of_set, 1_000, b"+OK\r\n", &metrics);
         assert!(!tally.has_fresh());
-        let figures = metrics.figures();
-        assert_eq!(figures.requests, [("get", 2), ("set", 1), ("other", 1)]);
-        assert_eq!(figures.errors[1], ("WRONGTYPE", 1));
+        let snapshot = metrics.snapshot();
+        assert_eq!(snapshot.requests, [("get", 2), ("set", 1), ("other", 1)]);
+        assert_eq!(snapshot.errors[1], ("WRONGTYPE", 1));
         let outcome = |time_us, failed| Outcomes {
             time_us,
             rejected: 0,
@@ -190,8 +190,8 @@ mod tests {
         };
         // Of the 15 microseconds of the first turn the GETs have two thirds.
         let expected = [outcome(10, 0), outcome(5 + 4_000, 1), outcome(0, 0)];
-        assert_eq!(figures.outcomes, expected);
-        assert_eq!(figures.latency_buckets.iter().sum::<u64>(), 4);
-        assert_eq!(figures.latency_sum_us, 3 * 15 + 4_000);
+        assert_eq!(snapshot.outcomes, expected);
+        assert_eq!(snapshot.latency_buckets.iter().sum::<u64>(), 4);
+        assert_eq!(snapshot.latency_sum_us, 3 * 15 + 4_000);
     }
 }

@@ -161,7 +161,7 @@ fn messages_of_a_script_follow_its_effects() {
         world.settle();
         let reply = world.replies().pop().unwrap();
         assert_eq!(text(&reply), format!("*2\r\n:{}\r\n+OK\r\n", cuts * 2 + 2));
-        assert_eq!(world.door.pubsub.figures().published, 2 * (cuts + 1));
+        assert_eq!(world.door.pubsub.metrics().published, 2 * (cuts + 1));
         for slot in (1_000..16_000).step_by(1_000) {
             world.fake.split_at(&slot_start(slot));
         }

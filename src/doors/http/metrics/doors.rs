@@ -3,14 +3,14 @@
 use super::{Family, Kind, Unit, Value};
 use crate::doors::http::door::DoorCounters;
 use crate::doors::http::site::Site;
-use rangekv_router_redis::metrics::{DoorFigures, LATENCY_BOUNDS_US};
+use rangekv_router_redis::metrics::{DoorMetricsSnapshot, LATENCY_BOUNDS_US};
 use std::borrow::Cow;
 
 /// The counters of one door at one moment.
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) door: &'static str,
-    pub(super) figures: DoorFigures,
+    pub(super) snapshot: DoorMetricsSnapshot,
     pub(super) connections: u64,
     pub(super) accepted: u64,
     pub(super) refused: u64,
@@ -23,7 +23,7 @@ pub(super) struct Seen {
 pub fn families(site: &Site) -> Vec<Family> {
     let seen = |door, counters: &DoorCounters| Seen {
         door,
-        figures: counters.metrics.figures(),
+        snapshot: counters.metrics.snapshot(),
         connections: counters.connections(),
         accepted: counters.accepted(),
         refused: counters.refused(),
@@ -33,7 +33,7 @@ pub fn families(site: &Site) -> Vec<Family> {
     if let Some(redis) = site.redis() {
         doors.push(Seen {
             door: "redis",
-            figures: redis.metrics.figures(),
+            snapshot: redis.metrics.snapshot(),
             connections: redis.clients.count() as u64,
             accepted: redis.clients.accepted(),
             refused: redis.clients.refused(),
@@ -87,15 +87,15 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
     let mut sent = bytes("rangekv_door_sent_bytes_total", "Bytes sent, by door.");
     for seen in doors {
         let door = || ("door", Cow::Borrowed(seen.door));
-        for (command, count) in &seen.figures.requests {
+        for (command, count) in &seen.snapshot.requests {
             let labels = [door(), ("command", Cow::Borrowed(*command))];
             requests.add(labels, Value::Whole(*count));
         }
-        for (kind, count) in &seen.figures.errors {
+        for (kind, count) in &seen.snapshot.errors {
             let labels = [door(), ("kind", Cow::Borrowed(*kind))];
             errors.add(labels, Value::Whole(*count));
         }
-        latency.add([door()], histogram(&seen.figures));
+        latency.add([door()], histogram(&seen.snapshot));
         if let Some(count) = seen.cut_off {
             cut_off.add([door()], Value::Whole(count));
         }
@@ -103,8 +103,8 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
             (&mut connections, seen.connections),
             (&mut accepted, seen.accepted),
             (&mut refused, seen.refused),
-            (&mut received, seen.figures.bytes_in),
-            (&mut sent, seen.figures.bytes_out),
+            (&mut received, seen.snapshot.bytes_in),
+            (&mut sent, seen.snapshot.bytes_out),
         ] {
             family.add([door()], Value::Whole(count));
         }
@@ -122,17 +122,17 @@ pub(super) fn of(doors: &[Seen]) -> Vec<Family> {
     ]
 }
 
-fn histogram(figures: &DoorFigures) -> Value {
+fn histogram(snapshot: &DoorMetricsSnapshot) -> Value {
     let mut count = 0;
     let mut at_most = Vec::with_capacity(LATENCY_BOUNDS_US.len());
-    for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(&figures.latency_buckets) {
+    for (bound, bucket) in LATENCY_BOUNDS_US.iter().zip(&snapshot.latency_buckets) {
         count += bucket;
         at_most.push((*bound as f64 / 1e6, count));
     }
-    count += figures.latency_buckets.last().copied().unwrap_or(0);
+    count += snapshot.latency_buckets.last().copied().unwrap_or(0);
     Value::Histogram {
         at_most,
         count,
-        sum: figures.latency_sum_us as f64 / 1e6,
+        sum: snapshot.latency_sum_us as f64 / 1e6,
     }
 }

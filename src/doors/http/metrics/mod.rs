@@ -48,7 +48,7 @@ pub async fn gather(site: &Arc<Site>) -> Result<Vec<Family>, JoinError> {
             families.extend(backups::of(backup_info(node).as_ref(), barriers));
             families.extend(eviction::of(&node.eviction));
             families.extend(imports::of(&restore_infos(node)));
-            families.extend(pubsub::of(&node.hub.figures()));
+            families.extend(pubsub::of(&node.hub.metrics()));
             families.push(search::of(&node.search));
             families.extend(transactions::of(&node.transactions.metrics));
             families.extend(transactions::of_ambiguous_results(

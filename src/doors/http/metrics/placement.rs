@@ -90,11 +90,11 @@ pub(super) fn of(facts: &Facts) -> Vec<Family> {
         Unit::Count,
         "Operators that schedulers have proposed; from 0 with each term of the placement driver.",
     );
-    for (family, figures) in [
+    for (family, metrics) in [
         (&mut running, &facts.running),
         (&mut proposed, &facts.proposed),
     ] {
-        for (scheduler, count) in figures {
+        for (scheduler, count) in metrics {
             let labels = [("scheduler", Cow::Borrowed(*scheduler))];
             family.add(labels, Value::Whole(*count));
         }

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_has_figures() {
+    fn this_process_has_metrics() {
         let families = families(Duration::from_secs(1));
         assert!(families.len() >= 7, "{families:?}");
         assert!(families.iter().all(|f| f.samples.len() == 1));

@@ -1,10 +1,10 @@
 //! Metrics of Pub/Sub: subscriptions, messages, and lost messages.
 
 use super::{Family, Kind, Unit, Value};
-use rangekv_router_redis::pubsub::HubFigures;
+use rangekv_router_redis::pubsub::HubMetrics;
 
-/// The metrics made from this node's `figures`.
-pub(super) fn of(figures: &HubFigures) -> Vec<Family> {
+/// The metric families of this node's Pub/Sub.
+pub(super) fn of(metrics: &HubMetrics) -> Vec<Family> {
     let gauge = |name, help| Family::new(name, Kind::Gauge, Unit::Count, help);
     let counter = |name, count, help| {
         Family::new(name, Kind::Counter, Unit::Count, help).with(Value::Whole(count))
@@ -14,7 +14,7 @@ pub(super) fn of(figures: &HubFigures) -> Vec<Family> {
         "Subscriptions of this node's connections, by kind.",
     );
     let kinds = ["channel", "pattern", "shard"];
-    for (kind, count) in kinds.into_iter().zip(figures.subscriptions) {
+    for (kind, count) in kinds.into_iter().zip(metrics.subscriptions) {
         subscriptions.add([("kind", kind.into())], Value::Whole(count));
     }
     let mut lost = Family::new(
@@ -24,7 +24,7 @@ pub(super) fn of(figures: &HubFigures) -> Vec<Family> {
         "Messages lost. connection: the subscriber's connection ended before they were written; \
          node: another node did not confirm them, counted once for each node.",
     );
-    for (reason, count) in [("connection", figures.dropped), ("node", figures.unreached)] {
+    for (reason, count) in [("connection", metrics.dropped), ("node", metrics.unreached)] {
         lost.add([("reason", reason.into())], Value::Whole(count));
     }
     vec![
@@ -32,21 +32,21 @@ pub(super) fn of(figures: &HubFigures) -> Vec<Family> {
             "rangekv_pubsub_subscribers",
             "Connections of this node with a subscription.",
         )
-        .with(Value::Whole(figures.subscribers)),
+        .with(Value::Whole(metrics.subscribers)),
         subscriptions,
         counter(
             "rangekv_pubsub_published_total",
-            figures.published,
+            metrics.published,
             "Messages that clients of this node have published.",
         ),
         counter(
             "rangekv_pubsub_delivered_total",
-            figures.delivered,
+            metrics.delivered,
             "Messages left for subscribers of this node, once for each subscription.",
         ),
         counter(
             "rangekv_pubsub_connections_cut_off_total",
-            figures.cut_off,
+            metrics.cut_off,
             "Subscribers' connections closed because more messages waited for them than the limit \
              allows.",
         ),

@@ -20,7 +20,7 @@ fn all() -> Vec<Family> {
     };
     let seen = doors::Seen {
         door: "redis",
-        figures: DoorMetrics::new(vec!["get"], RESP_ERRORS).figures(),
+        snapshot: DoorMetrics::new(vec!["get"], RESP_ERRORS).snapshot(),
         cut_off: Some(0),
         ..Default::default()
     };

@@ -41,7 +41,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// The reply to `WAIT`, or to `WAITAOF`, which tells both figures.
+    /// The reply to `WAIT`, or to `WAITAOF`, which tells both counts.
     pub fn reply(self, both: bool, protocol: Protocol) -> Bytes {
         if !both {
             return reply::int(self.replicas as i64);

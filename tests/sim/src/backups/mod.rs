@@ -126,9 +126,9 @@ async fn tail(shared: Shared, settings: Settings, life: Time, is_rival: bool) {
             let mut tailer =
                 Tailer::open(outside.clone(), archive, outside.clone(), settings).await?;
             loop {
-                let (before, hurry) = (tailer.figures(), outside.random().is_multiple_of(30));
+                let (before, hurry) = (tailer.metrics(), outside.random().is_multiple_of(30));
                 let stepped = tailer.step(hurry).await;
-                shared.borrow_mut().breaks += tailer.figures().breaks - before.breaks;
+                shared.borrow_mut().breaks += tailer.metrics().breaks - before.breaks;
                 let is_healed = shared.borrow().is_healed;
                 match stepped {
                     Err(error) if error.is_passing() => outside.rest(100 * MS).await,

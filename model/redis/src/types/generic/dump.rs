@@ -8,7 +8,7 @@ use crate::error::CommandError;
 use crate::events::Classes;
 use crate::layout::value::Value;
 use crate::number::integer;
-use crate::rdb::{self, deadlines, Content, Dialect, Writer};
+use crate::rdb::{self, expiries, Content, Dialect, Writer};
 use crate::types::data_type::{BAD_CONTENT, DUMP_BYTES_MAX, DUMP_TOO_LARGE};
 use crate::{reply, types};
 use bytes::Bytes;
@@ -144,10 +144,10 @@ pub fn is_same_value(one: &Bytes, other: &Bytes, now_ms: u64) -> bool {
     ordered(one).is_some_and(|one| Some(one) == ordered(other))
 }
 
-/// What `DUMP` has answered, in the form that Valkey takes. Only hashes with deadlines differ. One that is too large to be
+/// What `DUMP` has answered, in the form that Valkey takes. Only hashes with expiry times differ. One that is too large to be
 /// read stays as it is, and Valkey refuses it.
 pub fn for_valkey(payload: Bytes) -> Bytes {
-    if payload.first() != Some(&deadlines::KIND) {
+    if payload.first() != Some(&expiries::KIND) {
         return payload;
     }
     let Ok(Content::Hash(fields)) = rdb::value(&payload, &|_| {}) else {
@@ -155,10 +155,10 @@ pub fn for_valkey(payload: Bytes) -> Bytes {
     };
     let mut out = Writer::default();
     out.dialect = Dialect::Valkey9;
-    deadlines::begin(&mut out, fields.len(), 0);
+    expiries::begin(&mut out, fields.len(), 0);
     fields
         .iter()
-        .for_each(|field| deadlines::write(&mut out, field, 0));
+        .for_each(|field| expiries::write(&mut out, field, 0));
     out.finish().into()
 }
 
@@ -362,7 +362,7 @@ mod tests {
                 writer.raw(&damaged[1..]);
                 let mut keyspace = Keyspace::new();
                 let reply = run(&mut keyspace, &[b"RESTORE", b"k", b"0", &writer.finish()]);
-                // A hash whose deadlines have all passed is restored as nothing.
+                // A hash whose expiry times have all passed is restored as nothing.
                 let may_be_nothing = (22..=25).contains(&damaged[0]) && reply == "+OK\r\n";
                 assert!(
                     may_be_nothing || reply.starts_with(b"-ERR") == (keyspace.writes == 0),

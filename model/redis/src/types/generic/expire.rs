@@ -30,13 +30,13 @@ pub(crate) enum Origin {
 
 /// The moment that an expiry option names, in milliseconds since the Unix epoch: a positive
 /// number no greater than `i64::MAX`.
-pub(crate) fn deadline_ms(call: &Call<'_, '_>, expiry: &Expiry<'_>) -> Result<u64, CommandError> {
+pub(crate) fn expiry_ms(call: &Call<'_, '_>, expiry: &Expiry<'_>) -> Result<u64, CommandError> {
     let number = parse_int(expiry.number).ok_or(CommandError::NotInteger)?;
-    let deadline = (number > 0)
+    let moment = (number > 0)
         .then_some(number)
         .and_then(|number| moment_ms(call, number, expiry.unit, expiry.origin))
         .ok_or(CommandError::InvalidExpire(call.name))?;
-    Ok(deadline.unsigned_abs())
+    Ok(moment.unsigned_abs())
 }
 
 /// Milliseconds since the Unix epoch; `None` if they do not fit. The moment may lie before the epoch if `number` is

@@ -30,7 +30,7 @@ pub(crate) fn exists(call: &mut Call<'_, '_>) -> Outcome {
     count(call, |call, key| call.inspect(key).is_some())
 }
 
-/// `TOUCH key …`: as `EXISTS`, and it counts as a use of the keys.
+/// `TOUCH key …`: as `EXISTS`, and it counts as an access to the keys.
 pub(crate) fn touch(call: &mut Call<'_, '_>) -> Outcome {
     count(call, |call, key| call.read(key).is_some())
 }

@@ -18,7 +18,7 @@ use crate::error::CommandError;
 use crate::events::Classes;
 use crate::layout::collection::Collection;
 use crate::layout::keys;
-use crate::layout::keys::{DEADLINES, DUE};
+use crate::layout::keys::{DUE, EXPIRIES};
 use crate::layout::meta::Meta;
 use crate::layout::value::{Kind, Value};
 use crate::number::parse_int;
@@ -31,22 +31,22 @@ use rangekv_model::eval::{Lookups, View};
 use std::ops::ControlFlow;
 
 /// Redis refuses later moments, in milliseconds since the Unix epoch.
-const DEADLINE_MAX: u64 = (1 << 46) - 1;
+const EXPIRY_MAX: u64 = (1 << 46) - 1;
 
-fn deadline_key(hash: &Collection, field: &[u8]) -> Vec<u8> {
+fn expiry_key(hash: &Collection, field: &[u8]) -> Vec<u8> {
     let place = keys::member_hash(field).to_be_bytes();
-    hash.sub_key(DEADLINES, &[&place[2..], field])
+    hash.sub_key(EXPIRIES, &[&place[2..], field])
 }
 
 /// When a field expires.
-pub(crate) fn deadline(hash: &Collection, view: &dyn View, field: &[u8]) -> Option<u64> {
-    hash.meta.next_deadline_ms?;
-    let record = view.get(&deadline_key(hash, field))?;
+pub(crate) fn expiry_of(hash: &Collection, view: &dyn View, field: &[u8]) -> Option<u64> {
+    hash.meta.next_expiry_ms?;
+    let record = view.get(&expiry_key(hash, field))?;
     Some(u64::from_be_bytes(*record.first_chunk()?))
 }
 
 /// Lets a field expire at another time, or never. The field exists.
-pub(crate) fn set_deadline(
+pub(crate) fn set_expiry(
     call: &mut Call<'_, '_>,
     hash: &mut Collection,
     field: &[u8],
@@ -55,7 +55,7 @@ pub(crate) fn set_deadline(
     if at_ms.is_some() {
         hash.use_records(call);
     }
-    let before = deadline(hash, &*call.txn, field);
+    let before = expiry_of(hash, &*call.txn, field);
     if before == at_ms {
         return;
     }
@@ -64,29 +64,29 @@ pub(crate) fn set_deadline(
             .delete(hash.sub_key(DUE, &[&before.to_be_bytes(), field]));
     }
     // After a removal this may be too early. Then the next removal of fields that are due finds none.
-    let next = hash.meta.next_deadline_ms.into_iter().chain(at_ms).min();
-    hash.meta.next_deadline_ms = next;
+    let next = hash.meta.next_expiry_ms.into_iter().chain(at_ms).min();
+    hash.meta.next_expiry_ms = next;
     match at_ms {
         Some(at_ms) => {
             let time = at_ms.to_be_bytes();
             call.txn
-                .put(deadline_key(hash, field), Bytes::copy_from_slice(&time));
+                .put(expiry_key(hash, field), Bytes::copy_from_slice(&time));
             call.txn
                 .put(hash.sub_key(DUE, &[&time, field]), Bytes::new());
         }
-        None => call.txn.delete(deadline_key(hash, field)),
+        None => call.txn.delete(expiry_key(hash, field)),
     }
 }
 
 /// A field is overwritten or removed: it no longer expires.
 pub(crate) fn forget(call: &mut Call<'_, '_>, hash: &mut Collection, field: &[u8]) {
-    if hash.meta.next_deadline_ms.is_some() {
-        set_deadline(call, hash, field, None);
+    if hash.meta.next_expiry_ms.is_some() {
+        set_expiry(call, hash, field, None);
     }
 }
 
 /// When the first field expires. The hash has a record per field.
-pub(crate) fn next_deadline(hash: &Collection, view: &dyn View) -> Option<u64> {
+pub(crate) fn next_expiry(hash: &Collection, view: &dyn View) -> Option<u64> {
     let (start, end) = (hash.sub_key(DUE, &[]), hash.sub_key(DUE + 1, &[]));
     let mut next = None;
     view.scan(&start, &end, &mut |key, _| {
@@ -101,7 +101,7 @@ pub(crate) fn next_deadline(hash: &Collection, view: &dyn View) -> Option<u64> {
 
 /// Whether fields of a hash are due.
 pub(crate) fn is_due<B: AsRef<[u8]>>(value: &Value<B>, now_ms: u64) -> bool {
-    let next = Meta::next_deadline_of(value);
+    let next = Meta::next_expiry_of(value);
     next.is_some_and(|next| next <= now_ms)
 }
 
@@ -125,11 +125,11 @@ pub(crate) fn remove_due(
     for key in &due {
         let field = &hash.tail(key)[8..];
         call.txn.delete(hash.member_key(field));
-        call.txn.delete(deadline_key(&hash, field));
+        call.txn.delete(expiry_key(&hash, field));
         call.txn.delete(key.clone());
     }
     hash.meta.size -= due.len() as u64;
-    hash.meta.next_deadline_ms = next_deadline(&hash, &*call.txn);
+    hash.meta.next_expiry_ms = next_expiry(&hash, &*call.txn);
     call.save(&hash);
     if !due.is_empty() {
         call.txn.count(Lookups {
@@ -154,7 +154,7 @@ fn moment(
     }
     moment_ms(call, number, unit, origin)
         .and_then(|at| u64::try_from(at).ok())
-        .filter(|at| *at <= DEADLINE_MAX)
+        .filter(|at| *at <= EXPIRY_MAX)
         .ok_or(CommandError::InvalidExpire(call.name))
 }
 
@@ -237,7 +237,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
             done.push(NO_FIELD);
             continue;
         }
-        let before = deadline(&hash, &*call.txn, field);
+        let before = expiry_of(&hash, &*call.txn, field);
         let holds = conditions.hold(before.map(|before| before as i64), at as i64);
         done.push(if !holds {
             0
@@ -245,7 +245,7 @@ pub(crate) fn expire(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Out
             hash.remove_member(call, field);
             2
         } else {
-            set_deadline(call, &mut hash, field, Some(at));
+            set_expiry(call, &mut hash, field, Some(at));
             1
         });
     }
@@ -273,7 +273,7 @@ pub(crate) fn ttl(call: &mut Call<'_, '_>, unit: Unit, origin: Origin) -> Outcom
     let left = |field: &Bytes| {
         let hash = hash.as_ref()?;
         hash.member(&*call.txn, field)?;
-        let Some(at) = deadline(hash, &*call.txn, field) else {
+        let Some(at) = expiry_of(hash, &*call.txn, field) else {
             return Some(-1);
         };
         let left_ms = at.saturating_sub(since_ms);
@@ -300,9 +300,9 @@ pub(crate) fn persist(call: &mut Call<'_, '_>) -> Outcome {
     for field in &fields {
         done.push(match hash.member(&*call.txn, field) {
             None => NO_FIELD,
-            Some(_) if deadline(&hash, &*call.txn, field).is_none() => -1,
+            Some(_) if expiry_of(&hash, &*call.txn, field).is_none() => -1,
             Some(_) => {
-                set_deadline(call, &mut hash, field, None);
+                set_expiry(call, &mut hash, field, None);
                 1
             }
         });
@@ -374,11 +374,11 @@ pub(crate) fn hgetex(call: &mut Call<'_, '_>) -> Outcome {
                 event = Some("hdel");
             }
             Some(Some(at)) => {
-                set_deadline(call, &mut hash, field, Some(at));
+                set_expiry(call, &mut hash, field, Some(at));
                 event = Some("hexpire");
             }
-            Some(None) if deadline(&hash, &*call.txn, field).is_some() => {
-                set_deadline(call, &mut hash, field, None);
+            Some(None) if expiry_of(&hash, &*call.txn, field).is_some() => {
+                set_expiry(call, &mut hash, field, None);
                 event = Some("hpersist");
             }
             _ => {}
@@ -502,7 +502,7 @@ pub(crate) fn hsetex(call: &mut Call<'_, '_>) -> Outcome {
         hash::put(call, &mut hash, field, value);
         if !options.keeps_expiry {
             match options.expiry {
-                Some(at) => set_deadline(call, &mut hash, field, Some(at)),
+                Some(at) => set_expiry(call, &mut hash, field, Some(at)),
                 None => forget(call, &mut hash, field),
             }
         }

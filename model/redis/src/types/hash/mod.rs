@@ -16,7 +16,7 @@ use crate::layout::meta::{Encoding, Meta};
 use crate::layout::value::Kind;
 use crate::number::{integer, integer_within, parse_int};
 use crate::random::{self, Random};
-use crate::rdb::{deadlines, kind, Content, Field, Writer};
+use crate::rdb::{expiries, kind, Content, Field, Writer};
 use crate::reply::{self, push_int, Reply};
 use bytes::Bytes;
 use rangekv_model::eval::View;
@@ -270,19 +270,17 @@ impl CollectionType for Hashes {
 
     fn encoding(meta: &Meta) -> &'static str {
         match meta.encoding {
-            Encoding::Small if meta.next_deadline_ms.is_some() => "listpackex",
+            Encoding::Small if meta.next_expiry_ms.is_some() => "listpackex",
             Encoding::Small => "listpack",
             _ => "hashtable",
         }
     }
 
     fn dump(view: &dyn View, from: &Collection, out: &mut Writer) {
-        // The metadata may name a time even if no deadline is left.
-        let has_deadlines = from.meta.next_deadline_ms;
-        if let Some(earliest_ms) =
-            has_deadlines.and_then(|_| hash_expiry::next_deadline(from, view))
-        {
-            return dump_with_deadlines(view, from, earliest_ms, out);
+        // The metadata may name a time even if no expiry time is left.
+        let has_expiries = from.meta.next_expiry_ms;
+        if let Some(earliest_ms) = has_expiries.and_then(|_| hash_expiry::next_expiry(from, view)) {
+            return dump_with_expiries(view, from, earliest_ms, out);
         }
         out.begin(kind::HASH).length(from.len());
         from.members(view, 0, &mut |_, field, value| {
@@ -299,18 +297,18 @@ impl CollectionType for Hashes {
             if !put(call, to, &field.name, &field.value) {
                 return Err(BAD_CONTENT);
             }
-            if field.deadline_ms.is_some() {
-                hash_expiry::set_deadline(call, to, &field.name, field.deadline_ms);
+            if field.expiry_ms.is_some() {
+                hash_expiry::set_expiry(call, to, &field.name, field.expiry_ms);
             }
         }
         Ok(())
     }
 }
 
-/// Writes a hash that has a record per field. It reads the deadlines between two scans: an engine may hold a lock during a scan.
-fn dump_with_deadlines(view: &dyn View, hash: &Collection, earliest_ms: u64, out: &mut Writer) {
+/// Writes a hash that has a record per field. It reads the expiry times between two scans: an engine may hold a lock during a scan.
+fn dump_with_expiries(view: &dyn View, hash: &Collection, earliest_ms: u64, out: &mut Writer) {
     const PAGE_BYTES: usize = 64 << 10;
-    deadlines::begin(out, hash.len(), earliest_ms);
+    expiries::begin(out, hash.len(), earliest_ms);
     let mut next = Some(0);
     while let Some(from) = next.take().filter(|_| out.goes_on()) {
         let (mut fields, mut bytes, mut last) = (Vec::new(), 0, from);
@@ -323,13 +321,13 @@ fn dump_with_deadlines(view: &dyn View, hash: &Collection, earliest_ms: u64, out
             continue_if(next.is_none())
         });
         for (name, value) in fields {
-            let deadline_ms = hash_expiry::deadline(hash, view, &name);
-            deadlines::write(
+            let expiry_ms = hash_expiry::expiry_of(hash, view, &name);
+            expiries::write(
                 out,
                 &Field {
                     name,
                     value,
-                    deadline_ms,
+                    expiry_ms,
                 },
                 earliest_ms,
             );

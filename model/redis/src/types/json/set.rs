@@ -1,6 +1,6 @@
 //! Replacing and removing values of any type: `JSON.SET`, `MSET`, `MERGE`, `DEL`, `FORGET`, `CLEAR`.
 //!
-//! A key keeps its deadline, even if its whole document is replaced. Of matches within each other, the outermost counts.
+//! A key keeps its expiry time, even if its whole document is replaced. Of matches within each other, the outermost counts.
 
 use super::input::Input;
 use super::output::Output;

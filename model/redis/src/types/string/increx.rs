@@ -126,10 +126,10 @@ fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outc
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(CommandError::Of("ERR ENX flag requires an expiration"));
     }
-    let deadline = options.expiry.map(|e| expire::deadline_ms(call, &e));
-    let deadline = deadline.transpose()?;
+    let new_expiry = options.expiry.map(|e| expire::expiry_ms(call, &e));
+    let new_expiry = new_expiry.transpose()?;
     let key = call.key(1);
-    let (before, old_deadline) = match call.read_string(&key)? {
+    let (before, old_expiry) = match call.read_string(&key)? {
         Some(text) => (N::stored(&text)?, text.expires_at_ms()),
         None => (N::ZERO, None),
     };
@@ -141,18 +141,18 @@ fn add<N: Number>(call: &mut Call<'_, '_>, options: &Options<'_>, by: N) -> Outc
         _ => upper,
     };
     let answer = answer(call, after, after.minus(before)?);
-    let deadline = deadline.filter(|_| !options.keeps_expiry || old_deadline.is_none());
-    if deadline.is_some_and(|at| at <= call.expired_until_ms()) {
+    let new_expiry = new_expiry.filter(|_| !options.keeps_expiry || old_expiry.is_none());
+    if new_expiry.is_some_and(|at| at <= call.expired_until_ms()) {
         call.delete_and_notify(key);
         return Ok(answer);
     }
-    let expires_at_ms = deadline.or(old_deadline).filter(|_| !options.persists);
+    let expires_at_ms = new_expiry.or(old_expiry).filter(|_| !options.persists);
     let record = value::string(N::FLAGS, expires_at_ms, &[after.text().as_bytes()]);
     call.put(key, record);
     call.notify(Classes::STRING, N::EVENT, 1);
-    if deadline.is_some() {
+    if new_expiry.is_some() {
         call.notify(Classes::GENERIC, "expire", 1);
-    } else if options.persists && old_deadline.is_some() {
+    } else if options.persists && old_expiry.is_some() {
         call.notify(Classes::GENERIC, "persist", 1);
     }
     Ok(answer)

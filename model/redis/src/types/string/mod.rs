@@ -85,7 +85,7 @@ pub(crate) fn set(call: &mut Call<'_, '_>) -> Outcome {
     }
     let options = set_options::parse(Of::Set, &call.args[3..])?;
     let expires_at_ms = match options.expiry {
-        Some(expiry) => Some(expire::deadline_ms(call, &expiry)?),
+        Some(expiry) => Some(expire::expiry_ms(call, &expiry)?),
         None => None,
     };
     set_with_options(call, &options, expires_at_ms)
@@ -176,7 +176,7 @@ pub(crate) fn setex(call: &mut Call<'_, '_>, unit: Unit) -> Outcome {
         origin: Origin::Now,
         number: &call.args[2],
     };
-    let expires_at_ms = expire::deadline_ms(call, &expiry)?;
+    let expires_at_ms = expire::expiry_ms(call, &expiry)?;
     put_string(call, call.key(1), (1, 3), Some(expires_at_ms))?;
     call.notify(Classes::GENERIC, "expire", 1);
     Ok(reply::ok())
@@ -214,7 +214,7 @@ pub(crate) fn getex(call: &mut Call<'_, '_>) -> Outcome {
     let answer = text.reply(call);
     let value = text.into_value();
     if let Some(expiry) = options.expiry {
-        let at = expire::deadline_ms(call, &expiry)?;
+        let at = expire::expiry_ms(call, &expiry)?;
         expire::set_expiry(call, key, &value, at);
     } else if options.persist && value.expires_at_ms.is_some() {
         call.put(key, value.with_expiry(None));

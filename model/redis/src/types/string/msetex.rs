@@ -16,8 +16,8 @@ const PAIRS_AT: usize = 2;
 /// `MSETEX numkeys key value … [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: 1 if the keys were set.
 pub(crate) fn msetex(call: &mut Call<'_, '_>) -> Outcome {
     let (end, options) = parse(call.args)?;
-    let deadline = options.expiry.map(|e| expire::deadline_ms(call, &e));
-    let deadline = deadline.transpose()?;
+    let new_expiry = options.expiry.map(|e| expire::expiry_ms(call, &e));
+    let new_expiry = new_expiry.transpose()?;
     let indexes = (PAIRS_AT..end).step_by(2);
     if let Some(must_exist) = must_exist(&options) {
         for index in indexes.clone() {
@@ -27,7 +27,7 @@ pub(crate) fn msetex(call: &mut Call<'_, '_>) -> Outcome {
         }
     }
     for index in indexes {
-        super::put_with_options(call, call.key(index), index, &options, deadline)?;
+        super::put_with_options(call, call.key(index), index, &options, new_expiry)?;
     }
     Ok(reply::int(1))
 }

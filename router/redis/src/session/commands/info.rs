@@ -1,8 +1,8 @@
-//! `INFO`: the door's own figures, and those that the node adds to each section.
+//! `INFO`: the door's own metrics, and those that the node adds to each section.
 //!
-//! All figures are true. Figures of Redis that would mean nothing here are absent: `docs/INFO.md` lists both.
+//! All metrics are true. Metrics of Redis that would mean nothing here are absent: `docs/INFO.md` lists both.
 
-use crate::metrics::{DoorFigures, Outcomes, OTHER};
+use crate::metrics::{DoorMetricsSnapshot, Outcomes, OTHER};
 use crate::session::{Door, Session};
 use crate::settings::{MEMORY_MAX, POLICY};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub(crate) struct Since {
     pub too_long: u64,
     pub evicted_scripts: u64,
     pub lookups: Lookups,
-    pub figures: DoorFigures,
+    pub snapshot: DoorMetricsSnapshot,
 }
 
 /// The version of Redis that the door reports. Libraries choose their commands by it. From 8.4 on they would send `FT.HYBRID`.
@@ -77,13 +77,13 @@ impl Door {
             too_long: self.clients.were_too_long(),
             evicted_scripts: self.pubsub.scripts.evicted(),
             lookups: self.node.lookups().unwrap_or_default(),
-            figures: self.metrics.figures(),
+            snapshot: self.metrics.snapshot(),
         };
     }
 
     /// Connections that were closed because their clients did not read.
     fn cut_off(&self) -> u64 {
-        self.clients.were_cut_off() + self.pubsub.figures().cut_off
+        self.clients.were_cut_off() + self.pubsub.metrics().cut_off
     }
 
     /// Commands processed by all connections so far.
@@ -210,8 +210,8 @@ fn own_lines(door: &Door, section: &str) -> Vec<(String, String)> {
         })),
         "commandstats" => command_stats(door),
         "errorstats" => {
-            let (since, figures) = (door.since.lock(), door.metrics.figures());
-            errors(&figures, &since.figures)
+            let (since, snapshot) = (door.since.lock(), door.metrics.snapshot());
+            errors(&snapshot, &since.snapshot)
                 .filter(|(_, count)| *count > 0)
                 .map(|(kind, count)| (format!("errorstat_{kind}"), format!("count={count}")))
                 .collect()
@@ -269,7 +269,7 @@ fn clients(door: &Door) -> Vec<(String, String)> {
         ("tracking_clients", door.pubsub.caches.clients().to_string()),
         (
             "pubsub_clients",
-            door.pubsub.figures().subscribers.to_string(),
+            door.pubsub.metrics().subscribers.to_string(),
         ),
         ("watching_clients", watching.to_string()),
         ("total_watched_keys", watched_keys.to_string()),
@@ -280,13 +280,13 @@ fn stats(door: &Door) -> Vec<(String, String)> {
     let lookups = door.node.lookups();
     // The counters are read under the lock. Otherwise a reset in between would make `since` the greater.
     let since = door.since.lock();
-    let figures = door.metrics.figures();
+    let snapshot = door.metrics.snapshot();
     let cut_off = door.cut_off();
-    let bytes_in = figures.bytes_in - since.figures.bytes_in;
-    let bytes_out = figures.bytes_out - since.figures.bytes_out;
-    let errors = errors(&figures, &since.figures).map(|(_, count)| count);
-    let [channels, patterns, shard_channels] = door.pubsub.figures().names;
-    let tracked = door.pubsub.caches.figures();
+    let bytes_in = snapshot.bytes_in - since.snapshot.bytes_in;
+    let bytes_out = snapshot.bytes_out - since.snapshot.bytes_out;
+    let errors = errors(&snapshot, &since.snapshot).map(|(_, count)| count);
+    let [channels, patterns, shard_channels] = door.pubsub.metrics().names;
+    let tracked = door.pubsub.caches.metrics();
     let [commands_rate, in_rate, out_rate] = door.rates.per_second();
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     let refusals = |reason| door.refusals.count(reason).to_string();
@@ -354,11 +354,11 @@ fn stats(door: &Door) -> Vec<(String, String)> {
 /// Calls, times and errors of each command. The time runs until the answer. There is no processor time of a single
 /// command, which may run on several stores and together with many others.
 fn command_stats(door: &Door) -> Vec<(String, String)> {
-    let (since, figures) = (door.since.lock(), door.metrics.figures());
+    let (since, snapshot) = (door.since.lock(), door.metrics.snapshot());
     let before = |name: &str| {
-        let at = since.figures.requests.iter().position(|(n, _)| *n == name);
+        let at = since.snapshot.requests.iter().position(|(n, _)| *n == name);
         at.map_or((0, Outcomes::default()), |at| {
-            (since.figures.requests[at].1, since.figures.outcomes[at])
+            (since.snapshot.requests[at].1, since.snapshot.outcomes[at])
         })
     };
     let line = |((name, count), outcomes): (&(&str, u64), &Outcomes)| {
@@ -381,17 +381,17 @@ fn command_stats(door: &Door) -> Vec<(String, String)> {
             )
         })
     };
-    let all = figures.requests.iter().zip(&figures.outcomes);
+    let all = snapshot.requests.iter().zip(&snapshot.outcomes);
     all.filter_map(line).collect()
 }
 
 /// Error replies by kind, since the last reset.
 fn errors<'a>(
-    figures: &'a DoorFigures,
-    since: &'a DoorFigures,
+    snapshot: &'a DoorMetricsSnapshot,
+    since: &'a DoorMetricsSnapshot,
 ) -> impl Iterator<Item = (&'static str, u64)> + 'a {
     let before = |i: usize| since.errors.get(i).map_or(0, |(_, count)| *count);
-    let all = figures.errors.iter().enumerate();
+    let all = snapshot.errors.iter().enumerate();
     all.map(move |(i, (kind, count))| (*kind, count - before(i)))
 }
 

@@ -45,7 +45,7 @@ impl Session {
         }
     }
 
-    fn memory_figures(&self) -> MemoryUse {
+    fn memory_metrics(&self) -> MemoryUse {
         let mut lines = Vec::new();
         self.door.node.info("memory", &mut lines);
         let of = |name: &str| {
@@ -61,17 +61,17 @@ impl Session {
         }
     }
 
-    /// Only figures that are known: there is no count of keys on one node.
+    /// Only metrics that are known: there is no count of keys on one node.
     fn memory_stats(&self) -> Bytes {
-        let figures = self.memory_figures();
+        let metrics = self.memory_metrics();
         let int = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let percent = 100.0 * figures.used as f64 / figures.peak.max(1) as f64;
+        let percent = 100.0 * metrics.used as f64 / metrics.peak.max(1) as f64;
         let mut reply = Reply::new(self.state.protocol);
         reply.map(5);
-        reply.bulk(b"peak.allocated").int(int(figures.peak));
-        reply.bulk(b"total.allocated").int(int(figures.used));
+        reply.bulk(b"peak.allocated").int(int(metrics.peak));
+        reply.bulk(b"total.allocated").int(int(metrics.used));
         reply.bulk(b"replication.backlog").int(0);
-        reply.bulk(b"clients.normal").int(int(figures.clients));
+        reply.bulk(b"clients.normal").int(int(metrics.clients));
         reply.bulk(b"peak.percentage").double(percent);
         reply.finish()
     }
@@ -82,7 +82,7 @@ impl Session {
             of_machine,
             clients,
             ..
-        } = self.memory_figures();
+        } = self.memory_metrics();
         let clients_max = self.door.config.clients_bytes_max() as u64;
         let mut text = format!(
             "This node uses {} of the machine's {}. Its clients' buffers have {} of at most {}.\n",

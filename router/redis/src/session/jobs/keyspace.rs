@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 const RECORDS_MAX: u64 = 100_000;
 /// Most pages that are requested. Each range takes at least one.
 const PAGES_MAX: u32 = 1_000;
-/// How long a range may take to answer, in milliseconds, before `INFO` leaves the figures out.
+/// How long a range may take to answer, in milliseconds, before `INFO` leaves the metrics out.
 const TIME_BUDGET_MS: u64 = 500;
 
 /// The counts so far.
 #[derive(Debug)]
-pub(crate) struct KeyspaceFigures {
+pub(crate) struct KeyspaceMetrics {
     /// The sections before this one, and its heading.
     before: String,
     /// The section was requested by name. Then the client waits for it, and gets an error if it
@@ -36,10 +36,10 @@ pub(crate) struct KeyspaceFigures {
     pages: u32,
 }
 
-impl KeyspaceFigures {
-    /// For an `INFO` whose other text is `before`. If it `insists`, it fails without these figures.
+impl KeyspaceMetrics {
+    /// For an `INFO` whose other text is `before`. If it `insists`, it fails without these metrics.
     pub fn new(insists: bool, before: String) -> Self {
-        KeyspaceFigures {
+        KeyspaceMetrics {
             before,
             insists,
             has_subexpiry: true,
@@ -143,42 +143,42 @@ mod tests {
 
     #[test]
     fn databases_are_summed_and_shown() {
-        let mut figures = KeyspaceFigures::new(false, "# Keyspace\r\n".into());
+        let mut metrics = KeyspaceMetrics::new(false, "# Keyspace\r\n".into());
         assert_eq!(
-            figures.add(&[5, 0, 3, 1, 1_000, 1, 7, 2, 0, 0, 0]),
+            metrics.add(&[5, 0, 3, 1, 1_000, 1, 7, 2, 0, 0, 0]),
             Some(())
         );
-        assert_eq!(figures.add(&[1, 0, 1, 1, 3_001, 1]), Some(()));
-        assert!(!figures.is_enough());
+        assert_eq!(metrics.add(&[1, 0, 1, 1, 3_001, 1]), Some(()));
+        assert!(!metrics.is_enough());
         let expected = "# Keyspace\r\ndb0:keys=4,expires=2,avg_ttl=2000,subexpiry=2\r\n\
                         db7:keys=2,expires=0,avg_ttl=0,subexpiry=0\r\n\r\n";
-        assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(None, Protocol::Resp2)), expected);
     }
 
     #[test]
     fn older_leaders_count_no_hashes() {
-        let mut figures = KeyspaceFigures::new(false, String::new());
-        figures.has_subexpiry = false;
-        assert_eq!(figures.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
+        let mut metrics = KeyspaceMetrics::new(false, String::new());
+        metrics.has_subexpiry = false;
+        assert_eq!(metrics.add(&[5, 0, 3, 1, 1_000, 7, 2, 0, 0]), Some(()));
         let expected =
             "db0:keys=3,expires=1,avg_ttl=1000\r\ndb7:keys=2,expires=0,avg_ttl=0\r\n\r\n";
-        assert_eq!(shown(&figures.reply(None, Protocol::Resp2)), expected);
+        assert_eq!(shown(&metrics.reply(None, Protocol::Resp2)), expected);
     }
 
     #[test]
     fn what_was_not_counted_is_estimated_and_said_to_be() {
-        let mut figures = KeyspaceFigures::new(false, String::new());
-        figures
+        let mut metrics = KeyspaceMetrics::new(false, String::new());
+        metrics
             .add(&[RECORDS_MAX as i64, 0, 90_000, 10_000, 1_000_000, 5])
             .expect("numbers");
-        assert!(figures.is_enough());
+        assert!(metrics.is_enough());
         let quarter = keys::SLOTS / 4;
         assert_eq!(
-            shown(&figures.reply(Some(quarter), Protocol::Resp2)),
+            shown(&metrics.reply(Some(quarter), Protocol::Resp2)),
             "db0:keys=360000,expires=40000,avg_ttl=100,subexpiry=20\r\nkeyspace_sampled_slots:4096\r\n\r\n"
         );
         // All of it in the first slot.
-        let all = shown(&figures.reply(Some(0), Protocol::Resp2));
+        let all = shown(&metrics.reply(Some(0), Protocol::Resp2));
         assert!(all.ends_with("keyspace_sampled_slots:1\r\n\r\n"), "{all}");
     }
 
@@ -191,19 +191,19 @@ mod tests {
             &[1, 300, 1, 1, 1, 1],
             &[1, 0, -1, 0, 0, 0],
         ] {
-            let mut figures = KeyspaceFigures::new(false, String::new());
-            assert_eq!(figures.add(numbers), None, "{numbers:?}");
+            let mut metrics = KeyspaceMetrics::new(false, String::new());
+            assert_eq!(metrics.add(numbers), None, "{numbers:?}");
         }
     }
 
     #[test]
     fn only_an_info_that_insists_is_told_an_error() {
-        let insists = KeyspaceFigures::new(true, "x".into());
+        let insists = KeyspaceMetrics::new(true, "x".into());
         assert_eq!(
             (insists.time_budget_ms(), insists.without(Protocol::Resp2)),
             (None, None)
         );
-        let usual = KeyspaceFigures::new(false, "x".into());
+        let usual = KeyspaceMetrics::new(false, "x".into());
         assert_eq!(usual.time_budget_ms(), Some(TIME_BUDGET_MS));
         let without = usual.without(Protocol::Resp2).expect("the rest");
         assert_eq!(&without[..], b"$1\r\nx\r\n");

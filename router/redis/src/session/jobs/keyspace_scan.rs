@@ -13,7 +13,7 @@
 //! wrote before it, and nothing that the connection writes after it.
 
 use super::flush::Flush;
-use super::keyspace::KeyspaceFigures;
+use super::keyspace::KeyspaceMetrics;
 use super::scan::Scan;
 use super::{Job, JobContext, JobInput, Step};
 use crate::reply as parse;
@@ -78,7 +78,7 @@ enum Kind {
         wrapped: bool,
     },
     Scan(Scan),
-    Info(KeyspaceFigures),
+    Info(KeyspaceMetrics),
     /// Lists or counts the keys of one slot.
     Slot {
         slot: u16,
@@ -169,13 +169,13 @@ impl KeyspaceScan {
     }
 
     /// An `INFO` command with the section `keyspace`.
-    pub fn info(figures: KeyspaceFigures, protocol: Protocol) -> Self {
+    pub fn info(metrics: KeyspaceMetrics, protocol: Protocol) -> Self {
         KeyspaceScan {
             db: 0,
             protocol,
             at: keys::slot_start(0),
             end: keys::slot_start(keys::SLOTS),
-            kind: Kind::Info(figures),
+            kind: Kind::Info(metrics),
         }
     }
 
@@ -244,9 +244,9 @@ impl KeyspaceScan {
         let start = self.at.clone();
         let args = match &self.kind {
             Kind::Count { .. } => vec![Internal::Count.arg(), start, number(PAGE_RECORDS)],
-            Kind::Info(figures) => {
-                let mut args = vec![Internal::Figures.arg(), start, number(PAGE_RECORDS)];
-                args.extend(figures.has_subexpiry.then(|| word(b"HASHES")));
+            Kind::Info(metrics) => {
+                let mut args = vec![Internal::Metrics.arg(), start, number(PAGE_RECORDS)];
+                args.extend(metrics.has_subexpiry.then(|| word(b"HASHES")));
                 args
             }
             Kind::Keys { pattern, .. } => vec![
@@ -292,7 +292,7 @@ impl KeyspaceScan {
     /// The most that a page may take, in milliseconds, if that is less than a command may take.
     pub fn time_budget_ms(&self) -> Option<u64> {
         match &self.kind {
-            Kind::Info(figures) => figures.time_budget_ms(),
+            Kind::Info(metrics) => metrics.time_budget_ms(),
             _ => None,
         }
     }
@@ -300,7 +300,7 @@ impl KeyspaceScan {
     /// The reply when a page failed with `error`.
     pub fn fail(&self, error: Bytes) -> Bytes {
         match &self.kind {
-            Kind::Info(figures) => figures.without(self.protocol).unwrap_or(error),
+            Kind::Info(metrics) => metrics.without(self.protocol).unwrap_or(error),
             _ => error,
         }
     }
@@ -357,13 +357,13 @@ impl KeyspaceScan {
                 self.at = at;
                 return Some(AfterPage::Again);
             }
-            Kind::Info(figures) => {
+            Kind::Info(metrics) => {
                 let numbers = parse::array(found)?;
                 let numbers: Option<Vec<i64>> = numbers.iter().map(|n| parse::int(n)).collect();
-                figures.add(&numbers?)?;
-                if figures.is_enough() {
+                metrics.add(&numbers?)?;
+                if metrics.is_enough() {
                     let at = next.as_ref().map(|next| keys::slot_at(next));
-                    return Some(AfterPage::Reply(figures.reply(at, self.protocol)));
+                    return Some(AfterPage::Reply(metrics.reply(at, self.protocol)));
                 }
             }
             Kind::Slot {
@@ -425,7 +425,7 @@ impl KeyspaceScan {
                 whole.freeze()
             }
             Kind::Flush { .. } => reply::ok(),
-            Kind::Info(figures) => figures.reply(None, self.protocol),
+            Kind::Info(metrics) => metrics.reply(None, self.protocol),
             Kind::Slot {
                 counts: true,
                 count,
@@ -470,10 +470,10 @@ impl Scanning {
             )
         } else {
             let insists = info::names(args, info::KEYSPACE);
-            let mut figures = KeyspaceFigures::new(insists, session.info_text(args));
-            figures.has_subexpiry =
+            let mut metrics = KeyspaceMetrics::new(insists, session.info_text(args));
+            metrics.has_subexpiry =
                 session.door.node.cluster_version() >= ClusterVersion::SUBEXPIRY;
-            Ok(KeyspaceScan::info(figures, protocol))
+            Ok(KeyspaceScan::info(metrics, protocol))
         };
         match scan {
             Ok(scan) => Scanning::start_with(session, command, scan, stores),

@@ -1,10 +1,10 @@
-//! Figures that RocksDB reports about itself.
+//! Metrics that RocksDB reports about itself.
 
 use super::RocksEngine;
 use crate::metrics::{Family, Kind, Unit};
 use rocksdb::properties;
 
-/// Figures for metrics.
+/// Values for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RocksStats {
     /// Bytes of memtables, including those being flushed.
@@ -44,7 +44,7 @@ pub struct WritePressure {
 }
 
 impl RocksEngine {
-    /// Figures for metrics. Cheap enough for every few seconds.
+    /// Values for metrics. Cheap enough for every few seconds.
     pub fn stats(&self) -> RocksStats {
         RocksStats {
             memtable_bytes: self.property(properties::SIZE_ALL_MEM_TABLES),
@@ -73,7 +73,7 @@ impl RocksEngine {
 }
 
 impl RocksStats {
-    /// All figures, under their exported names.
+    /// All metrics, under their exported names.
     pub(super) fn families(self, pressure: WritePressure) -> Vec<Family> {
         let bytes = |name, help, n| Family::number(Kind::Gauge, Unit::Bytes, name, help, n);
         vec![

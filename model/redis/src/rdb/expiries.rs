@@ -1,14 +1,14 @@
-//! Hashes whose fields have deadlines. Redis has them since 7.4, and Valkey since 9. Neither reads the other's.
+//! Hashes whose fields have expiry times. Redis has them since 7.4, and Valkey since 9. Neither reads the other's.
 //!
 //! ```text
-//! Redis 24    earliest, 8 | number | (deadline - earliest + 1, or 0 | field | value) × number
-//! Redis 25    earliest, 8 | listpack of (field | value | deadline, or 0)
-//! Redis 22    number | (deadline, or 0 | field | value) × number          release candidates of 7.4
-//! Redis 23    listpack of (field | value | deadline, or 0)                release candidates of 7.4
-//! Valkey 22   number | (field | value | deadline or -1, 8) × number
+//! Redis 24    earliest, 8 | number | (expiry time - earliest + 1, or 0 | field | value) × number
+//! Redis 25    earliest, 8 | listpack of (field | value | expiry time, or 0)
+//! Redis 22    number | (expiry time, or 0 | field | value) × number          release candidates of 7.4
+//! Redis 23    listpack of (field | value | expiry time, or 0)                release candidates of 7.4
+//! Valkey 22   number | (field | value | expiry time or -1, 8) × number
 //! ```
 //!
-//! Deadlines are milliseconds since the Unix epoch.
+//! Expiry times are milliseconds since the Unix epoch.
 
 use super::{Content, Dialect, Emit, Field, Reader, Writer, BAD};
 use crate::error::CommandError;
@@ -21,7 +21,7 @@ type Read<T> = Result<T, CommandError>;
 pub(crate) const KIND: u8 = 24;
 pub(crate) const KIND_VALKEY: u8 = 22;
 
-/// Valkey's deadline of a field that has none.
+/// Valkey's expiry time of a field that has none.
 const NEVER: u64 = u64::MAX;
 
 /// Begins a hash of so many fields, none of which expires before `earliest_ms`.
@@ -39,9 +39,9 @@ pub(crate) fn begin(out: &mut Writer, fields: usize, earliest_ms: u64) {
 pub(crate) fn write(out: &mut Writer, field: &Field, earliest_ms: u64) {
     if out.dialect == Dialect::Valkey9 {
         out.text(&field.name).text(&field.value);
-        out.raw(&field.deadline_ms.unwrap_or(NEVER).to_le_bytes());
+        out.raw(&field.expiry_ms.unwrap_or(NEVER).to_le_bytes());
     } else {
-        out.number(field.deadline_ms.map_or(0, |at| at - earliest_ms + 1));
+        out.number(field.expiry_ms.map_or(0, |at| at - earliest_ms + 1));
         out.text(&field.name).text(&field.value);
     }
 }
@@ -54,8 +54,8 @@ pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
     }
     reader.parts((Content::Hash, emit), |reader, fields| {
         let later_ms = reader.number()?.checked_sub(1);
-        let deadline_ms = later_ms.map(|later_ms| earliest_ms.saturating_add(later_ms));
-        fields.push(field(reader.element()?, reader.element()?, deadline_ms)?);
+        let expiry_ms = later_ms.map(|later_ms| earliest_ms.saturating_add(later_ms));
+        fields.push(field(reader.element()?, reader.element()?, expiry_ms)?);
         Ok(())
     })
 }
@@ -64,8 +64,8 @@ pub(super) fn read(kind: u8, reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()
 pub(super) fn read_valkey(reader: &mut Reader<'_>, emit: Emit<'_>) -> Read<()> {
     reader.parts((Content::Hash, emit), |reader, fields| {
         let (name, value) = (reader.element()?, reader.element()?);
-        let deadline_ms = Some(reader.time()?).filter(|at| *at != NEVER);
-        fields.push(field(name, value, deadline_ms)?);
+        let expiry_ms = Some(reader.time()?).filter(|at| *at != NEVER);
+        fields.push(field(name, value, expiry_ms)?);
         Ok(())
     })
 }
@@ -81,14 +81,14 @@ fn of_listpack(elements: &[Bytes]) -> Read<Vec<Field>> {
     fields.collect()
 }
 
-/// Refuses a deadline that is negative as a signed number.
-fn field(name: Bytes, value: Bytes, deadline_ms: Option<u64>) -> Read<Field> {
-    if deadline_ms.is_some_and(|at| i64::try_from(at).is_err()) {
+/// Refuses an expiry time that is negative as a signed number.
+fn field(name: Bytes, value: Bytes, expiry_ms: Option<u64>) -> Read<Field> {
+    if expiry_ms.is_some_and(|at| i64::try_from(at).is_err()) {
         return Err(BAD);
     }
     Ok(Field {
         name,
         value,
-        deadline_ms,
+        expiry_ms,
     })
 }
